@@ -92,6 +92,8 @@ haproxy_files: "{{ kubeforge_own_files }}"
 haproxy_bind_address: >-
   {{ kubeforge_api_vip if kubeforge_is_control_plane and kubeforge_api_vip else {'0.0.0.0': '*'}.get(kubeforge_any_address, '::') }}
 haproxy_bind_port: "{{ kubeforge_api_port }}"
+# A node holds about five. In steps, so that not every new node has HAProxy reload.
+haproxy_maxconn: "{{ 4000 * (1 + groups.cluster | length // 250) }}"
 haproxy_servers: >-
   {{ dict(groups.control_plane | map('extract', hostvars, 'kubeforge_node_name')
      | zip(groups.control_plane | map('extract', hostvars, 'kubeforge_address')))

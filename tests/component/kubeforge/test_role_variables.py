@@ -84,7 +84,7 @@ def checks() -> list[dict[str, Any]]:
     return plays
 
 
-def run(folder: Path, inventory_file: Path, **extra: object) -> ansible.Run:
+def run(folder: Path, inventory_file: Path, plays: object = None, **extra: object) -> ansible.Run:
     inventory = load.load(inventory_file)
     state = states.ClusterState(folder / "state")
     bundle = bundles.Bundle(
@@ -100,7 +100,7 @@ def run(folder: Path, inventory_file: Path, **extra: object) -> ansible.Run:
     states.write_atomic(state.ansible / "inventory.yml", variables.dump(data))
     shutil.copytree(ROOT / "playbooks/group_vars", folder / "group_vars")
     playbook = folder / "check.yml"
-    playbook.write_text(yaml.safe_dump(checks()))
+    playbook.write_text(yaml.safe_dump(plays or checks()))
     return ansible.run(str(playbook), state, len(inventory.machines), lambda event: None)
 
 
@@ -117,3 +117,15 @@ def test_every_role_gets_what_it_asks_for(tmp_path: Path, name: str) -> None:
 def test_a_variable_of_the_wrong_type_is_found(tmp_path: Path) -> None:
     done = run(tmp_path, ROOT / "inventories/single.yml", kubeforge_log_verbosity="loud")
     assert "log_verbosity" in done.failures[0].cause
+
+
+def test_the_load_balancer_takes_the_connections_of_a_thousand_nodes(tmp_path: Path) -> None:
+    content = yaml.safe_load((ROOT / "inventories/local.yml").read_text())
+    content["all"]["vars"]["kubeforge"] = {"name": "large", "pod_cidr": "10.128.0.0/12"}
+    workers = {f"w{n}": {"ansible_host": f"127.1.{n // 200}.{n % 200 + 1}"} for n in range(1000)}
+    content["all"]["children"]["workers"]["hosts"] = workers
+    file = tmp_path / "large.yml"
+    file.write_text(yaml.safe_dump(content))
+    enough = {"ansible.builtin.assert": {"that": "haproxy_maxconn >= 10 * 1000"}}
+    done = run(tmp_path, file, [{"hosts": "load_balancer", "gather_facts": False, "tasks": [enough]}])
+    assert (done.code, done.failures) == (0, ()), done.log.read_text()
