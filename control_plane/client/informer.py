@@ -125,7 +125,9 @@ class Lister:
 
 
 class Informer:
-    """One resource (optionally narrowed by namespace or selectors). ``run`` until cancelled."""
+    """One resource (optionally narrowed by namespace or selectors). ``run`` until cancelled.
+
+    ``skip_routine``: as for ``Client.watch``."""
 
     def __init__(
         self,
@@ -137,8 +139,10 @@ class Informer:
         field_selector: str = "",
         transform: Transform = drop_managed_fields,
         clock: Clock | None = None,
+        skip_routine: bool = False,
     ) -> None:
         self.resource = resource
+        self._skip_routine = skip_routine
         self.lister = Lister()
         self._client = client
         self._namespace = namespace
@@ -196,6 +200,7 @@ class Informer:
                     resource_version=self._resource_version,
                     label_selector=self._label_selector,
                     field_selector=self._field_selector,
+                    skip_routine=self._skip_routine,
                 ):
                     backoff, relisted, silent = _FIRST_BACKOFF, False, False
                     self._apply(event.type, event.object)
@@ -310,8 +315,9 @@ class SharedInformerFactory:
         label_selector: str = "",
         field_selector: str = "",
         transform: Transform = drop_managed_fields,
+        skip_routine: bool = False,
     ) -> Informer:
-        """The first caller's transform counts."""
+        """The first caller's ``transform`` and ``skip_routine`` count."""
         key = (resource, namespace, label_selector, field_selector)
         found = self._informers.get(key)
         if found is None:
@@ -323,6 +329,7 @@ class SharedInformerFactory:
                 field_selector=field_selector,
                 transform=transform,
                 clock=self._clock,
+                skip_routine=skip_routine,
             )
             if self._group is not None:
                 self._start(found)

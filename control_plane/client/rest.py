@@ -406,8 +406,10 @@ class Client:
         label_selector: str = "",
         field_selector: str = "",
         timeout_seconds: int = 0,
+        skip_routine: bool = False,
     ) -> AsyncIterator[WatchEvent]:
-        """Changes after ``resource_version``; ends when the server's timeout is reached.
+        """Changes after ``resource_version``; ends when the server's timeout is reached. ``skip_routine``:
+        our server leaves out those of a Node that are nothing but a heartbeat or its images and volumes.
 
         Raises:
             StatusError: the server refused, or ended the stream with an ERROR event (410 for a version too
@@ -424,6 +426,8 @@ class Client:
             params["labelSelector"] = label_selector
         if field_selector:
             params["fieldSelector"] = field_selector
+        if skip_routine:
+            params["skipRoutineUpdates"] = "true"
         path = resource.path(namespace)
         try:
             async with self.stream(path, params) as answer:

@@ -17,16 +17,14 @@ import msgspec
 
 from control_plane.api import node_addresses
 from control_plane.api.address_ranges import AddressRange
-from control_plane.api.meta import Object, annotations_of
-from control_plane.api.resources import NODES
+from control_plane.api.meta import Object
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import command
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.nft_watch import TableWatch
-from control_plane.network import encryption, ipsec, plan, tunnel
+from control_plane.network import encryption, ipsec, neighbours, plan, tunnel
 from control_plane.network.policy import pods as policy_table
-from control_plane.network.vrrp import EXCLUDED
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +59,7 @@ class NetworkAgent:
         self._settings = settings
         self._encrypted = encrypted
         self._may_start_pods = may_start_pods
-        self._nodes = informers.informer(NODES, transform=_slim)
+        self._nodes = neighbours.informer(informers)
         self._controller: Controller[str] = Controller("network", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._on_update, on_delete=self._trigger)
         self._applied_rules = ""
@@ -155,29 +153,6 @@ async def clean_up(cni_conf_dir: str) -> None:
     await ipsec.remove()
     script = f"add table inet {plan.TABLE}\ndelete table inet {plan.TABLE}\n{policy_table.REMOVAL}"
     await command.run("nft", "-f", "-", stdin=script.encode())
-
-
-def _slim(node: Object) -> Object:
-    """Only what the plan reads: a Node's status is large (images) and changes often."""
-    meta = node.get("metadata") or {}
-    spec, status = node.get("spec") or {}, node.get("status") or {}
-    ready = [one for one in status.get("conditions") or () if one.get("type") == "Ready"]
-    return {
-        "metadata": {
-            **{key: meta.get(key) for key in ("name", "uid", "resourceVersion", "deletionTimestamp")},
-            "labels": {key: value for key, value in (meta.get("labels") or {}).items() if key == EXCLUDED},
-            "annotations": {
-                name: value
-                for name, value in annotations_of(node).items()
-                if name in (encryption.ANNOTATION, ipsec.ANNOTATION)
-            },
-        },
-        "spec": {"podCIDRs": list(node_addresses.pod_cidrs(node)), "taints": spec.get("taints") or []},
-        "status": {
-            "addresses": status.get("addresses") or [],
-            "conditions": [{"type": "Ready", "status": one.get("status")} for one in ready],
-        },
-    }
 
 
 def _mtu_of(links: Iterable[Object], address: str) -> int:

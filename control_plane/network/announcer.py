@@ -20,12 +20,11 @@ import msgspec
 
 from control_plane.api.meta import Object
 from control_plane.api.node_addresses import internal_ips
-from control_plane.api.resources import NODES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import command
 from control_plane.component_base.clock import Clock
-from control_plane.network import balanced, unit, vrrp
+from control_plane.network import balanced, neighbours, unit, vrrp
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +52,7 @@ class Announcer:
         self._settings = settings
         self._clock = clock
         self._folder = Path(settings.folder)
-        self._nodes = informers.informer(NODES)
+        self._nodes = neighbours.informer(informers)
         self._controller: Controller[str] = Controller("announcer", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._node_changed, on_delete=self._trigger)
         self._balanced = balanced.Services(informers, self._trigger)

@@ -18,12 +18,11 @@ import msgspec
 from control_plane.api import meta, node_addresses
 from control_plane.api.address_ranges import AddressRange
 from control_plane.api.meta import Object
-from control_plane.api.resources import NODES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import command
 from control_plane.component_base.clock import Clock
-from control_plane.network import balanced, bgp, unit, vrrp
+from control_plane.network import balanced, bgp, neighbours, unit, vrrp
 from control_plane.network.plan import internal_ip
 
 log = logging.getLogger(__name__)
@@ -55,7 +54,7 @@ class Speaker:
         self._settings = settings
         self._path = Path(settings.folder, CONFIG_NAME)
         self._applied = ""
-        self._nodes = informers.informer(NODES)
+        self._nodes = neighbours.informer(informers)
         self._controller: Controller[str] = Controller("bgp", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(
             on_add=self._node_changed, on_update=self._node_changed, on_delete=self._node_changed

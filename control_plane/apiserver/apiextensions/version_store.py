@@ -161,13 +161,17 @@ class ConvertedWatch:
     def __init__(self, watch: Watch, store: VersionStore) -> None:
         self._watch = watch
         self._store = store
+        #: The first revision of events that were taken, and not handed on yet.
+        self._converting = 0
 
     async def next(self, timeout: float | None = None) -> Sequence[Event]:
         events = await self._watch.next(timeout)
         if not events:
             return events
         previous = [event.previous for event in events if event.previous is not None]
+        self._converting = events[0].entry.revision
         entries = await self._store.entries([*(event.entry for event in events), *previous])
+        self._converting = 0
         before = iter(entries[len(events) :])
         return [
             Event(event.type, entry, None if event.previous is None else next(before))
@@ -176,7 +180,10 @@ class ConvertedWatch:
 
     @property
     def revision(self) -> int:
-        return self._watch.revision
+        return self._converting - 1 if self._converting else self._watch.revision
+
+    def end(self, error: Exception) -> None:
+        self._watch.end(error)
 
     def close(self) -> None:
         self._watch.close()

@@ -120,6 +120,7 @@ def watch_options(query: Query, name: str = "") -> WatchOptions:
         send_initial_events=boolean(query, "sendInitialEvents"),
         allow_bookmarks=boolean(query, "allowWatchBookmarks") or False,
         continue_token=first(query, "continue"),
+        skip_routine=boolean(query, "skipRoutineUpdates") or False,
     )
 
 

@@ -79,7 +79,7 @@ async def watch(
                 await out.run(pump.run())
             except asyncio.CancelledError:
                 if request.connection.server.draining:
-                    out.end()
+                    out.end(pump.farewell())
                 raise
         out.end()
     except watch_output.TooSlow:
@@ -109,10 +109,12 @@ class _Pump:
         self._bookmarks = bookmarks
         self._columns = True
         self._counters = counters
+        self._is_following = False
 
     async def run(self) -> None:
         """Until the deadline, or until the watch fails."""
         await self._initial()
+        self._is_following = True
         watch, matches = self._opened.watch, self._opened.matches
         now = time.monotonic()
         last_write = gather = 0.0
@@ -139,6 +141,13 @@ class _Pump:
             elif self._bookmarks and now >= bookmark_at:
                 await self._out.send([self._rendering.bookmark(watch.revision, False)])
                 bookmark_at = self._next_bookmark(now)
+
+    def farewell(self) -> list[forms.Frame]:
+        """A last bookmark, once ``run`` is cancelled. A server that has just been restarted knows no earlier
+        revision: with one from a minute ago, all clients that go there would have to list again."""
+        if not (self._bookmarks and self._is_following):
+            return []
+        return [self._rendering.bookmark(self._opened.watch.revision, False)]
 
     async def _initial(self) -> None:
         initial = self._opened.initial

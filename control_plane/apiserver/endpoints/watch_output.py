@@ -8,6 +8,7 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers/watch.go (HandleHTTP, HandleWS).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Awaitable, Sequence
 from typing import Protocol
@@ -30,8 +31,8 @@ class Output(Protocol):
     async def send(self, frames: Sequence[forms.Frame]) -> None:
         """Raises TooSlow, or Disconnected."""
 
-    def end(self) -> None:
-        """The watch is over in good order."""
+    def end(self, last: Sequence[forms.Frame] = ()) -> None:
+        """The watch is over in good order; ``last`` goes with the end where it can."""
 
     async def run(self, pump: Awaitable[None]) -> None:
         """Runs what sends, as long as the client is there."""
@@ -53,7 +54,9 @@ class ChunkedOutput:
                 self._stream.abort()
                 raise TooSlow("the client does not read its watch") from error
 
-    def end(self) -> None:
+    def end(self, last: Sequence[forms.Frame] = ()) -> None:
+        with contextlib.suppress(http.Disconnected):
+            self._stream.put(list(itertools.chain.from_iterable(last)))
         self._stream.end()
 
     async def run(self, pump: Awaitable[None]) -> None:
@@ -77,7 +80,7 @@ class WebSocketOutput:
         except TimeoutError as error:
             raise TooSlow("the client does not read its watch") from error
 
-    def end(self) -> None:
+    def end(self, last: Sequence[forms.Frame] = ()) -> None:
         """``run`` has said goodbye."""
 
     async def run(self, pump: Awaitable[None]) -> None:

@@ -47,6 +47,8 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     send_initial_events: bool | None = None
     allow_bookmarks: bool = False
     continue_token: str = ""
+    #: Changes by routine may be left out: ``storage.interest.SUBSTANCE``.
+    skip_routine: bool = False
 
 
 class DeleteOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,7 +6,7 @@ Source: k8s.io/apiserver/pkg/registry/generic/registry/store.go, pkg/storage/cac
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from control_plane.api import errors, scheme
 from control_plane.api.errors import StatusError
@@ -15,7 +15,8 @@ from control_plane.apiserver.registry import coding, selection
 from control_plane.apiserver.registry.interface import ListOptions, ListResult, OpenWatch, Reply, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import Page, Store
+from control_plane.apiserver.storage import interest as interests
+from control_plane.apiserver.storage.interface import Entry, Page, Store
 from control_plane.component_base.clock import Clock
 
 
@@ -98,6 +99,7 @@ class ReadingRegistry(coding.BuiltinCoding):
                 self.prefix,
                 namespace,
                 matches=chosen.matches,
+                node=chosen.node,
                 limit=options.limit,
                 start_key=start_key,
                 revision=revision if exact else 0,
@@ -129,14 +131,21 @@ class ReadingRegistry(coding.BuiltinCoding):
             with_initial = revision == 0
         if not options.resource_version:
             await self.store.fresh()
+        interest = chosen.interest
+        if options.skip_routine and interest == interests.EVERYTHING:
+            interest = interests.NO_ROUTINE
         if not with_initial:
-            watch = self.store.watch(self.prefix, namespace, start=revision)
+            watch = self.store.watch(self.prefix, namespace, start=revision, interest=interest)
             return OpenWatch([], watch.revision, False, watch, chosen.matches)
         if revision:
             await self.store.wait_for(revision)
         # Nothing is awaited between these two: the watch goes on exactly where the snapshot ends.
-        watch = self.store.watch(self.prefix, namespace)
-        entries = self.store.scan(self.prefix, namespace)
+        watch = self.store.watch(self.prefix, namespace, interest=interest)
+        entries: Sequence[Entry]
+        if chosen.name is not None and self._addressable(namespace):
+            entries = self._one(namespace, chosen).entries
+        else:
+            entries = self.store.scan(self.prefix, namespace, chosen.node)
         matches = chosen.matches
         initial = [entry for entry in entries if matches(entry)] if matches else list(entries)
         bookmark = options.send_initial_events is True and options.allow_bookmarks

@@ -20,7 +20,9 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry import strategy as strategies
 from control_plane.apiserver.registry.interface import ListOptions, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
-from control_plane.apiserver.storage.interface import Entry
+from control_plane.apiserver.storage import interest as interests
+from control_plane.apiserver.storage.interest import Property
+from control_plane.apiserver.storage.interface import Entry, Interest
 
 EXACT = "Exact"
 NOT_OLDER_THAN = "NotOlderThan"
@@ -137,12 +139,13 @@ def revision_problem(text: str) -> str:
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """Parsed selectors; ``matches`` is None when everything is selected. ``name`` is set when a field
-    selector asks for one name."""
+    """Parsed selectors; ``matches`` is None when everything is selected. ``name`` and ``node`` are set when
+    a field selector asks for one."""
 
     matches: Callable[[Entry], bool] | None
     name: str | None = None
-    namespace: str | None = None
+    node: str = ""
+    interest: Interest = interests.EVERYTHING
 
 
 _EVERYTHING = Selection(None)
@@ -161,16 +164,29 @@ def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
     if problem:
         raise errors.bad_request(problem)
     name = fields.exact_match("metadata.name")
-    namespace = fields.exact_match("metadata.namespace")
+    node = fields.exact_match(interests.NODE_NAME) or ""
     if labels.empty and fields.empty:
         return _EVERYTHING
+    interest = _interest(name, node, labels)
     if fields.empty:
         match_labels = labels.matches
-        return Selection(lambda entry: match_labels(entry.labels))
+        return Selection(lambda entry: match_labels(entry.labels), interest=interest)
     match_fields = _field_matcher(fields)
     if labels.empty:
-        return Selection(match_fields, name, namespace)
-    return Selection(lambda entry: match_fields(entry) and labels.matches(entry.labels), name, namespace)
+        return Selection(match_fields, name, node, interest)
+    return Selection(lambda entry: match_fields(entry) and labels.matches(entry.labels), name, node, interest)
+
+
+def _interest(name: str | None, node: str, labels: selectors.LabelSelector) -> Interest:
+    """The condition that the fewest objects meet, as far as can be told."""
+    if name is not None:
+        return Interest(Property("name"), name)
+    if node:
+        return Interest(Property("field", interests.NODE_NAME), node)
+    for requirement in labels.requirements:
+        if (value := labels.exact_match(requirement.key)) is not None:
+            return Interest(Property("label", requirement.key), value)
+    return interests.EVERYTHING
 
 
 def _field_matcher(fields: selectors.FieldSelector) -> Callable[[Entry], bool]:

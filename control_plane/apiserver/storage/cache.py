@@ -19,6 +19,7 @@ from itertools import chain
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import value
+from control_plane.apiserver.storage.interest import NODE_NAME
 from control_plane.apiserver.storage.interface import Attributes, Entry, Event, Normalize
 
 ROOT = "/registry/"
@@ -90,6 +91,8 @@ class ResourceCache:
         self.unreadable: dict[str, str] = {}
         self._buckets: dict[str, Bucket] = {}
         self._order: list[str] | None = None
+        #: Entries that name a node: by that, then by key.
+        self._by_node: dict[str, dict[str, Entry]] = {}
 
     # -- keys and entries
 
@@ -159,7 +162,18 @@ class ResourceCache:
         previous = bucket.put(entry)
         if previous is None:
             self.count += 1
+        node = entry.fields.get(NODE_NAME)
+        if previous is not None and previous.fields.get(NODE_NAME) != node:
+            self._leave_node(previous)
+        if node:
+            self._by_node.setdefault(node, {})[entry.key] = entry
         return previous
+
+    def _leave_node(self, entry: Entry) -> None:
+        if node := entry.fields.get(NODE_NAME):
+            del self._by_node[node][entry.key]
+            if not self._by_node[node]:
+                del self._by_node[node]
 
     def _forget_at_rest(self, key: str, revision: int) -> None:
         known = self.at_rest.get(key)
@@ -173,6 +187,7 @@ class ResourceCache:
         previous = bucket.remove(name) if bucket else None
         if previous is not None:
             self.count -= 1
+            self._leave_node(previous)
             if bucket and not bucket.names:
                 del self._buckets[namespace]
                 self._order = None
@@ -204,19 +219,20 @@ class ResourceCache:
             self._order = sorted(self._buckets, key=lambda namespace: f"{namespace}/")
         return self._order
 
-    def scan(self, namespace: str = "") -> list[Entry]:
-        """All entries (of one namespace) in key order; the list is the caller's."""
+    def scan(self, namespace: str = "", node: str = "") -> list[Entry]:
+        """All entries (of one namespace, of one node) in key order; the list is the caller's."""
+        if node:
+            own = self._by_node.get(node, {}).values()
+            return sorted((entry for entry in own if namespace in ("", entry.namespace)), key=_key)
         if namespace or not self.namespaced:
             bucket = self._buckets.get(namespace)
             return bucket.entries.copy() if bucket else []
         return list(chain.from_iterable(self._buckets[name].entries for name in self.namespaces()))
 
-    def scan_from(self, namespace: str, start_key: str) -> list[Entry]:
+    def scan_from(self, namespace: str, start_key: str, node: str = "") -> list[Entry]:
         """Like ``scan``, from ``start_key`` (inclusive) on."""
-        if not start_key:
-            return self.scan(namespace)
-        entries = self.scan(namespace)
-        return entries[bisect_left(entries, start_key, key=_key) :]
+        entries = self.scan(namespace, node)
+        return entries[bisect_left(entries, start_key, key=_key) :] if start_key else entries
 
     def scan_at(self, namespace: str, start_key: str, revision: int) -> list[Entry] | None:
         """The entries as they were at ``revision``; ``None`` if the history does not reach back so far."""

@@ -13,7 +13,7 @@ Source: k8s.io/apiserver/pkg/storage (interfaces.go, cacher, etcd3), KEP-2340 (c
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal, Protocol
 
 import msgspec
@@ -164,6 +164,19 @@ class Event(msgspec.Struct, frozen=True):
     forms: dict[object, bytes] = msgspec.field(default_factory=dict)
 
 
+class Index(Protocol):
+    """A way to sort changes; equal ones are equal and hash alike. ``interest.py`` has them."""
+
+    def values(self, event: Event) -> Collection[str]: ...
+
+
+class Interest(msgspec.Struct, frozen=True):
+    """The changes for which ``index`` gives ``value``: at least those that a watch's selectors let pass."""
+
+    index: Index
+    value: str = ""
+
+
 class Page(msgspec.Struct, frozen=True):
     """A list result in key order. ``next_key`` is where to go on ("" at the end); ``remaining`` counts the
     objects after it, ``None`` if a filter makes that unknown."""
@@ -255,8 +268,9 @@ class Store(Protocol):
     def peek(self, prefix: str, namespace: str, name: str) -> Entry | None:
         """From the cache as it is. Synchronous."""
 
-    def scan(self, prefix: str, namespace: str = "") -> Sequence[Entry]:
-        """All entries of the cache as it is, in key order. Synchronous."""
+    def scan(self, prefix: str, namespace: str = "", node: str = "") -> Sequence[Entry]:
+        """All entries of the cache as it is, or those whose ``spec.nodeName`` is ``node``, in key order.
+        Synchronous."""
 
     def count(self, prefix: str) -> int: ...
 
@@ -269,13 +283,15 @@ class Store(Protocol):
         namespace: str = "",
         *,
         matches: Filter | None = None,
+        node: str = "",
         limit: int = 0,
         start_key: str = "",
         revision: int = 0,
         exact: bool = False,
     ) -> Page:
         """From the cache as it is (call ``fresh``/``wait_for`` first), or, with ``exact``, at just that
-        revision (answered from the backend when the cache has moved on).
+        revision (answered from the backend when the cache has moved on). ``node``: the ``spec.nodeName`` that
+        ``matches`` asks for, by which entries are found sooner.
 
         Raises:
             StatusError: 410 when an exact revision is compacted.
@@ -306,8 +322,10 @@ class Store(Protocol):
         """Removes it now; returns the last state with the deletion's revision. Raises ``KeyError`` if
         missing."""
 
-    def watch(self, prefix: str, namespace: str = "", *, start: int = 0) -> Watch:
-        """Changes after revision ``start`` (0: from the cache's present revision).
+    def watch(
+        self, prefix: str, namespace: str = "", *, start: int = 0, interest: Interest | None = None
+    ) -> Watch:
+        """Changes after revision ``start`` (0: from the cache's present revision); all, or those of interest.
 
         Raises:
             StatusError: 410 Expired, "too old resource version: <start> (<oldest>)".

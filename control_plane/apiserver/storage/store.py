@@ -14,6 +14,7 @@ from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import compaction, value
 from control_plane.apiserver.storage.freshness import Freshness
+from control_plane.apiserver.storage.interest import EVERYTHING
 from control_plane.apiserver.storage.interface import (
     Attributes,
     Backend,
@@ -21,6 +22,7 @@ from control_plane.apiserver.storage.interface import (
     Entry,
     Event,
     Filter,
+    Interest,
     KeyExists,
     KeyValue,
     Normalize,
@@ -109,8 +111,8 @@ class CachedStore:
     def peek(self, prefix: str, namespace: str, name: str) -> Entry | None:
         return self._resource(prefix).get(namespace, name)
 
-    def scan(self, prefix: str, namespace: str = "") -> Sequence[Entry]:
-        return self._resource(prefix).scan(namespace)
+    def scan(self, prefix: str, namespace: str = "", node: str = "") -> Sequence[Entry]:
+        return self._resource(prefix).scan(namespace, node)
 
     def count(self, prefix: str) -> int:
         return self._resource(prefix).count
@@ -133,6 +135,7 @@ class CachedStore:
         namespace: str = "",
         *,
         matches: Filter | None = None,
+        node: str = "",
         limit: int = 0,
         start_key: str = "",
         revision: int = 0,
@@ -142,7 +145,7 @@ class CachedStore:
         if resource.unreadable and (reason := resource.unreadable_reason(namespace)):
             raise errors.internal(f"the value at {reason}")
         if not (exact and revision):
-            return paginate(resource.scan_from(namespace, start_key), self.revision, matches, limit)
+            return paginate(resource.scan_from(namespace, start_key, node), self.revision, matches, limit)
         await self.wait_for(revision)
         entries = resource.scan_at(namespace, start_key, revision)
         if entries is not None:
@@ -372,14 +375,16 @@ class CachedStore:
 
     # -- followers
 
-    def watch(self, prefix: str, namespace: str = "", *, start: int = 0) -> Watch:
+    def watch(
+        self, prefix: str, namespace: str = "", *, start: int = 0, interest: Interest | None = None
+    ) -> Watch:
         resource = self._resource(prefix)
         start = start or self.revision
         if start < resource.floor:
             raise errors.resource_expired(f"too old resource version: {start} ({resource.floor})")
         gate = self._replica.gate
         backlog = resource.since(start, namespace)
-        return resource.fanout.open(namespace, backlog, start, lambda: gate.revision)
+        return resource.fanout.open(namespace, backlog, start, lambda: gate.revision, interest or EVERYTHING)
 
     def subscribe(self, prefix: str, callback: Callable[[Event], None]) -> Callable[[], None]:
         return self._replica.subscribe(prefix, callback)

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from control_plane.api import errors
-from control_plane.apiserver.storage.interface import Event, WatchEnded
+from control_plane.apiserver.storage.interest import EVERYTHING
+from control_plane.apiserver.storage.interface import Event, Index, Interest, WatchEnded
 
 MAX_QUEUE = 10_000
 
@@ -27,17 +29,15 @@ class FellBehind(errors.StatusError):
 class CacheWatch:
     """Implements ``interface.Watch``; made by ``Fanout.open``."""
 
-    __slots__ = ("_close", "_closed", "_delivered", "_ended", "_queue", "_revision", "_waiter", "namespace")
+    __slots__ = ("_close", "_closed", "_delivered", "_ended", "_queue", "_revision", "_waiter")
 
     def __init__(
         self,
-        namespace: str,
         backlog: list[Event],
         start: int,
         revision: Callable[[], int],
         close: Callable[[CacheWatch], None],
     ) -> None:
-        self.namespace = namespace
         self._queue = backlog
         self._delivered = start
         self._revision = revision
@@ -112,54 +112,63 @@ def _resolve(waiter: asyncio.Future[bool], happened: bool) -> None:
 
 
 class Fanout:
-    """The watches of one resource, found by namespace ("" watches all)."""
+    """The watches of one resource, found by what they are interested in, then by namespace ("": all)."""
 
     def __init__(self) -> None:
-        self._watches: dict[str, dict[CacheWatch, None]] = {}
+        self._watches: dict[Index, dict[tuple[str, str], dict[CacheWatch, None]]] = {}
 
     def open(
-        self, namespace: str, backlog: list[Event], start: int, revision: Callable[[], int]
+        self,
+        namespace: str,
+        backlog: list[Event],
+        start: int,
+        revision: Callable[[], int],
+        interest: Interest = EVERYTHING,
     ) -> CacheWatch:
-        watch = CacheWatch(namespace, backlog, start, revision, self._remove)
-        self._watches.setdefault(namespace, {})[watch] = None
+        index, place = interest.index, (interest.value, namespace)
+        backlog = [event for event in backlog if interest.value in index.values(event)]
+        watch = CacheWatch(backlog, start, revision, partial(self._remove, index, place))
+        self._watches.setdefault(index, {}).setdefault(place, {})[watch] = None
         return watch
 
-    def _remove(self, watch: CacheWatch) -> None:
-        watches = self._watches.get(watch.namespace)
+    def _remove(self, index: Index, place: tuple[str, str], watch: CacheWatch) -> None:
+        places = self._watches.get(index, {})
+        watches = places.get(place)
         if watches is not None:
             watches.pop(watch, None)
             if not watches:
-                del self._watches[watch.namespace]
+                del places[place]
+                if not places:
+                    del self._watches[index]
 
     def publish(self, events: list[Event]) -> None:
         """``events`` are in order and all of this resource."""
-        if not self._watches:
-            return
-        self._tell("", events)
-        if len(self._watches) > (1 if "" in self._watches else 0):
-            groups: dict[str, list[Event]] = {}
+        for index, places in list(self._watches.items()):
+            told: dict[tuple[str, str], list[Event]] = {}
             for event in events:
-                groups.setdefault(event.entry.namespace, []).append(event)
-            groups.pop("", None)
-            for namespace, group in groups.items():
-                self._tell(namespace, group)
-
-    def _tell(self, namespace: str, events: list[Event]) -> None:
-        for watch in [watch for watch in self._watches.get(namespace, ()) if not watch.add(events)]:
-            self._remove(watch)
+                namespace = event.entry.namespace
+                for value in index.values(event):
+                    if (place := (value, "")) in places:
+                        told.setdefault(place, []).append(event)
+                    if namespace and (place := (value, namespace)) in places:
+                        told.setdefault(place, []).append(event)
+            for place, group in told.items():
+                for watch in [watch for watch in places[place] if not watch.add(group)]:
+                    self._remove(index, place, watch)
 
     def end_all(self, message: str = REBUILT) -> None:
-        for watches in list(self._watches.values()):
-            for watch in watches:
-                watch.end(errors.resource_expired(message))
+        for watch in self._all():
+            watch.end(errors.resource_expired(message))
         self._watches.clear()
 
     def end_quietly(self) -> None:
         """Without an error: clients look again what there is."""
-        for watches in list(self._watches.values()):
-            for watch in watches:
-                watch.end(WatchEnded())
+        for watch in self._all():
+            watch.end(WatchEnded())
         self._watches.clear()
 
+    def _all(self) -> list[CacheWatch]:
+        return [watch for places in self._watches.values() for some in places.values() for watch in some]
+
     def __len__(self) -> int:
-        return sum(map(len, self._watches.values()))
+        return len(self._all())

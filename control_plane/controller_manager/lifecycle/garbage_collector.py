@@ -35,8 +35,9 @@ from control_plane.controller_manager.pods import without_owner
 
 log = logging.getLogger(__name__)
 
-_ALL: tuple[dict[str, str], ...] = ({},)
-_LEASES = ({"namespace": LEASE_NAMESPACE}, {"field_selector": f"metadata.namespace!={LEASE_NAMESPACE}"})
+#: Namespace and field selector of each informer of a resource.
+_ALL = (("", ""),)
+_LEASES = ((LEASE_NAMESPACE, ""), ("", f"metadata.namespace!={LEASE_NAMESPACE}"))
 _DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
 #: Seconds: how often what is served is looked up, how soon after a definition changes, and how long the
 #: first copies of custom resources are waited for.
@@ -78,8 +79,10 @@ class GarbageCollector:
         for resource in collected_resources():
             # The nodes' leases change all the time, and are followed already by who watches over nodes.
             parts = _LEASES if resource == LEASES else _ALL
-            for part in parts:
-                informer = context.informers.informer(resource, transform=metadata_only, **part)
+            for namespace, fields in parts:
+                informer = context.informers.informer(
+                    resource, namespace=namespace, field_selector=fields, transform=metadata_only
+                )
                 self._follow(informer)
                 self._informers.append(informer)
             if (resource.group, resource.resource) == _DEFINITIONS:

@@ -21,11 +21,12 @@ from prometheus_client import Histogram
 
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NETWORK_POLICIES, NODES, PODS
+from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NETWORK_POLICIES, PODS
 from control_plane.client.informer import Informer, Lister, SharedInformerFactory
 from control_plane.component_base import command, nftables
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.nft_watch import TableWatch
+from control_plane.network import neighbours
 from control_plane.network.policy import families as ip
 from control_plane.network.policy import pods as members
 from control_plane.network.policy.families import Family
@@ -67,7 +68,7 @@ class Enforcer:
         self._in_force = in_force
         self._node_name = node_name
         self._clock = clock
-        self._nodes = informers.informer(NODES)
+        self._nodes = neighbours.informer(informers)
         self._policies = informers.informer(NETWORK_POLICIES)
         self._dns = informers.informer(
             ENDPOINT_SLICES, namespace=DNS_NAMESPACE, label_selector=f"{SERVICE_NAME}={DNS_SERVICE}"

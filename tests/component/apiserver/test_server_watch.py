@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.component.apiserver.running_server import Client, Launcher, RunningServer
+from tests.component.apiserver.running_server import Client, Launcher, RunningServer, pod
 
 TABLE = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io"}
 PARTIAL = {"Accept": "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io"}
@@ -112,3 +112,50 @@ def test_watches_end_in_good_order_when_the_server_stops(launch: Launcher) -> No
         server.process.send_signal(signal.SIGTERM)
         response.read()  # raises IncompleteRead if the stream is merely cut off
     assert server.process.wait(60) == 0
+
+
+def test_a_server_that_stops_tells_its_watches_the_newest_revision(launch: Launcher) -> None:
+    server = launch()
+    with server.admin.open("GET", "/api/v1/nodes?watch=true&allowWatchBookmarks=true") as response:
+        made = server.admin.post("/api/v1/namespaces", {"metadata": {"name": "elsewhere"}}).json
+        server.process.send_signal(signal.SIGTERM)
+        last = following(response)
+        assert response.read() == b""
+    assert last["type"] == "BOOKMARK"
+    assert int(last["object"]["metadata"]["resourceVersion"]) >= int(made["metadata"]["resourceVersion"])
+
+
+def test_heartbeats_of_nodes_are_left_out_for_who_asks(launch: Launcher) -> None:
+    admin = launch().admin
+    ready = {"type": "Ready", "status": "True", "lastHeartbeatTime": "2030-01-01T00:00:00Z"}
+    admin.post("/api/v1/nodes", {"metadata": {"name": "w1"}, "status": {"conditions": [ready]}})
+    with admin.open("GET", "/api/v1/nodes?watch=true&skipRoutineUpdates=true") as response:
+        assert following(response)["type"] == "ADDED"
+        for change in ({"lastHeartbeatTime": "2030-01-01T00:05:00Z"}, {"status": "False"}):
+            last = admin.merge_patch("/api/v1/nodes/w1/status", {"status": {"conditions": [ready | change]}})
+        assert following(response)["object"] == last.json
+    assert admin.get("/api/v1/nodes?fieldSelector=substance%3Dx").status == 400
+
+
+def test_a_node_lists_and_watches_its_own_pods(admin: Client, namespace: str) -> None:
+    path, own = f"/api/v1/namespaces/{namespace}/pods", f"fieldSelector=spec.nodeName%3D{namespace}"
+    admin.post(f"/api/v1/namespaces/{namespace}/serviceaccounts", {"metadata": {"name": "default"}})
+    for name in "cab":
+        assert admin.post(path, pod(name)).status == 201
+
+    def bind(name: str, node: str) -> None:
+        binding = {"metadata": {"name": name}, "target": {"name": node}}
+        assert admin.post(f"{path}/{name}/binding", binding).status == 201
+
+    bind("c", namespace)
+    with admin.open("GET", f"/api/v1/pods?watch=true&{own}") as response:
+        bind("b", "another")
+        bind("a", namespace)
+        told = [following(response) for _ in range(2)]
+    assert [(one["type"], one["object"]["metadata"]["name"]) for one in told] == [
+        ("ADDED", "c"),
+        ("ADDED", "a"),
+    ]
+    first = admin.get(f"/api/v1/pods?{own}&limit=1").json
+    second = admin.get(f"/api/v1/pods?{own}&limit=1&continue={first['metadata']['continue']}").json
+    assert [one["metadata"]["name"] for one in first["items"] + second["items"]] == ["a", "c"]

@@ -5,7 +5,10 @@ Source: kubernetes/kubernetes pkg/registry/core/*/strategy.go.
 
 from __future__ import annotations
 
+import hashlib
 from datetime import UTC, datetime
+
+import msgspec
 
 from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object
@@ -14,6 +17,7 @@ from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.validation import core as validation
 from control_plane.apiserver.registry.validation import events, persistent_volumes, quotas, workloads
 from control_plane.apiserver.request import RequestContext
+from control_plane.apiserver.storage import interest
 
 _NOT_SUPPORTED = "field label not supported: {}"
 
@@ -111,7 +115,22 @@ def node_status(context: RequestContext, new: Object, old: Object) -> None:
 
 
 def node_fields(obj: Object) -> dict[str, str]:
-    return {"spec.unschedulable": "true" if (obj.get("spec") or {}).get("unschedulable") else "false"}
+    unschedulable = "true" if (obj.get("spec") or {}).get("unschedulable") else "false"
+    return {"spec.unschedulable": unschedulable, interest.SUBSTANCE: _node_substance(obj)}
+
+
+def _node_substance(node: Object) -> str:
+    """A digest of all but routine: heartbeats, which images and volumes it has, how long it may cache."""
+    metadata = _but(node.get("metadata"), "resourceVersion", "managedFields")
+    metadata["annotations"] = _but(metadata.get("annotations"), "node.alpha.kubernetes.io/ttl")
+    status = _but(node.get("status"), "images", "volumesInUse", "volumesAttached")
+    status["conditions"] = [_but(one, "lastHeartbeatTime") for one in status.get("conditions") or ()]
+    text = msgspec.json.encode((metadata, node.get("spec"), status), order="sorted")
+    return hashlib.blake2b(text, digest_size=16).hexdigest()
+
+
+def _but(part: Object | None, *fields: str) -> Object:
+    return {key: value for key, value in (part or {}).items() if key not in fields}
 
 
 # ---- events

@@ -50,7 +50,7 @@ class Output:
         if len(self.frames) < count:
             await asyncio.wait_for(self._wanted[1].wait(), 10)
 
-    def end(self) -> None: ...
+    def end(self, last: Sequence[forms.Frame] = ()) -> None: ...
 
 
 def pump(fanout: storage_watch.Fanout, out: Output) -> asyncio.Task[None]:
