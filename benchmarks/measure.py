@@ -80,7 +80,7 @@ def spread(seconds: Iterable[float], *, unit: str = "s") -> dict[str, float]:
     }
 
 
-def cpu_seconds(pid: int) -> float:
+def cpu_seconds(pid: int, *, children: bool = True) -> float:
     """CPU a process and its children that still run have used."""
     total = 0.0
     for entry in Path("/proc").iterdir():
@@ -90,12 +90,12 @@ def cpu_seconds(pid: int) -> float:
             fields = (entry / "stat").read_text().rsplit(")", 1)[1].split()
         except OSError:  # the process ended meanwhile
             continue
-        if int(entry.name) == pid or int(fields[1]) == pid:
+        if int(entry.name) == pid or (children and int(fields[1]) == pid):
             total += (int(fields[11]) + int(fields[12])) / TICK
     return total
 
 
-def memory_mib(pid: int) -> float:
+def memory_mib(pid: int, *, children: bool = True) -> float:
     """Resident memory of a process and its children."""
     total = 0
     for entry in Path("/proc").iterdir():
@@ -103,7 +103,7 @@ def memory_mib(pid: int) -> float:
             continue
         try:
             parent = int((entry / "stat").read_text().rsplit(")", 1)[1].split()[1])
-            if int(entry.name) == pid or parent == pid:
+            if int(entry.name) == pid or (children and parent == pid):
                 total += int((entry / "statm").read_text().split()[1]) * PAGE
         except OSError:
             continue

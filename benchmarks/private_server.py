@@ -62,6 +62,18 @@ def running(
         yield server, pids
 
 
+@contextlib.contextmanager
+def twin(server: RunningServer) -> Iterator[None]:
+    """One more server like it starts, which needs ``--permit-port-sharing``: either gets new connections."""
+    with (server.folder / "twin.log").open("wb") as log:
+        process = subprocess.Popen(server.process.args, stdout=log, stderr=log, cwd=measure.ROOT)
+    try:
+        yield
+    finally:
+        process.kill()
+        process.wait()
+
+
 def _etcd(folder: Path, authority: Authority) -> tuple[subprocess.Popen[bytes], dict[str, str]]:
     """Start one etcd member with TLS; return it and the API server's flags for it."""
     program = shutil.which("etcd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/bin")

@@ -1,15 +1,21 @@
-"""How many nodes one control plane carries, and what each more of them costs.
+"""How many nodes one control plane carries, what each more of them costs, and what a lost server does.
 
-    python benchmarks/scale.py [--nodes 100 1000] [--pods 10] [--rate 30] [--seconds 60] [--http1]
+    python benchmarks/scale.py [--nodes 100 1000] [--pods 10] [--rate 30] [--seconds 60]
 
-A private API server with etcd, the controller manager and the scheduler run beside simulated nodes. Each
-node renews its lease every ten seconds, brings its pods on, and keeps the watches of our kubelet,
-kube-proxy and kube-network, whose events are counted and thrown away; `--http1`: a connection for each
-watch. For each number of nodes, printed are: the time until all are there; what every process takes while
-nothing happens, in percent of a core and MiB; `--pods` pods a node, created at once; then `--rate` pods a
-second that come, and as many that go, for `--seconds`. Latencies are the API server's own, of all requests
-but watches, as upstream measures its promise (p99 below a second), and a pod's from its creation until it
-is Running. All of it shares the machine; `watches_lost` must be 0.
+For each number of nodes a new API server with etcd, the controller manager and the scheduler run beside
+simulated nodes. Each node renews its lease every ten seconds, reports every five minutes, brings its pods on,
+and keeps the watches of kubelet, kube-proxy, kube-network and node-storage (`node_agents.py`). Printed are:
+
+  joined     the time until all nodes are there and watch
+  at once    `--pods` pods a node are created, until all run
+  pods/s     `--rate` pods a second come and as many go, for `--seconds`: a pod's time from its creation until
+             it is Running, and the API server's own p99 of all requests but watches, as upstream measures it
+  idle       nothing happens but a second API server's start
+  fail-over  the first server is killed: the time until the second has all watches and has renewed all leases,
+             and the longest that a request of somebody else took meanwhile
+
+Processes are given in percent of a core and MiB; `nodes` is this one. All of it shares the machine. `lists`
+counts watches that had to list again, `not_ready` nodes that were taken for dead: both must be 0.
 """
 
 from __future__ import annotations
@@ -17,25 +23,29 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import gc
 import itertools
 import math
+import os
 import re
 import resource
+import signal
 import tempfile
 import time
 from collections import Counter, deque
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import measure
+import node_agents
 import private_server
 import uvloop
 
 from control_plane.api import meta, resources
-from control_plane.client import config, informer, rest, streams
+from control_plane.client import config, informer, rest
 from control_plane.component_base.clock import RealClock
-from control_plane.http11.client import Pool
+from control_plane.kubelet.node import lease
 from control_plane.simulation import fleet, nodes
 
 if TYPE_CHECKING:
@@ -43,164 +53,158 @@ if TYPE_CHECKING:
 
 _POD_NETWORK = "10.128.0.0/9"
 _AT_ONCE = 16
-_SETTLE_SECONDS = 10.0
-_PATIENCE = 300.0
+#: Nodes that join before it is asked whether they watch.
+_WAVE = 100
+#: Seconds in which every watch gets a bookmark, and with it a revision that a new server knows.
+_BOOKMARKED = 80.0
+_PATIENCE = 600.0
+#: Nothing here would start them again.
+_ALONE = "--leader-elect=false"
 _DURATION = re.compile(r"apiserver_request_duration_seconds_bucket\{(.*?)\} (\S+)")
-#: By component; what it watches of its own node has the node's name in it.
-WATCHES = {
-    "kubelet": (
-        "/api/v1/pods?fieldSelector=spec.nodeName%3D{node}",
-        "/api/v1/nodes?fieldSelector=metadata.name%3D{node}",
-        "/api/v1/services?",
-        "/apis/node.k8s.io/v1/runtimeclasses?",
-        "/apis/storage.k8s.io/v1/csidrivers?",
-        "/api/v1/namespaces/default/configmaps?fieldSelector=metadata.name%3Dkube-root-ca.crt",
-    ),
-    "kube-proxy": (
-        "/api/v1/services?",
-        "/apis/discovery.k8s.io/v1/endpointslices?",
-        "/api/v1/nodes?fieldSelector=metadata.name%3D{node}",
-    ),
-    "kube-network": (
-        "/api/v1/nodes?",
-        "/apis/networking.k8s.io/v1/networkpolicies?",
-        "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices?",
-    ),
-}
+_WATCHING = re.compile(r'apiserver_longrunning_requests\{.*verb="WATCH".*\} (\S+)')
 
 
-class Agents:
-    """The watches of all nodes' components."""
-
-    def __init__(self, settings: config.ClientConfig, http1: bool) -> None:
-        self._settings = settings
-        self._http1 = http1
-        self._tls = settings.ssl_context()
-        self._offering = settings.ssl_context()
-        self._tasks: list[asyncio.Task[None]] = []
-        self.lost = 0
-        self.events = 0
-
-    async def join(self, name: str, version: str) -> None:
-        """Open the watches of one node."""
-        host, _, port = self._settings.server.removeprefix("https://").rpartition(":")
-        for paths in WATCHES.values():
-            pool = Pool(host, int(port), self._tls)
-            assert self._offering is not None
-            shared = streams.Streams(pool, self._offering)
-            for path in paths:
-                target = (
-                    f"{path.format(node=name)}&watch=1&allowWatchBookmarks=true"
-                    f"&resourceVersion={version}&timeoutSeconds=3600"
-                )
-                opened = asyncio.Event()
-                task = asyncio.create_task(self._watch(pool, shared, target, opened))
-                self._tasks.append(task)
-                await opened.wait()
-
-    async def _watch(self, pool: Pool, shared: streams.Streams, target: str, opened: asyncio.Event) -> None:
-        with contextlib.suppress(OSError):
-            async with contextlib.AsyncExitStack() as stack:
-                if self._http1:
-                    answer: Any = await stack.enter_async_context(pool.exchange("GET", target, ()))
-                else:
-                    answer = await shared.get(target, ())
-                    stack.callback(answer.cancel)
-                assert answer.status == 200
-                opened.set()
-                async for chunk in answer.chunks():
-                    self.events += chunk.count(b"\n")
-        self.lost += 1
-        opened.set()
+class _Over(Exception):
+    """Ends the tasks of all nodes."""
 
 
 class Scale:
-    """One control plane and its growing number of nodes."""
+    """One control plane and its nodes."""
 
     def __init__(
-        self, server: RunningServer, pids: dict[str, int], options: argparse.Namespace, client: rest.Client
+        self,
+        server: RunningServer,
+        pids: dict[str, int],
+        count: int,
+        options: argparse.Namespace,
+        report: measure.Report,
     ) -> None:
-        self.pids, self.options, self.client = pids, options, client
-        self.report = measure.Report(options.out)
-        self.agents = Agents(config.load_kubeconfig(str(server.kubeconfig("agents"))), options.http1)
+        self.server, self.count, self.options, self.report = server, count, options, report
+        self.pids = {**pids, "nodes": os.getpid()}
+        self.client = rest.Client(config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters"))))
+        self.agents = node_agents.Agents(server, share=options.share)
         clock = RealClock()
-        self.informers = informer.SharedInformerFactory(client, clock)
-        self.fleet = fleet.Fleet(client, self.informers, clock, lease_seconds=40)
+        self.informers = informer.SharedInformerFactory(self.client, clock)
+        self.fleet = fleet.Fleet(
+            self.client, self.informers, clock, lease_seconds=40, client_of=self.agents.kubelet
+        )
         self.nodes = self.informers.informer(resources.NODES)
-        self.pods = self.informers.informer(resources.PODS)
-        self.pods.add_handler(on_update=self._look)
+        self.nodes.add_handler(on_update=self._look_at_node)
+        self.informers.informer(resources.PODS).add_handler(on_update=self._look_at_pod)
+        self.not_ready: set[str] = set()
         self.created: dict[str, float] = {}
         self.started: list[float] = []
         self.names = (f"p{number}" for number in itertools.count())
         self.there: deque[str] = deque()
 
-    def _look(self, _: meta.Object, new: meta.Object) -> None:
+    def _look_at_node(self, _: meta.Object, new: meta.Object) -> None:
+        if not meta.is_condition_true(new, "Ready"):
+            self.not_ready.add(meta.name_of(new))
+
+    def _look_at_pod(self, _: meta.Object, new: meta.Object) -> None:
         if new["status"].get("phase") == "Running" and (began := self.created.pop(meta.name_of(new), None)):
             self.started.append(time.monotonic() - began)
 
     async def run(self) -> None:
-        """Measure each number of nodes in turn."""
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self.informers.run()), group.create_task(self.fleet.run())]
-            await self.informers.wait_for_sync()
-            for count in sorted(self.options.nodes):
-                await self._grow(count)
-                await self._idle(count)
-                await self._fill(count)
-                await self._churn(count)
-            for task in tasks:
-                task.cancel()
-        self.report.write()
+        """All measurements in turn."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.informers.run())
+                group.create_task(self.fleet.run())
+                await self.informers.wait_for_sync()
+                await self._join(group)
+                if self.options.pods:
+                    await self._fill()
+                    await self._churn()
+                with private_server.twin(self.server):
+                    await self._idle()
+                    await self._fail_over()
+                raise _Over
+        except* _Over:
+            await self.agents.close()
+            await self.client.close()
 
-    async def _grow(self, count: int) -> None:
+    async def _join(self, group: asyncio.TaskGroup) -> None:
         began = time.monotonic()
-        there = len(self.nodes.lister.list())
-        machines = list(nodes.machines_of([nodes.Pool(count=count)]))[there:]
+        machines = list(nodes.machines_of([nodes.Pool(count=self.count)]))
         await self.fleet.register(machines, _POD_NETWORK)
-        await self._until(lambda: len(self.nodes.lister.list()) == count)
-        version = (await self.client.list(resources.NODES, limit=1)).resource_version
-        await self._side_by_side([self.agents.join(one.name, version) for one in machines])
-        self.report.add(f"{count} nodes joined", s=time.monotonic() - began, nodes=len(machines))
+        await self._until(self._are_untainted)
+        others = await self._watching()
+        for first in range(0, self.count, _WAVE):
+            version = (await self.client.list(resources.NODES, limit=1)).resource_version
+            for machine in machines[first : first + _WAVE]:
+                self.agents.join(machine.name, version, group)
+            await self._until_watching(others + self.agents.watches)
+            gc.freeze()  # on a machine of its own, no node would wait for all others' objects to be looked at
+        self.report.add(f"{self.count} nodes joined", s=time.monotonic() - began, watches=self.agents.watches)
 
-    async def _idle(self, count: int) -> None:
-        await asyncio.sleep(_SETTLE_SECONDS)
-        before = self._cpu()
-        await asyncio.sleep(self.options.seconds)
-        self._processes(f"{count} idle nodes", before, self.options.seconds)
+    async def _are_untainted(self) -> bool:
+        found = self.nodes.lister.list()
+        return len(found) == self.count and not any(one["spec"].get("taints") for one in found)
 
-    async def _fill(self, count: int) -> None:
-        missing = count * self.options.pods - len(self.there)
+    async def _fill(self) -> None:
         began = time.monotonic()
-        await self._side_by_side([self._create() for _ in range(missing)])
-        await self._until(lambda: not self.created)
-        self.report.add(f"{missing} pods at once", s=time.monotonic() - began)
+        await _side_by_side([self._create() for _ in range(self.count * self.options.pods)])
+        await self._until(self._all_run)
+        self.report.add(f"{len(self.there)} pods at once", s=time.monotonic() - began)
 
-    async def _churn(self, count: int) -> None:
+    async def _all_run(self) -> bool:
+        return not self.created
+
+    async def _churn(self) -> None:
         self.started.clear()
-        before, buckets, events = self._cpu(), await self._buckets(), self.agents.events
+        buckets, events = await self._buckets(), self.agents.counts["events"]
         began = time.monotonic()
-        async with asyncio.TaskGroup() as group:
-            for turn in range(int(self.options.rate * self.options.seconds)):
-                await asyncio.sleep(max(0.0, began + turn / self.options.rate - time.monotonic()))
-                group.create_task(self._create())
-                group.create_task(self._delete())
-        await self._until(lambda: not self.created)
-        took = time.monotonic() - began
-        self._processes(f"{count} nodes, {self.options.rate:g} pods/s", before, took)
+        with self._processes(f"{self.options.rate:g} pods/s"):
+            async with asyncio.TaskGroup() as group:
+                for turn in range(int(self.options.rate * self.options.seconds)):
+                    await asyncio.sleep(max(0.0, began + turn / self.options.rate - time.monotonic()))
+                    group.create_task(self._create())
+                    group.create_task(self.client.delete(resources.PODS, self.there.popleft(), "default"))
+            await self._until(self._all_run)
         self.report.add(
             "",
             **measure.spread(self.started),
             api_p99_s=quantile(await self._buckets() - buckets, 0.99),
-            events=self.agents.events - events,
-            watches_lost=self.agents.lost,
+            events=self.agents.counts["events"] - events,
+            **self._losses(),
+        )
+
+    async def _idle(self) -> None:
+        with self._processes("idle"):
+            await asyncio.sleep(max(self.options.seconds, _BOOKMARKED))
+        self.report.add("", **self._losses())
+
+    async def _fail_over(self) -> None:
+        self.server.stop(signal.SIGKILL)
+        began, since, longest = time.monotonic(), meta.format_micro_time(RealClock().now()), 0.0
+
+        async def timed(question: Callable[[], Awaitable[bool]]) -> bool:
+            nonlocal longest
+            asked = time.monotonic()
+            answer = await question()
+            longest = max(longest, time.monotonic() - asked)
+            return answer
+
+        async def all_watch() -> bool:
+            return await self._watching() >= self.agents.watches
+
+        async def all_renewed() -> bool:
+            leases = (await self.client.list(resources.LEASES, lease.NAMESPACE)).items
+            return all(one["spec"]["renewTime"] > since for one in leases)
+
+        await self._until(lambda: timed(all_watch))
+        watching = time.monotonic() - began
+        await self._until(all_renewed)
+        renewed = time.monotonic() - began
+        self.report.add(
+            "fail-over", watching_s=watching, renewed_s=renewed, longest_request_s=longest, **self._losses()
         )
 
     async def _create(self) -> None:
         name = next(self.names)
         container = {"name": "c", "image": "x", "resources": {"requests": {"cpu": "10m"}}}
         pod = {
-            "apiVersion": "v1",
-            "kind": "Pod",
             "metadata": {"name": name},
             "spec": {"containers": [container], "terminationGracePeriodSeconds": 1},
         }
@@ -208,45 +212,62 @@ class Scale:
         await self.client.create(resources.PODS, pod, "default")
         self.there.append(name)
 
-    async def _delete(self) -> None:
-        await self.client.delete(resources.PODS, self.there.popleft(), "default")
+    async def _until(self, check: Callable[[], Awaitable[bool]]) -> None:
+        async with asyncio.timeout(_PATIENCE):
+            while True:
+                with contextlib.suppress(rest.Unavailable):
+                    if await check():
+                        return
+                await asyncio.sleep(0.25)
 
-    async def _side_by_side(self, work: list[Coroutine[Any, Any, None]]) -> None:
-        waiting = iter(work)
+    async def _until_watching(self, count: int) -> None:
+        async def enough() -> bool:
+            # Watches end and begin anew all the time.
+            return await self._watching() >= count * 0.995
 
-        async def some() -> None:
-            for one in waiting:
-                await one
-
-        await asyncio.gather(*(some() for _ in range(_AT_ONCE)))
-
-    async def _until(self, check: Any) -> None:
-        deadline = time.monotonic() + _PATIENCE
-        while not check():
-            assert time.monotonic() < deadline, f"{len(self.created)} pods do not run"
-            await asyncio.sleep(0.05)
+        await self._until(enough)
 
     # -- figures
 
-    def _cpu(self) -> dict[str, float]:
-        return {name: measure.cpu_seconds(pid) for name, pid in self.pids.items()}
+    def _losses(self) -> dict[str, int]:
+        return {"lists": self.agents.counts["lists"], "not_ready": len(self.not_ready)}
 
-    def _processes(self, name: str, before: dict[str, float], seconds: float) -> None:
-        now = self._cpu()
-        self.report.add(
-            name,
-            **{f"{one}_cpu": (now[one] - before[one]) / seconds * 100 for one in now},
-            **{f"{one}_mib": measure.memory_mib(pid) for one, pid in self.pids.items()},
-        )
+    @contextlib.contextmanager
+    def _processes(self, name: str) -> Iterator[None]:
+        began = time.monotonic()
+        before = {one: measure.cpu_seconds(pid, children=False) for one, pid in self.pids.items()}
+        yield
+        percent = 100 / (time.monotonic() - began)
+        figures = {}
+        for one, pid in self.pids.items():
+            figures[f"{one}_cpu"] = (measure.cpu_seconds(pid, children=False) - before[one]) * percent
+            figures[f"{one}_mib"] = measure.memory_mib(pid, children=False)
+        self.report.add(name, **figures)
+
+    async def _metrics(self) -> str:
+        return (await self.client.raw("GET", "/metrics")).decode()
+
+    async def _watching(self) -> int:
+        return int(sum(map(float, _WATCHING.findall(await self._metrics()))))
 
     async def _buckets(self) -> Counter[float]:
         """How many requests took at most so long, over all verbs but watches."""
         found: Counter[float] = Counter()
-        for labels, value in _DURATION.findall((await self.client.raw("GET", "/metrics")).decode()):
+        for labels, value in _DURATION.findall(await self._metrics()):
             fields = dict(re.findall(r'(\w+)="(.*?)"', labels))
             if fields["verb"] not in ("WATCH", "CONNECT"):
                 found[float(fields["le"])] += int(float(value))
         return found
+
+
+async def _side_by_side(work: list[Coroutine[Any, Any, None]]) -> None:
+    waiting = iter(work)
+
+    async def some() -> None:
+        for one in waiting:
+            await one
+
+    await asyncio.gather(*(some() for _ in range(_AT_ONCE)))
 
 
 def quantile(buckets: Counter[float], share: float) -> float:
@@ -255,40 +276,48 @@ def quantile(buckets: Counter[float], share: float) -> float:
     return next((end for end in sorted(buckets) if buckets[end] >= total * share), math.nan)
 
 
-def main() -> None:
-    """Start everything, measure, end it."""
-    parser = measure.parser(__doc__)
-    parser.add_argument("--nodes", type=int, nargs="+", default=[100, 1000])
-    parser.add_argument("--pods", type=int, default=10, help="on each node")
-    parser.add_argument("--rate", type=float, default=30, help="pods a second")
-    parser.add_argument("--seconds", type=float, default=60, help="of each measurement")
-    parser.add_argument("--http1", action="store_true", help="a connection for each watch")
-    options: argparse.Namespace = parser.parse_args()
-    options.start, options.workers = "etcd", 0
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+def measure_one(count: int, options: argparse.Namespace, report: measure.Report) -> None:
+    """Start a control plane, measure, end it."""
     from tests.component.controller_manager.manager import Manager
     from tests.component.scheduler.scheduler_bench import Bench
 
     with (
-        private_server.running(options) as (server, pids),
+        private_server.running(options, permit_port_sharing="true") as (server, pids),
         tempfile.TemporaryDirectory(prefix="bench-scale-") as folder,
     ):
         manager, scheduler = Manager(server, Path(folder)), Bench(server, Path(folder))
         try:
-            manager.start("--allocate-node-cidrs=false")
+            manager.start("--allocate-node-cidrs=false", _ALONE)
             assert manager.process is not None
-            pids |= {"controllers": manager.process.pid, "scheduler": scheduler.start().pid}
-
-            async def run() -> None:
-                settings = config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters")))
-                async with rest.Client(settings) as client:
-                    await Scale(server, pids, options, client).run()
-
-            uvloop.run(run())
+            pids |= {"controllers": manager.process.pid, "scheduler": scheduler.start(_ALONE).pid}
+            uvloop.run(Scale(server, pids, count, options, report).run())
         finally:
-            manager.stop()
+            manager.stop(signal.SIGKILL)
+            for process in scheduler.processes:
+                process.kill()
             scheduler.close()
+            gc.unfreeze()
+
+
+def main() -> None:
+    """Each number of nodes in turn."""
+    parser = measure.parser(__doc__, start="etcd", workers=0)
+    parser.add_argument("--nodes", type=int, nargs="+", default=[100, 1000])
+    parser.add_argument("--pods", type=int, default=10, help="on each node; 0: idle nodes alone")
+    parser.add_argument("--rate", type=float, default=30, help="pods a second")
+    parser.add_argument("--seconds", type=float, default=60, help="of each measurement")
+    parser.add_argument("--program", help="another API server's command, upstream's for instance")
+    parser.add_argument("--share", action="store_true", help="three connections a node in the place of five")
+    options: argparse.Namespace = parser.parse_args()
+    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    if (needed := max(options.nodes) * (3 if options.share else 5) + 500) > most:
+        parser.error(f"{needed} open files are needed, {most} allowed: raise `ulimit -Hn`, or use --share")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    gc.set_threshold(20_000, 20, 100)  # as the services have it
+    report = measure.Report(options.out)
+    for count in options.nodes:
+        measure_one(count, options, report)
+    report.write()
 
 
 if __name__ == "__main__":

@@ -37,7 +37,8 @@ _PRESSURE: Final = {"MemoryPressure": False, "DiskPressure": False, "PIDPressure
 class Fleet:
     """``rules``: what pods do. ``port``: where logs and exec are served for all nodes; 0: nowhere.
     ``keeps_pods``: False where others say what becomes of them. ``manages``: which Nodes are simulated, for
-    clusters that have real ones too. ``lease_seconds``: 0 means longer leases the more nodes there are."""
+    clusters that have real ones too. ``lease_seconds``: 0 means longer leases the more nodes there are.
+    ``client_of``: by the name of a node, a client of its own for its lease."""
 
     def __init__(
         self,
@@ -50,7 +51,9 @@ class Fleet:
         keeps_pods: bool = True,
         manages: Callable[[meta.Object], bool] = lambda _: True,
         lease_seconds: int = 0,
+        client_of: Callable[[str], rest.Client] | None = None,
     ) -> None:
+        self._client_of = client_of or (lambda _: client)
         self._lease_seconds = lease_seconds
         self._manages = manages
         self._others: set[str] = set()
@@ -153,7 +156,7 @@ class Fleet:
         usual = min(_LONGEST_LEASE, max(_LEASE_SECONDS, _LEASE_SECONDS * len(self._nodes) // _MANY_NODES))
         seconds = self._lease_seconds or usual
         node.keeper = lease.LeaseKeeper(
-            self._client, self._clock, name, seconds, lambda: meta.uid_of(node.object)
+            self._client_of(name), self._clock, name, seconds, lambda: meta.uid_of(node.object)
         )
         await node.keeper.run()
 

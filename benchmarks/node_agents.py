@@ -1,0 +1,144 @@
+"""What the services of a node ask of the API all day, for `scale.py`: by our own client and informers.
+
+Each service has its own connection, and the kubelet its node's identity. Informers begin at a revision that
+they are given, and keep no more of an object than its name: a thousand nodes' copies would not fit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from control_plane.api import meta, node_storage, resources
+from control_plane.client import config, informer, rest
+
+if TYPE_CHECKING:
+    from tests.component.apiserver.running_server import RunningServer
+
+#: Seconds between two reports of a kubelet that has nothing new to say.
+_STATUS_SECONDS = 300.0
+_GROUP = "bench:agents"
+
+
+def watches_of(node: str) -> dict[str, list[tuple[resources.GroupVersionResource, dict[str, Any]]]]:
+    """By service: resources, and how they are narrowed."""
+    own = {"field_selector": f"metadata.name={node}"}
+    return {
+        "kubelet": [
+            (resources.PODS, {"field_selector": f"spec.nodeName={node}"}),
+            (resources.NODES, own),
+            (resources.SERVICES, {}),
+            (resources.RUNTIME_CLASSES, {}),
+            (resources.CSI_DRIVERS, {}),
+            (
+                resources.CONFIG_MAPS,
+                {"namespace": "default", "field_selector": "metadata.name=kube-root-ca.crt"},
+            ),
+        ],
+        "kube-proxy": [(resources.SERVICES, {}), (resources.ENDPOINT_SLICES, {}), (resources.NODES, own)],
+        "kube-network": [
+            (resources.NODES, {"skip_routine": True}),
+            (resources.NETWORK_POLICIES, {}),
+            (resources.ENDPOINT_SLICES, {"namespace": "kube-system"}),
+        ],
+        "node-storage": [
+            (resources.PERSISTENT_VOLUME_CLAIMS, {}),
+            (resources.PERSISTENT_VOLUMES, {"label_selector": f"{node_storage.NODE_LABEL}={node}"}),
+            (resources.STORAGE_CLASSES, {}),
+        ],
+    }
+
+
+class _Follower(informer.Informer):
+    """Counts what it is told, and how often it had to list again."""
+
+    counts: Counter[str]
+
+    def begin_at(self, version: str, counts: Counter[str]) -> None:
+        self._resource_version, self.counts = version, counts
+
+    async def _list(self) -> None:
+        self.counts["lists"] += 1
+        await super()._list()
+
+    def _apply(self, event_type: str, obj: meta.Object) -> None:
+        self.counts["events"] += event_type != "BOOKMARK"
+        self._resource_version = meta.resource_version_of(obj)
+
+
+def _name_alone(obj: meta.Object) -> meta.Object:
+    return {"metadata": {key: obj["metadata"].get(key, "") for key in ("name", "namespace", "uid")}}
+
+
+class Agents:
+    """The services of all nodes. ``share``: those of a node but the kubelet use one connection."""
+
+    def __init__(self, server: RunningServer, *, share: bool) -> None:
+        self._share = share
+        self._server = server
+        self._kubelets: dict[str, rest.Client] = {}
+        self._others: list[rest.Client] = []
+        self.counts: Counter[str] = Counter()
+        self.watches = 0
+        rbac = "/apis/rbac.authorization.k8s.io/v1"
+        rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]}
+        maps = {**rule, "resources": ["configmaps"]}
+        for name, group, rights in (("agents", _GROUP, rule), ("maps", "system:nodes", maps)):
+            role = {"metadata": {"name": name}, "rules": [rights]}
+            binding = {
+                "metadata": {"name": name},
+                "roleRef": {"kind": "ClusterRole", "name": name},
+                "subjects": [{"kind": "Group", "name": group}],
+            }
+            assert server.admin.post(f"{rbac}/clusterroles", role).status == 201
+            assert server.admin.post(f"{rbac}/clusterrolebindings", binding).status == 201
+
+    def _client(self, user: str, group: str) -> rest.Client:
+        certificate, key = self._server.authority.issue(user, (group,))
+        ca = str(self._server.authority.cafile)
+        return rest.Client(
+            config.ClientConfig(
+                server=self._server.url, ca_file=ca, certificate_file=certificate, key_file=key
+            )
+        )
+
+    def kubelet(self, node: str) -> rest.Client:
+        if node not in self._kubelets:
+            self._kubelets[node] = self._client(f"system:node:{node}", "system:nodes")
+        return self._kubelets[node]
+
+    def join(self, node: str, version: str, group: asyncio.TaskGroup) -> None:
+        """Start the services of one node."""
+        client = kubelet = self.kubelet(node)
+        for service, watches in watches_of(node).items():
+            if service != "kubelet" and (client is kubelet or not self._share):
+                self._others.append(client := self._client(service, _GROUP))
+            for resource, narrowed in watches:
+                follower = _Follower(client, resource, transform=_name_alone, **narrowed)
+                follower.begin_at(version, self.counts)
+                group.create_task(follower.run())
+                self.watches += 1
+        group.create_task(self._report(node))
+
+    async def _report(self, node: str) -> None:
+        await asyncio.sleep(random.uniform(0, _STATUS_SECONDS))
+        while True:
+            ready = {"type": "Ready", "lastHeartbeatTime": meta.format_time(datetime.now(UTC))}
+            try:
+                await self.kubelet(node).patch(
+                    resources.NODES,
+                    node,
+                    {"status": {"conditions": [ready]}},
+                    patch_type=rest.STRATEGIC,
+                    subresource="status",
+                )
+            except rest.Unavailable:
+                self.counts["reports_lost"] += 1
+            await asyncio.sleep(_STATUS_SECONDS)
+
+    async def close(self) -> None:
+        for client in (*self._kubelets.values(), *self._others):
+            await client.close()
