@@ -23,6 +23,7 @@ _ORDER = (
     "test_example",
     "test_workloads",
     "test_logs",
+    "test_dashboard",
     "test_ingresses",
     "test_network_policies",
     "test_kubectl",
@@ -42,6 +43,7 @@ _ORDER = (
     "test_cloud",
     "test_single_machine",
     "test_own_machines",
+    "test_tuned_machines",
     "test_watch",
     "test_command_line",
 )

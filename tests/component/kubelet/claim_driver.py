@@ -20,7 +20,9 @@ NAME = "cards.test"
 
 
 class ClaimDriver:
-    def __init__(self, kubelet: Path) -> None:
+    def __init__(self, kubelet: Path, root: str = "") -> None:
+        """``root``: where this process finds the files of the kubelet's machine."""
+        self._root = root
         self.calls: list[tuple[str, str]] = []
         self.told: list[registration.RegistrationStatus] = []
         self.refuses = ""
@@ -58,7 +60,7 @@ class ClaimDriver:
             server.stop(0).wait()
         self._servers = []
         for socket in (self._socket, self._registration):
-            socket.unlink(missing_ok=True)
+            Path(f"{self._root}{socket}").unlink(missing_ok=True)
 
     def _watch(self, _: bytes, context: Any) -> Iterator[dra.NodeWatchResourcesResponse]:
         for _change in self._news.changes(context):
@@ -77,6 +79,7 @@ class ClaimDriver:
         methods: dict[str, tuple[Any, Any]],
         watches: dict[str, Any] | None = None,
     ) -> None:
+        socket = Path(f"{self._root}{socket}")
         socket.parent.mkdir(parents=True, exist_ok=True)
         handlers = {
             name: grpc.unary_unary_rpc_method_handler(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -18,7 +17,8 @@ from control_plane.client.rest import Client
 from control_plane.component_base import command
 from control_plane.component_base.clock import RealClock
 from control_plane.network import bgp, speaker
-from tests.component.netns import Namespace, Namespaces
+from tests.bird import Bird
+from tests.component.netns import Namespaces
 from tests.waiting import eventually
 
 PASSWORD = "a # 'word' \\ with ; { signs"
@@ -39,41 +39,6 @@ NODE = {
     "spec": {"podCIDRs": ["10.244.1.0/24"]},
     "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]},
 }
-
-
-class Bird:
-    """One that runs in a network namespace, with files of its own."""
-
-    def __init__(self, space: Namespace, folder: Path) -> None:
-        self.space = space
-        self.folder = folder
-        self.process: subprocess.Popen[bytes] | None = None
-
-    def start(self) -> None:
-        files = ["-c", f"{self.folder}/bird.conf", "-s", f"{self.folder}/bird.ctl"]
-        words = ["ip", "netns", "exec", self.space.name, "bird", "-f", *files]
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(words, stderr=log)
-        eventually(lambda: (self.folder / "bird.ctl").exists(), "BIRD listens")
-
-    def stop(self) -> None:
-        if self.process is not None:
-            self.process.terminate()
-            self.process.wait(60)
-            self.process = None
-
-    def ask(self, *words: str) -> str:
-        return self.space.exec("birdc", "-s", f"{self.folder}/bird.ctl", *words)
-
-    def routes(self) -> dict[str, str]:
-        """Next hop by network."""
-        lines = [line.split() for line in self.ask("show", "route").splitlines()]
-        found, network = {}, ""
-        for words in lines:
-            network = words[0] if "/" in words[0] else network
-            if "via" in words:
-                found[network] = words[words.index("via") + 1]
-        return found
 
 
 class Machine:
