@@ -27,9 +27,11 @@ log = logging.getLogger(__name__)
 IDLE_TIMEOUT = 180.0
 #: How long the head of a request may take; upstream's ReadHeaderTimeout.
 HEADER_TIMEOUT = 32.0
-#: With more connections than this, idle ones are closed after CROWDED_TIMEOUT: each costs some 27 KiB.
+#: With more connections and streams than this, the timeouts below hold: each connection costs some 27 KiB.
 CROWD = 8192
-CROWDED_TIMEOUT = 10.0
+#: Longer than between two renewals of a node's lease, or each would need a handshake.
+CROWDED_IDLE_TIMEOUT = 15.0
+CROWDED_HEADER_TIMEOUT = 10.0
 #: How long what has been answered may stay unread before its connection is broken.
 UNREAD_TIMEOUT = 60.0
 SWEEP_INTERVAL = 1.0
@@ -131,8 +133,8 @@ class HttpServer:
 
     def _sweep(self, now: float) -> None:
         crowded = len(self.connections) > CROWD
-        idle_timeout = CROWDED_TIMEOUT if crowded else IDLE_TIMEOUT
-        head_timeout = CROWDED_TIMEOUT if crowded else HEADER_TIMEOUT
+        idle_timeout = CROWDED_IDLE_TIMEOUT if crowded else IDLE_TIMEOUT
+        head_timeout = CROWDED_HEADER_TIMEOUT if crowded else HEADER_TIMEOUT
         for connection in list(self.connections):
             request = connection.current
             if request is None:

@@ -170,6 +170,18 @@ async def test_idle_connections_go_earlier_when_there_are_many(monkeypatch: pyte
     assert first.closed and second.closed
 
 
+async def test_a_crowd_leaves_kubelets_the_connection_that_renews_their_lease(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(server, "CROWD", 0)
+    serving = Serving()
+    connection, kubelet = serving.connect()
+    connection.data_received(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+    await _settle()
+    serving.pass_time(12)
+    assert not kubelet.closed
+
+
 async def test_only_so_many_large_heads_are_collected_at_once() -> None:
     serving = Serving()
     head = b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 40_000 + b"\r\n"
