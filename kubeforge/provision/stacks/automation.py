@@ -178,8 +178,10 @@ class Stack:
         # Not `as_uri`: the engine takes what follows as a path and decodes nothing.
         return f"file://{folder}"
 
-    def _open(self, watch: _Watch) -> automation.Stack:
+    def _open(self, watch: _Watch) -> running.Stack:
         from pulumi import automation
+
+        from kubeforge.provision.stacks import running
 
         command = find_engine()
         command.told = watch.interrupted
@@ -198,12 +200,16 @@ class Stack:
                 pulumi.runtime.register_stack_transformation(self._keep)
                 pulumi.export(OUTPUT, self._program().outputs)
 
-        options = automation.LocalWorkspaceOptions(
+        workspace = automation.LocalWorkspace(
             work_dir=str(work),
+            program=program,
             pulumi_command=command,
             secrets_provider="passphrase",
             project_settings=automation.ProjectSettings(
-                name=PROJECT, runtime="python", backend=automation.ProjectBackend(url=backend)
+                name=PROJECT,
+                runtime="python",
+                main=os.getcwd(),
+                backend=automation.ProjectBackend(url=backend),
             ),
             env_vars={
                 "PULUMI_BACKEND_URL": backend,
@@ -211,10 +217,8 @@ class Stack:
                 "PULUMI_SKIP_UPDATE_CHECK": "true",
             },
         )
-        stack = automation.create_or_select_stack(
-            stack_name=self.cluster, project_name=PROJECT, program=program, opts=options
-        )
-        stack.set_all_config({k: automation.ConfigValue(v) for k, v in self._configuration.items()})
+        stack = running.Stack(self.cluster, workspace)
+        stack.configure(self._configuration)
         return stack
 
     def _keep(self, args: Any) -> Any:
@@ -227,13 +231,15 @@ class Stack:
         return pulumi.ResourceTransformationResult(args.props, opts)
 
     def _settle(
-        self, stack: automation.Stack, release: Collection[tuple[str, str]] | None, *, stays: str = ""
+        self, stack: running.Stack, release: Collection[tuple[str, str]] | None, *, stays: str = ""
     ) -> None:
         """Take over what a run was making when it was cut off; `release` of what is kept these kinds and
         names, None all; of a kind that `stays` nothing is ever deleted."""
         from pulumi import automation
 
-        exported = stack.export_stack()
+        exported = stack.export_sealed()
+        if unfinished.creations(exported.deployment or {}):
+            exported = stack.export_stack()  # they are looked for by their inputs, secret ones too
         before = deployment = exported.deployment or {}
         if lost := unfinished.creations(deployment):
             deployment = unfinished.settled(deployment, self._look_for(stack, lost))
@@ -243,7 +249,7 @@ class Stack:
         if deployment != before:
             stack.import_stack(automation.Deployment(version=exported.version, deployment=deployment))
 
-    def _look_for(self, stack: automation.Stack, lost: Sequence[unfinished.Creation]) -> dict[str, str]:
+    def _look_for(self, stack: running.Stack, lost: Sequence[unfinished.Creation]) -> dict[str, str]:
         """Identifiers by URN of those that are in the cloud."""
         from pulumi.automation import errors
 
@@ -278,9 +284,9 @@ class Stack:
         """
         watch = _Watch(on_resource, self._power)
 
-        def make(stack: automation.Stack) -> automation.UpResult:
+        def make(stack: running.Stack) -> automation.UpResult:
             self._settle(stack, release)
-            return stack.up(on_event=watch.event, color="never", refresh=True)
+            return stack.up(on_event=watch.event, color="never", refresh=True, show_secrets=False)
 
         return Result(tuple(watch.changes), self._run(watch, make).outputs[OUTPUT].value)
 
@@ -292,10 +298,10 @@ class Stack:
         """
         watch = _Watch(on_resource, self._power)
 
-        def delete(stack: automation.Stack) -> None:
+        def delete(stack: running.Stack) -> None:
             self._settle(stack, None, stays=stays)
-            stack.destroy(on_event=watch.event, color="never", refresh=True)
-            left = stack.export_stack().deployment or {}
+            stack.destroy(on_event=watch.event, color="never", refresh=True, show_secrets=False)
+            left = stack.export_sealed().deployment or {}
             rest = [one for one in left.get("resources") or () if one.get("custom")]
             if rest:
                 names = ", ".join(str(one.get("id") or one.get("urn")) for one in rest[:5])
@@ -306,7 +312,7 @@ class Stack:
 
         self._run(watch, delete)
 
-    def _run(self, watch: _Watch, action: Callable[[automation.Stack], Any]) -> Any:
+    def _run(self, watch: _Watch, action: Callable[[running.Stack], Any]) -> Any:
         from pulumi.automation import errors
 
         # One of the operator's environment would win over the cluster's own file.
@@ -329,7 +335,7 @@ class Stack:
             if foreign is not None:
                 os.environ["PULUMI_CONFIG_PASSPHRASE"] = foreign
 
-    def _take_over(self, stack: automation.Stack, holders: Sequence[unfinished.Holder]) -> None:
+    def _take_over(self, stack: running.Stack, holders: Sequence[unfinished.Holder]) -> None:
         """Remove the lock of runs that are over. Nobody else works here: we hold the state's own lock.
 
         Raises: interface.ProvisionError where that cannot be known.

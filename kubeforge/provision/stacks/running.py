@@ -7,6 +7,7 @@ Loads Pulumi: import it where a stack is opened.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import subprocess
@@ -16,11 +17,12 @@ from pathlib import Path
 from typing import Any
 
 from pulumi import automation
-from pulumi.automation import _cmd, errors
+from pulumi.automation import _cmd, _stack, errors
 
 FAREWELL = 30.0
 """Seconds that the engine has to end after it was told to drop everything."""
 _STEP = 1.0
+_MASKED = "[secret]"
 
 
 class Command(automation.PulumiCommand):
@@ -72,6 +74,37 @@ class Command(automation.PulumiCommand):
                 with _killed_at_last(process):
                     process.wait(FAREWELL)
             raise
+
+
+class Stack(automation.Stack):
+    """Asks the engine less often than the SDK's. Each run of it that reads secrets derives their key anew,
+    which takes a second."""
+
+    def __init__(self, name: str, workspace: automation.Workspace) -> None:
+        """Made if it is not there."""
+        super().__init__(name, workspace, _stack.StackInitMode.CREATE_OR_SELECT)
+
+    def outputs(self) -> automation.OutputMap:
+        """Reads secrets only where there are some."""
+        text = self._run_pulumi_cmd_sync(["stack", "output", "--json"]).stdout
+        if _MASKED in text:
+            return super().outputs()
+        return {name: automation.OutputValue(value, secret=False) for name, value in json.loads(text).items()}
+
+    def export_sealed(self) -> automation.Deployment:
+        """As `export_stack`, but secrets stay encrypted."""
+        found = json.loads(self._run_pulumi_cmd_sync(["stack", "export"]).stdout)
+        return automation.Deployment(version=found.get("version"), deployment=found.get("deployment"))
+
+    def configure(self, wanted: Mapping[str, str]) -> None:
+        """Sets what is not so already."""
+        try:
+            present = self.workspace.stack_settings(self.name).config or {}
+        except FileNotFoundError:
+            present = {}
+        lacking = {key: value for key, value in wanted.items() if present.get(key) != value}
+        if lacking:
+            self.set_all_config({key: automation.ConfigValue(value) for key, value in lacking.items()})
 
 
 def _wait_in_steps(process: subprocess.Popen[bytes]) -> None:
