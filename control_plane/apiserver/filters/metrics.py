@@ -90,12 +90,12 @@ class RequestMetrics:
         if key in self._long_running:
             self._long_running[key] -= 1
 
+    def _is_served(self, key: Key) -> bool:
+        return not key[3] or self._find(*key[1:4]) is not None
+
     def forget_gone(self) -> None:
         """To be called when other resources are served than before."""
-
-        def kept(key: Key) -> bool:
-            return not key[3] or self._find(*key[1:4]) is not None
-
+        kept = self._is_served
         self._total = {entry: count for entry, count in self._total.items() if kept(entry[0])}
         self._terminated = {entry: count for entry, count in self._terminated.items() if kept(entry[0])}
         for histograms in (self._durations, self._slis, self._sizes):
@@ -108,6 +108,9 @@ class RequestMetrics:
     def observe(self, exchange: Exchange, key: Key, status: int, seconds: float) -> None:
         dry_run = exchange.context is not None and exchange.context.dry_run
         total = (key, status, dry_run)
+        if total not in self._total and not self._is_served(key):  # it went while the request was under way
+            key = (key[0], "", "", "", "", key[5])
+            total = (key, status, dry_run)
         self._total[total] = self._total.get(total, 0) + 1
         if exchange.request.timed_out:
             self._aborted[key] = self._aborted.get(key, 0) + 1

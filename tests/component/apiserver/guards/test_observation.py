@@ -56,9 +56,12 @@ def test_names_that_clients_make_up_are_no_labels_and_those_of_gone_kinds_leave(
     assert admin.get(served).status == 200
     labels = 'group="metrics.example.com",resource="crontabs"'
     assert labels in admin.get("/metrics").body.decode()
-    admin.request("DELETE", f"{crds.CRDS}/{definition['metadata']['name']}")
+    with admin.open("GET", f"{served}?watch=true") as outlives_its_kind:
+        admin.request("DELETE", f"{crds.CRDS}/{definition['metadata']['name']}")
+        outlives_its_kind.read()
     eventually(lambda: admin.get(served).status == 404)
-    assert labels not in admin.get("/metrics").body.decode()
+    lines = admin.get("/metrics").body.decode().splitlines()
+    assert not [line for line in lines if labels in line]
 
 
 def test_health_checks_have_service_level_indicators(apiserver: RunningServer) -> None:
