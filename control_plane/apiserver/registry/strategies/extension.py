@@ -31,7 +31,7 @@ def create_definition(context: RequestContext, obj: Object) -> None:
     obj["status"] = {
         "storedVersions": defaults.storage_version(obj),
         "acceptedNames": {"kind": "", "plural": ""},
-        "conditions": None,
+        "conditions": [],  # on upstream's null, a `kubectl wait` that comes at once fails
     }
 
 

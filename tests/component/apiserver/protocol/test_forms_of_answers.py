@@ -46,7 +46,7 @@ def test_a_list_names_the_kind_of_built_in_objects_once(apiserver: RunningServer
 def test_custom_resources_say_their_kind_in_lists_too(apiserver: RunningServer) -> None:
     admin, path = apiserver.admin, "/apis/forms.example.org/v1/forms"
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-    assert admin.post(definitions, definition("forms", "Form")).json["status"]["conditions"] is None
+    assert admin.post(definitions, definition("forms", "Form")).json["status"]["conditions"] == []
     apiserver.kubectl("wait", "--for=condition=Established", "crd/forms.forms.example.org")
     thing = {"apiVersion": "forms.example.org/v1", "kind": "Form", "metadata": {"name": "f"}}
     assert admin.post(path, thing).status == 201

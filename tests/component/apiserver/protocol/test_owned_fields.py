@@ -54,7 +54,7 @@ def test_the_status_of_a_definition_is_the_server_s(apiserver: RunningServer) ->
     }
     path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     made = apiserver.admin.post(path, {"metadata": {"name": "deeds.owned.example.org"}, "spec": spec}).json
-    assert made["status"]["conditions"] is None
+    assert made["status"]["conditions"] == []
 
     def established() -> Any:
         found = apiserver.admin.get(f"{path}/deeds.owned.example.org").json
