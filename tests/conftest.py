@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -23,6 +24,14 @@ settings.load_profile("seeded")
 # A shell that starts a command in the background has it ignore Ctrl-C, and all that it starts; tests send it.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# As the services have it.
+gc.set_threshold(20_000, 20, 100)
+
+
+def pytest_collection_finish() -> None:
+    """Thousands of tests and all that they import stay to the end: no collection need look at them."""
+    gc.freeze()
 
 
 @pytest.fixture

@@ -9,6 +9,12 @@ from typing import TypeVar
 Answer = TypeVar("Answer")
 
 
+def pause(since: float, least: float = 0.03, most: float = 0.3) -> float:
+    """Seconds until the next look, for who waits ``since`` that monotonic time: longer the longer it has
+    taken, as looking takes the processor from what is waited for."""
+    return min(most, max(least, (time.monotonic() - since) / 8))
+
+
 def eventually(
     look: Callable[[], Answer | None],
     what: str = "what was waited for",
@@ -17,7 +23,7 @@ def eventually(
     passing: tuple[type[Exception], ...] = (),
 ) -> Answer:
     """The first true answer of ``look``, asked again and again; ``passing``: errors that mean "not yet"."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while True:
         answer, problem = None, None
         try:
@@ -26,7 +32,7 @@ def eventually(
             problem = error
         if answer:
             return answer
-        if time.monotonic() > deadline:
+        if time.monotonic() > began + seconds:
             seen = repr(problem or answer)
             raise AssertionError(f"not within {seconds:g} s: {what}; last seen: {seen:.2000}") from problem
-        time.sleep(0.03)
+        time.sleep(pause(began))

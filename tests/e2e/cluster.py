@@ -22,6 +22,7 @@ import yaml
 from kubeforge.config import families
 from kubeforge.provision import interface, provider_for
 from kubeforge.provision.local import engine
+from tests.waiting import pause
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 IMAGE = "localhost/kubeforge/busybox:1"
@@ -48,14 +49,14 @@ def eventually(
     ask: Callable[[], Answer], accept: Callable[[Answer], bool] = bool, *, seconds: float = 60, what: str
 ) -> Answer:
     """The first acceptable answer; asks again until the deadline."""
-    deadline = time.monotonic() + seconds
+    began = time.monotonic()
     while True:
         answer = ask()
         if accept(answer):
             return answer
-        if time.monotonic() > deadline:
+        if time.monotonic() > began + seconds:
             raise AssertionError(f"{what}: not within {seconds:.0f} s; last seen: {answer!r}")
-        time.sleep(POLL)
+        time.sleep(pause(began, POLL, 2.0))
 
 
 def run(

@@ -46,13 +46,18 @@ def test_what_a_running_cluster_cannot_change_is_refused(cluster: Cluster) -> No
     assert "runs with cluster_domain: cluster.local, not shop.example" in refused.stdout + refused.stderr
 
 
-def test_drift_is_planned_and_repaired(cluster: Cluster) -> None:
+def test_drift_and_stopped_services_are_shown_and_repaired(cluster: Cluster) -> None:
     cluster.on("w1", f"echo '# drift' >> {_UNIT}")
     planned = cluster.kubeforge("plan", seconds=300, expect=2).stdout
     assert "w1" in planned and "kubelet.service" in planned and "# drift" in planned
     assert "# drift" in cluster.on("w1", "cat", _UNIT)
+    cluster.on("cp3", "systemctl", "stop", "kube-controller-manager")
+    cluster.on("w2", "systemctl", "stop", "kubelet")
+    shown = cluster.kubeforge("status", expect=8).stdout
+    assert "down: kube-controller-manager" in shown and "down: kubelet" in shown
     summary = cluster.up()
-    assert changes(summary, "w1") > 0 and changes(summary, "w2") == 0
+    cluster.kubeforge("status")
+    assert changes(summary, "w1") > 0 and changes(summary, "cp2") == 0
     assert "# drift" not in cluster.on("w1", "cat", _UNIT)
 
 
@@ -122,12 +127,3 @@ def test_logs_come_from_all_machines(cluster: Cluster) -> None:
 
 def test_doctor_finds_a_healthy_cluster_healthy(cluster: Cluster) -> None:
     cluster.kubeforge("doctor")
-
-
-def test_stopped_services_are_shown_and_started_again_by_up(cluster: Cluster) -> None:
-    cluster.on("cp3", "systemctl", "stop", "kube-controller-manager")
-    cluster.on("w2", "systemctl", "stop", "kubelet")
-    shown = cluster.kubeforge("status", expect=8).stdout
-    assert "down: kube-controller-manager" in shown and "down: kubelet" in shown
-    cluster.up()
-    cluster.kubeforge("status")

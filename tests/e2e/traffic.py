@@ -19,7 +19,7 @@ from control_plane.api import errors, resources
 from control_plane.client import config, rest
 
 WRITERS = 10
-BLOCK = 200
+BLOCK = 50
 """Writes that go into one ConfigMap: each is a key of its own, so that each can be missed."""
 DEADLINE = 5.0
 

@@ -21,6 +21,7 @@ from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from tests.component.cloud_controller_manager.aws_world import CLUSTER, AwsServer, World
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+from tests.waiting import pause
 
 if TYPE_CHECKING:  # the descriptions of clouds' interfaces are large: loaded by those who need them
     from tests.component.cloud_controller_manager.azure_world import AzureWorld
@@ -47,16 +48,16 @@ class Cloud:
 
     async def eventually(self, check: Callable[[], Any], what: str) -> Any:
         """The first true result of ``check``, which may be a coroutine function."""
-        deadline = time.monotonic() + _SECONDS
+        began = time.monotonic()
         while True:
             result = check()
             if isinstance(result, Awaitable):
                 result = await result
             if result:
                 return result
-            if time.monotonic() > deadline:
+            if time.monotonic() > began + _SECONDS:
                 raise AssertionError(f"{what}: did not happen\n{self._log.read_text()[-3000:]}")
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(pause(began, 0.05))
 
     async def until(
         self,

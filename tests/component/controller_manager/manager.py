@@ -27,6 +27,7 @@ from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Client
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
+from tests.waiting import pause
 
 _ROOT = Path(__file__).parents[3]
 _SECONDS = 60.0
@@ -81,14 +82,14 @@ class Cluster:
 
     async def eventually(self, check: Callable[[], Awaitable[Any]], what: str = "") -> Any:
         """The first true result of ``check``."""
-        deadline = time.monotonic() + _SECONDS
+        began = time.monotonic()
         while True:
             result = await check()
             if result:
                 return result
-            if time.monotonic() > deadline:
+            if time.monotonic() > began + _SECONDS:
                 raise AssertionError(f"{what or check} did not happen\n{self.manager.log[-3000:]}")
-            await asyncio.sleep(0.03)
+            await asyncio.sleep(pause(began))
 
     async def find(self, resource: GroupVersionResource, name: str, namespace: str = "default") -> Any:
         """The object, or None."""
