@@ -171,9 +171,17 @@ class Scale:
         )
 
     async def _idle(self) -> None:
+        await self._until(self._has_told_all)
         with self._processes("idle"):
             await asyncio.sleep(max(self.options.seconds, _BOOKMARKED))
         self.report.add("", **self._losses())
+
+    async def _has_told_all(self) -> bool:
+        """Events about pods are written long after."""
+        before = (await self.client.list(resources.EVENTS, limit=1)).resource_version
+        await asyncio.sleep(2.0)
+        after = (await self.client.list(resources.EVENTS, limit=1)).resource_version
+        return int(after) - int(before) < 10 + self.count * 0.4  # twice what leases make
 
     async def _fail_over(self) -> None:
         self.server.stop(signal.SIGKILL)

@@ -17,7 +17,7 @@ from tests.e2e.cluster import Cluster, copy_of, eventually
 from tests.unit.kubeforge.images import made as image_archives
 
 _HERE = Path(__file__).parent
-_ORDER = (
+_SHARED_ORDER = (
     "test_operation",
     "test_images",
     "test_example",
@@ -37,10 +37,14 @@ _ORDER = (
     "test_partition",
     "test_power_off",
     "test_replacement",
-    # With clusters of their own:
+)
+# With clusters of their own. The upgrade is over before keys are replaced on the shared one: both are done
+# under traffic, and side by side each takes twice as long.
+_OWN_ORDER = (
     "test_upgrade",
     "test_membership",
     "test_cloud",
+    "test_backup",
     "test_single_machine",
     "test_own_machines",
     "test_tuned_machines",
@@ -54,9 +58,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in own:
         item.add_marker(pytest.mark.e2e)
         item.add_marker(pytest.mark.xdist_group("shared" if _shares(item) else item.path.stem))
-    own.sort(key=lambda item: (not _shares(item), _ORDER.index(item.path.stem)))
+    own.sort(key=_place)
     others = [item for item in items if item.path.parent != _HERE]
     items[:] = others + own
+
+
+def _place(item: pytest.Item) -> tuple[int, int]:
+    name = item.path.stem
+    return (0, _SHARED_ORDER.index(name)) if _shares(item) else (1, _OWN_ORDER.index(name))
 
 
 def _shares(item: pytest.Item) -> bool:

@@ -161,21 +161,13 @@ def used_during(
     return figures
 
 
-def test_nobody_notices_an_upgrade_nor_the_way_back(old: Cluster) -> None:
+def test_nobody_notices_an_upgrade(old: Cluster) -> None:
     plan = old.kubeforge("plan", "--no-diff", seconds=180, expect=2).stdout
     assert "upgrade from 0.1.0 to 0.1.0+" in plan
     assert "2. control plane cp1: restart kube-apiserver" in plan
     print(used_during(old, "up"))
     (release,) = releases(old)
     assert release.startswith("0.1.0+")
-    old.kubectl("-n", NAMESPACE, "create", "secret", "generic", "new", "--from-literal=key=value")
-
-    print(used_during(old, "rollback", "--yes"))
-    assert releases(old) == {"0.1.0"}
-    # The older release reads what the newer one wrote, and goes on with the cluster.
-    assert old.get("secret", "new", namespace=NAMESPACE)["data"] == {"key": "dmFsdWU="}
-    old.kubectl("-n", NAMESPACE, "scale", "deployment/web", "--replicas=5")
-    old.kubectl("-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
 
 
 def test_the_distributions_packages_are_updated_under_running_containers(old: Cluster) -> None:
@@ -186,5 +178,16 @@ def test_the_distributions_packages_are_updated_under_running_containers(old: Cl
     # Which would otherwise update the same on all machines at once.
     spared = old.on(worker, "apt-config dump Unattended-Upgrade::Package-Blacklist")
     assert '"etcd"' in spared and '"containerd"' in spared
+
+
+def test_nobody_notices_the_way_back(old: Cluster) -> None:
+    old.kubectl("-n", NAMESPACE, "create", "secret", "generic", "new", "--from-literal=key=value")
+    print(used_during(old, "rollback", "--yes"))
+    assert releases(old) == {"0.1.0"}
+    # The older release reads what the newer one wrote, and goes on with the cluster.
+    assert old.get("secret", "new", namespace=NAMESPACE)["data"] == {"key": "dmFsdWU="}
+    old.kubectl("-n", NAMESPACE, "scale", "deployment/web", "--replicas=5")
+    old.kubectl("-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
+    worker = old.get("pod", "db-0", namespace=NAMESPACE)["spec"]["nodeName"]
     numbers = old.on(worker, "cat", "/var/lib/data/log").split()
     assert numbers == [str(number) for number in range(1, len(numbers) + 1)]
