@@ -26,7 +26,7 @@ from control_plane.apiserver.apiextensions import extensions, serving
 from control_plane.apiserver.authentication import factory as authentication
 from control_plane.apiserver.authorization import factory as authorization
 from control_plane.apiserver.bootstrap import hooks, storage_migration
-from control_plane.apiserver.endpoints import health, resources, router, table, versions, watch
+from control_plane.apiserver.endpoints import health, resources, router, table, versions, watch, watch_metrics
 from control_plane.apiserver.endpoints.connect import connector as connect
 from control_plane.apiserver.endpoints.connect import kubelet
 from control_plane.apiserver.filters import chain, impersonation
@@ -261,8 +261,10 @@ class ApiServer:
                 values.strings("disabled-metrics"),
             )
         )
-        request_metrics = RequestMetrics(self.guards.current, self.registries.catalog.resource)
-        self.registries.catalog.subscribe(request_metrics.forget_gone)
+        catalog = self.registries.catalog
+        request_metrics = RequestMetrics(self.guards.current, catalog.resource)
+        catalog.subscribe(request_metrics.forget_gone)
+        catalog.subscribe(partial(watch_metrics.forget_gone, catalog.resource))
         REGISTRY.register(request_metrics)
         self.connector = connect.Connector(
             kubelet.KubeletSettings(

@@ -5,6 +5,8 @@ Source: k8s.io/apiserver/pkg/endpoints/metrics (WatchEvents), pkg/storage/cacher
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from prometheus_client import Counter
 
 from control_plane.apiserver.request import RequestInfo
@@ -24,12 +26,27 @@ _TERMINATED = Counter(
     "Counter of watchers closed due to unresponsiveness broken by resource type.",
     ("group", "resource"),
 )
+#: Group, version and resource of all that have counts.
+_counted: set[tuple[str, str, str]] = set()
+
+
+def forget_gone(find: Callable[[str, str, str], object | None]) -> None:
+    """To be called when other resources are served than before. ``find``: one that is served."""
+    gone = {labels for labels in _counted if find(*labels) is None}
+    _counted.difference_update(gone)
+    for labels in gone:
+        _EVENTS.remove(*labels)
+    in_other_versions = {(group, resource) for group, _, resource in _counted}
+    for pair in {(group, resource) for group, _, resource in gone} - in_other_versions:
+        _INITIAL.remove(*pair)
+        _TERMINATED.remove(*pair)
 
 
 class WatchCounters:
     """Those of one resource."""
 
     def __init__(self, info: RequestInfo) -> None:
+        _counted.add((info.group, info.version, info.resource))
         self.sent = _EVENTS.labels(info.group, info.version, info.resource).inc
         self.initial = _INITIAL.labels(info.group, info.resource).inc
         self.terminated = _TERMINATED.labels(info.group, info.resource).inc
