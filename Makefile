@@ -1,4 +1,4 @@
-# Two commands: `make up` gives a running cluster on this computer, `make test` passes every test.
+# Two commands: `make up` gives a running cluster on this computer, `make test` passes the tests.
 # Everything is installed by apt and pip; nothing else is downloaded.
 
 # The distribution's Python, where it is new enough: it is what machines have, and built for speed (profile-guided,
@@ -6,6 +6,8 @@
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 # Tests at a time; most wait for servers now and then.
 JOBS ?= 3
+# Which end-to-end tests, as an expression of markers; empty: all.
+E2E ?=
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
@@ -88,7 +90,7 @@ test-roles: $(STAMP) $(APT_STAMP)
 	bash scripts/molecule.sh
 
 test-e2e: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## a whole cluster; RELEASE=trixie, jammy or noble, IMAGE=bare: on other machines
-	E2E_RELEASE=$(RELEASE) E2E_IMAGE=$(IMAGE) $(BIN)/pytest -q --durations=20 -n 2 --dist loadgroup --no-loadscope-reorder tests/e2e
+	E2E_RELEASE=$(RELEASE) E2E_IMAGE=$(IMAGE) $(BIN)/pytest -q --durations=20 -n 2 --dist loadgroup --no-loadscope-reorder -m '$(E2E)' tests/e2e
 
 test-conformance: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## Kubernetes' conformance tests; KUBECONFIG=... for a cluster of yours
 	CONFORMANCE_KUBECONFIG=$(KUBECONFIG) PATH=$(CURDIR)/$(BIN):$(PATH) bash scripts/conformance.sh
@@ -119,11 +121,12 @@ test-flannel: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## a cluster with flanne
 test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; costs money
 	CLOUD=$(CLOUD) $(BIN)/pytest -q tests/cloud
 
-# Two parts at a time, as most wait now and then; but clusters have the computer for themselves.
-test:  ## everything, against the real things
+# Two parts at a time, as most wait now and then; but clusters have the computer for themselves. With the tests marked
+# `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
+test:  ## lint, unit, component, role and end-to-end tests but the longest, against the real things
 	@$(MAKE) --no-print-directory --jobs=2 lint test-unit
 	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles
-	@$(MAKE) --no-print-directory test-e2e
+	@$(MAKE) --no-print-directory test-e2e E2E='not long'
 
 clean:  ## what `make` made here, but not the cluster: see `make down`
 	rm -rf $(VENV) .cache/.apt .mypy_cache .ruff_cache .pytest_cache

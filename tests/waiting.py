@@ -9,7 +9,7 @@ from typing import TypeVar
 Answer = TypeVar("Answer")
 
 
-def pause(since: float, least: float = 0.03, most: float = 0.3) -> float:
+def pause(since: float, least: float = 0.03, most: float = 0.15) -> float:
     """Seconds until the next look, for who waits ``since`` that monotonic time: longer the longer it has
     taken, as looking takes the processor from what is waited for."""
     return min(most, max(least, (time.monotonic() - since) / 8))

@@ -130,6 +130,7 @@ def test_the_written_inventory_is_for_ansible_too(cluster: Cluster) -> None:
     assert done.stdout.count("SUCCESS") == 4
 
 
+@pytest.mark.long
 def test_another_up_changes_only_what_shall_be_otherwise_and_in_order(cluster: Cluster, metal: Path) -> None:
     cluster.apply(web_deployment("web", 2), namespace="default")
     cluster.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
@@ -161,6 +162,7 @@ def test_another_up_changes_only_what_shall_be_otherwise_and_in_order(cluster: C
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
 
 
+@pytest.mark.long
 def test_a_machine_of_ones_own_is_a_node_that_the_clouds_controllers_leave_alone(cluster: Cluster) -> None:
     node = cluster.get("node", "metal1")
     assert node["spec"]["providerID"] == "kubeforge://cloudy/metal1"
@@ -176,6 +178,7 @@ def test_a_machine_of_ones_own_is_a_node_that_the_clouds_controllers_leave_alone
     assert cluster.on("metal1", "python3", "-c", f'"{ask}"').strip() == "200"
 
 
+@pytest.mark.long
 def test_watch_makes_machines_in_the_cloud_alone(cluster: Cluster, metal: Path) -> None:
     pools = ({"name": "work", "count": 0}, {"name": "spare", "count": 2, "max": 3, "spot": True})
     wanted = inventory(metal, *pools, disk=50)
