@@ -7,8 +7,9 @@ design: the shared cluster's begin, where what breaks machines comes last; then 
 
 from __future__ import annotations
 
+import contextlib
 import uuid
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,8 @@ from tests.e2e.cluster import Cluster, copy_of, eventually
 from tests.unit.kubeforge.images import made as image_archives
 
 _HERE = Path(__file__).parent
+#: Closed, it removes the shared cluster.
+_removal = contextlib.ExitStack()
 _SHARED_ORDER = (
     "test_operation",
     "test_images",
@@ -63,6 +66,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items[:] = others + own
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, None, None]:
+    """The shared cluster goes with its last test: idle to the session's end, it would slow all others."""
+    try:
+        yield
+    finally:
+        if nextitem is None or nextitem.path.parent != _HERE or not _shares(nextitem):
+            _removal.close()
+
+
 def _place(item: pytest.Item) -> tuple[int, int]:
     name = item.path.stem
     return (0, _SHARED_ORDER.index(name)) if _shares(item) else (1, _OWN_ORDER.index(name))
@@ -89,15 +102,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     logs = {"store": "loki", "url": "http://10.81.0.1:13100", "pod_labels": ["app"], "journal": True}
     inventory["all"]["vars"]["kubeforge"]["logs"] = logs
     made = Cluster(folder, "e2e", inventory)
-    try:
+    with _removal:
+        _removal.callback(made.down)
         summary = made.up()
         for machine, address in made.addresses.items():
             assert address in summary and machine in summary
         assert "Cluster e2e is up at https://10.81.0.10:6443" in summary
         assert "a pod reaches a pod by name" in summary
         yield made
-    finally:
-        made.down()
 
 
 @pytest.fixture
