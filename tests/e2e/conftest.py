@@ -41,14 +41,14 @@ _SHARED_ORDER = (
     "test_power_off",
     "test_replacement",
 )
-# With clusters of their own. The upgrade is over before keys are replaced on the shared one: both are done
-# under traffic, and side by side each takes twice as long.
+# With clusters of their own. The upgrade begins when the shared one is up, as the older release does not come
+# up on a busy computer, and is over before keys are replaced there: side by side each takes twice as long.
 _OWN_ORDER = (
+    "test_single_machine",
     "test_upgrade",
     "test_membership",
     "test_cloud",
     "test_backup",
-    "test_single_machine",
     "test_own_machines",
     "test_tuned_machines",
     "test_watch",
