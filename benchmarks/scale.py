@@ -6,7 +6,7 @@ For each number of nodes a new API server with etcd, the controller manager and 
 simulated nodes. Each node renews its lease every ten seconds, reports every five minutes, brings its pods on,
 and keeps the watches of kubelet, kube-proxy, kube-network and node-storage (`node_agents.py`). Printed are:
 
-  joined     the time until all nodes are there and watch
+  joined     the time until all nodes are there and watch; most of it is this script's, for TLS
   at once    `--pods` pods a node are created, until all run
   pods/s     `--rate` pods a second come and as many go, for `--seconds`: a pod's time from its creation until
              it is Running, and the API server's own p99 of all requests but watches, as upstream measures it
@@ -154,21 +154,23 @@ class Scale:
     async def _churn(self) -> None:
         self.started.clear()
         buckets, events = await self._buckets(), self.agents.counts["events"]
-        began = time.monotonic()
+        began, turns = time.monotonic(), int(self.options.rate * self.options.seconds)
         with self._processes(f"{self.options.rate:g} pods/s"):
-            async with asyncio.TaskGroup() as group:
-                for turn in range(int(self.options.rate * self.options.seconds)):
-                    await asyncio.sleep(max(0.0, began + turn / self.options.rate - time.monotonic()))
-                    group.create_task(self._create())
-                    group.create_task(self.client.delete(resources.PODS, self.there.popleft(), "default"))
+            await _side_by_side([self._replace(began + turn / self.options.rate) for turn in range(turns)])
             await self._until(self._all_run)
         self.report.add(
             "",
+            reached_per_s=turns / (time.monotonic() - began),
             **measure.spread(self.started),
             api_p99_s=quantile(await self._buckets() - buckets, 0.99),
             events=self.agents.counts["events"] - events,
             **self._losses(),
         )
+
+    async def _replace(self, moment: float) -> None:
+        await asyncio.sleep(max(0.0, moment - time.monotonic()))
+        await self._create()
+        await self.client.delete(resources.PODS, self.there.popleft(), "default")
 
     async def _idle(self) -> None:
         await self._until(self._has_told_all)
