@@ -7,13 +7,17 @@ Loads Pulumi: import it where a stack is opened.
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sized
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from pulumi import automation
@@ -21,7 +25,8 @@ from pulumi.automation import _cmd, _stack, errors
 
 FAREWELL = 30.0
 """Seconds that the engine has to end after it was told to drop everything."""
-_STEP = 1.0
+_STEP = 0.1
+_INTERRUPTING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _MASKED = "[secret]"
 
 
@@ -44,7 +49,11 @@ class Command(automation.PulumiCommand):
             # Plug-ins lie beside it.
             environment["PATH"] = os.pathsep.join([str(Path(self.command).parent), environment["PATH"]])
         # Files, because the engine ends at once when it writes to somebody who is gone.
-        with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as error:
+        with (
+            tempfile.TemporaryFile() as output,
+            tempfile.TemporaryFile() as error,
+            _interrupts_held_back() as interrupts,
+        ):
             process = subprocess.Popen(
                 [self.command, "--non-interactive", *args],
                 stdin=subprocess.DEVNULL,
@@ -54,26 +63,25 @@ class Command(automation.PulumiCommand):
                 env=environment,
                 start_new_session=True,
             )
-            self._wait(process)
+            self._wait(process, interrupts)
             result = _cmd.CommandResult(stdout=_text(output), stderr=_text(error), code=process.returncode)
         if result.code != 0:
             raise errors.create_command_error(result)
         return result
 
-    def _wait(self, process: subprocess.Popen[bytes]) -> None:
+    def _wait(self, process: subprocess.Popen[bytes], interrupts: Sized) -> None:
         """An interrupt lets what is under way end; a second one drops it, and the next run looks for it."""
-        try:
-            _wait_in_steps(process)
-        except KeyboardInterrupt:
-            try:
-                process.send_signal(signal.SIGINT)
-                self.told()
-                _wait_in_steps(process)
-            except KeyboardInterrupt:
-                process.send_signal(signal.SIGINT)
-                with _killed_at_last(process):
-                    process.wait(FAREWELL)
-            raise
+        if _ends(process, unless=lambda: len(interrupts) > 0):
+            return
+        process.send_signal(signal.SIGINT)
+        self.told()
+        if _ends(process, unless=lambda: len(interrupts) > 1):
+            return
+        process.send_signal(signal.SIGINT)
+        deadline = time.monotonic() + FAREWELL
+        if not _ends(process, unless=lambda: len(interrupts) > 2 or time.monotonic() > deadline):
+            process.kill()
+            process.wait()
 
 
 class Stack(automation.Stack):
@@ -107,20 +115,34 @@ class Stack(automation.Stack):
             self.set_all_config({key: automation.ConfigValue(value) for key, value in lacking.items()})
 
 
-def _wait_in_steps(process: subprocess.Popen[bytes]) -> None:
-    """Where another thread than this one was woken by a signal, Python sees it only between two steps."""
-    while process.returncode is None:
+def _ends(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
+    while not unless():
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(_STEP)
+            return True
+    return False
 
 
 @contextlib.contextmanager
-def _killed_at_last(process: subprocess.Popen[bytes]) -> Iterator[None]:
-    try:
-        yield
-    except (subprocess.TimeoutExpired, KeyboardInterrupt):
-        process.kill()
-        process.wait()
+def _interrupts_held_back() -> Iterator[Sized]:
+    """Collects them, and raises the first at the end: one that is raised wherever Python happens to be, as
+    while a process is started, leaves that process at work with nobody to wait for it."""
+    interrupts: list[KeyboardInterrupt] = []
+
+    def collect(handler: Callable[..., Any], number: int, frame: FrameType | None) -> None:
+        try:
+            handler(number, frame)
+        except KeyboardInterrupt as interrupt:
+            interrupts.append(interrupt)
+
+    with contextlib.ExitStack() as restoring:
+        for number in _INTERRUPTING if threading.current_thread() is threading.main_thread() else ():
+            if callable(handler := signal.getsignal(number)):
+                restoring.callback(signal.signal, number, handler)
+                signal.signal(number, functools.partial(collect, handler))
+        yield interrupts
+    if interrupts:
+        raise interrupts[0]
 
 
 def _text(file: Any) -> str:

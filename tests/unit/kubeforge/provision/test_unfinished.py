@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from pulumi.automation import errors
 
+from kubeforge.cli import common
 from kubeforge.provision import interface
 from kubeforge.provision.stacks import automation, running, unfinished
 
@@ -102,6 +103,25 @@ def test_an_interrupt_waits_for_the_engine_and_a_second_one_drops_what_it_does(
     thread.join(20)
     assert ended.exists()
     assert told == [True]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupt_while_the_engine_starts_reaches_it_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    ready, ended = pipe(tmp_path), tmp_path / "ended"
+    engine = command(tmp_path, f"trap 'touch {ended}; exit 1' INT; echo > {ready}; sleep 5 & wait")
+
+    class Interrupted(subprocess.Popen):
+        def __init__(self, *arguments, **keywords):
+            super().__init__(*arguments, **keywords)
+            ready.read_text()
+            signal.raise_signal(number)
+
+    monkeypatch.setattr(subprocess, "Popen", Interrupted)
+    with common.stoppable(), pytest.raises(KeyboardInterrupt):
+        engine.run(["up"], str(tmp_path), {})
+    assert ended.exists()
 
 
 def test_a_second_interrupt_counts_also_while_the_first_is_answered(
