@@ -7,6 +7,7 @@ Source: tcp(7); tcp(4) of macOS, where the time until the first probe is TCP_KEE
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, cast
@@ -38,6 +39,15 @@ async def connect(make: Callable[[], _Made], **arguments: Any) -> _Made:
             connection.abort()
         raise
     return made[0]
+
+
+def has_left(connection: socket.socket) -> bool:
+    """Whether the peer has closed its side, though not all is read that it sent before. Linux alone tells."""
+    if not hasattr(select, "POLLRDHUP"):
+        return False
+    asking = select.poll()
+    asking.register(connection, select.POLLRDHUP)
+    return bool(asking.poll(0))
 
 
 def keep_alive(

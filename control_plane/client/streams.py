@@ -14,12 +14,9 @@ import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 
-from control_plane.http11.client import ConnectionBroken, Pool
+from control_plane.http11.client import LONGEST_HANDSHAKE, ConnectionBroken, Pool
 from control_plane.rpc import connection, frames, hpack
 from control_plane.rpc.status import RpcError
-
-#: Seconds until the server has told how many streams it takes.
-_GREETING_TIMEOUT = 5.0
 
 
 class Answer(connection.Call):
@@ -122,7 +119,7 @@ class _Connection(connection.Connection):
         Raises: OSError.
         """
         try:
-            async with asyncio.timeout(_GREETING_TIMEOUT):
+            async with asyncio.timeout(LONGEST_HANDSHAKE):
                 await self._greeted.wait()
         except BaseException:
             self.abort()

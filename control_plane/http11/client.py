@@ -24,6 +24,9 @@ from multidict import CIMultiDict
 from control_plane import sockets
 
 CONNECT_TIMEOUT = 5.0
+#: A handshake has as long, and after each that was not answered twice that, up to this. Who gives up on a
+#: server that thousands have come to at once begins again at the end of its queue, and so do all others.
+LONGEST_HANDSHAKE = 30.0
 #: Idle connections are not used again after this time (seconds): shorter than servers keep them.
 KEEP_ALIVE = 60.0
 HEAD_LIMIT = 1 << 18
@@ -229,6 +232,7 @@ class Pool:
         self._idle: list[Connection] = []
         self._open: set[Connection] = set()
         self._handshakes = asyncio.Semaphore(_HANDSHAKES)
+        self._patience = CONNECT_TIMEOUT
         self._closed = False
 
     def close(self) -> None:
@@ -321,13 +325,8 @@ class Pool:
                 _tune(raw)
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     await loop.sock_connect(raw, address)
-                async with self._handshakes, asyncio.timeout(CONNECT_TIMEOUT):
-                    connection = await sockets.connect(
-                        make,
-                        sock=raw,
-                        ssl=tls,
-                        server_hostname=self._server_name if tls is not None else None,
-                    )
+                async with self._handshakes:
+                    connection = await self._shake_hands(make, raw, tls)
             except OSError as error:
                 raw.close()
                 problem = error
@@ -337,6 +336,19 @@ class Pool:
                 raise
             return connection
         raise problem
+
+    async def _shake_hands(
+        self, make: Callable[[], Made], raw: socket.socket, tls: ssl.SSLContext | None
+    ) -> Made:
+        name, patience = self._server_name if tls is not None else None, self._patience
+        try:
+            async with asyncio.timeout(patience):
+                connection = await sockets.connect(make, sock=raw, ssl=tls, server_hostname=name)
+        except TimeoutError:
+            self._patience = min(patience * 2, LONGEST_HANDSHAKE)
+            raise
+        self._patience = CONNECT_TIMEOUT
+        return connection
 
 
 def _tune(raw: socket.socket) -> None:

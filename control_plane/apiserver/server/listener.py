@@ -28,7 +28,8 @@ TLS_CLOSE_TIMEOUT = 1.0
 BACKLOG = 4096
 #: Connections that have not finished their handshake; above, the oldest is dropped for the newest.
 PENDING_LIMIT = 4096
-_ACCEPTS_A_TURN = 64
+#: Each brings a handshake and then a handful of watches: those who are there already wait for that.
+_ACCEPTS_A_TURN = 16
 _TLS_HANDSHAKE = 0x16
 _PLAIN_HTTP_ANSWER = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
@@ -128,6 +129,8 @@ class Acceptor:
             if first[0] != _TLS_HANDSHAKE:
                 await self._refuse_plain(connection)
                 return
+            if sockets.has_left(connection):
+                raise ConnectionResetError("the client left before its turn")
             await self._loop.connect_accepted_socket(
                 self._protocol,
                 connection,

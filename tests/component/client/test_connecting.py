@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Callable
 from typing import Any
@@ -68,3 +69,33 @@ async def test_given_up_just_after_the_handshake_leaves_nothing_open(
     over.set()
     server.close()
     await server.wait_closed()
+
+
+async def test_a_server_with_a_long_queue_is_given_more_time_with_each_try(
+    pki: Pki, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pki.certfile, pki.keyfile)
+    trusting = ssl.create_default_context(cafile=pki.cafile)
+    granted: list[float] = []
+    silent = True
+    timeout = asyncio.timeout
+
+    def hurried(seconds: float) -> asyncio.Timeout:
+        granted.append(seconds)
+        return timeout(0.01 if silent and len(granted) % 2 == 0 else 60)
+
+    monkeypatch.setattr(asyncio, "timeout", hurried)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        pool = http11.Pool("127.0.0.1", listening.getsockname()[1], trusting, "localhost")
+        for _ in range(4):
+            with pytest.raises(TimeoutError):
+                await pool.connect(http11.Connection, trusting)
+        silent = False
+        async with await asyncio.get_running_loop().create_server(
+            asyncio.Protocol, sock=listening, ssl=context
+        ):
+            for _ in range(2):
+                (await pool.connect(http11.Connection, trusting)).abort()
+    assert set(granted[::2]) == {5}, "a machine that is gone is noticed as soon as before"
+    assert granted[1::2] == [5, 10, 20, 30, 30, 5]

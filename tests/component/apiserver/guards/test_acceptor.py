@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
+import ssl
 
 import pytest
 
@@ -39,3 +41,30 @@ async def test_the_oldest_silent_connection_makes_room_for_the_newest(
         await acceptor.close()
         for client in clients:
             client.close()
+
+
+async def test_no_handshake_is_begun_for_a_client_that_left_while_it_waited() -> None:
+    bound = listener.bind("127.0.0.1", 0)
+    begun: list[bool] = []
+
+    def context() -> ssl.SSLContext:
+        begun.append(True)
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+
+    hello = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), hello, False, "a").do_handshake()
+    acceptor = listener.Acceptor(bound, asyncio.Protocol, context)
+    with socket.create_connection(bound.getsockname()) as client:
+        client.sendall(hello.read())
+        client.shutdown(socket.SHUT_WR)
+        client.setblocking(False)
+        acceptor.start()
+        try:
+            async with asyncio.timeout(20):
+                with contextlib.suppress(ConnectionResetError):
+                    await asyncio.get_running_loop().sock_recv(client, 1)
+        finally:
+            await acceptor.close()
+    assert not begun
+    assert acceptor.failures == 1
