@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 from collections import Counter
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 from control_plane.api import meta, node_storage, resources
-from control_plane.client import config, informer, rest
+from control_plane.client import config, informer, rest, streams
+from control_plane.http11.client import Pool
 
 if TYPE_CHECKING:
     from tests.component.apiserver.running_server import RunningServer
@@ -73,6 +76,18 @@ def _name_alone(obj: meta.Object) -> meta.Object:
     return {"metadata": {key: obj["metadata"].get(key, "") for key in ("name", "namespace", "uid")}}
 
 
+class _Service(rest.Client):
+    """With the TLS contexts of the same service on other nodes: making them takes longer than all else."""
+
+    def __init__(
+        self, settings: config.ClientConfig, contexts: tuple[ssl.SSLContext, ssl.SSLContext]
+    ) -> None:
+        super().__init__(settings)
+        address = urlsplit(settings.server)
+        self._pool = Pool(address.hostname, address.port, contexts[0])
+        self._streams = streams.Streams(self._pool, contexts[1])
+
+
 class Agents:
     """The services of all nodes. ``share``: those of a node but the kubelet use one connection."""
 
@@ -81,6 +96,7 @@ class Agents:
         self._server = server
         self._kubelets: dict[str, rest.Client] = {}
         self._others: list[rest.Client] = []
+        self._services: dict[str, tuple[config.ClientConfig, tuple[ssl.SSLContext, ssl.SSLContext]]] = {}
         self.counts: Counter[str] = Counter()
         self.watches = 0
         rbac = "/apis/rbac.authorization.k8s.io/v1"
@@ -96,18 +112,22 @@ class Agents:
             assert server.admin.post(f"{rbac}/clusterroles", role).status == 201
             assert server.admin.post(f"{rbac}/clusterrolebindings", binding).status == 201
 
-    def _client(self, user: str, group: str) -> rest.Client:
+    def _settings(self, user: str, group: str) -> config.ClientConfig:
         certificate, key = self._server.authority.issue(user, (group,))
         ca = str(self._server.authority.cafile)
-        return rest.Client(
-            config.ClientConfig(
-                server=self._server.url, ca_file=ca, certificate_file=certificate, key_file=key
-            )
+        return config.ClientConfig(
+            server=self._server.url, ca_file=ca, certificate_file=certificate, key_file=key
         )
+
+    def _service(self, name: str) -> rest.Client:
+        if name not in self._services:
+            settings = self._settings(name, _GROUP)
+            self._services[name] = settings, (settings.ssl_context(), settings.ssl_context())
+        return _Service(*self._services[name])
 
     def kubelet(self, node: str) -> rest.Client:
         if node not in self._kubelets:
-            self._kubelets[node] = self._client(f"system:node:{node}", "system:nodes")
+            self._kubelets[node] = rest.Client(self._settings(f"system:node:{node}", "system:nodes"))
         return self._kubelets[node]
 
     def join(self, node: str, version: str, group: asyncio.TaskGroup) -> None:
@@ -115,7 +135,7 @@ class Agents:
         client = kubelet = self.kubelet(node)
         for service, watches in watches_of(node).items():
             if service != "kubelet" and (client is kubelet or not self._share):
-                self._others.append(client := self._client(service, _GROUP))
+                self._others.append(client := self._service(service))
             for resource, narrowed in watches:
                 follower = _Follower(client, resource, transform=_name_alone, **narrowed)
                 follower.begin_at(version, self.counts)

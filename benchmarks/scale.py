@@ -6,7 +6,7 @@ For each number of nodes a new API server with etcd, the controller manager and 
 simulated nodes. Each node renews its lease every ten seconds, reports every five minutes, brings its pods on,
 and keeps the watches of kubelet, kube-proxy, kube-network and node-storage (`node_agents.py`). Printed are:
 
-  joined     the time until all nodes are there and watch; most of it is this script's, for TLS
+  joined     the time until all nodes are there and watch
   at once    `--pods` pods a node are created, until all run
   pods/s     `--rate` pods a second come and as many go, for `--seconds`: a pod's time from its creation until
              it is Running, and the API server's own p99 of all requests but watches, as upstream measures it
@@ -61,6 +61,7 @@ _PATIENCE = 600.0
 #: Nothing here would start them again.
 _ALONE = "--leader-elect=false"
 _DURATION = re.compile(r"apiserver_request_duration_seconds_bucket\{(.*?)\} (\S+)")
+_EVENTS = re.compile(r'apiserver_request_total\{.*resource="events".*\} (\S+)')
 _WATCHING = re.compile(r'apiserver_longrunning_requests\{.*verb="WATCH".*\} (\S+)')
 
 
@@ -180,10 +181,9 @@ class Scale:
 
     async def _has_told_all(self) -> bool:
         """Events about pods are written long after."""
-        before = (await self.client.list(resources.EVENTS, limit=1)).resource_version
+        before = _EVENTS.findall(await self._metrics())
         await asyncio.sleep(2.0)
-        after = (await self.client.list(resources.EVENTS, limit=1)).resource_version
-        return int(after) - int(before) < 10 + self.count * 0.4  # twice what leases make
+        return before == _EVENTS.findall(await self._metrics())
 
     async def _fail_over(self) -> None:
         self.server.stop(signal.SIGKILL)
