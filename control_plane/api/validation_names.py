@@ -426,6 +426,12 @@ def name_is_dns_subdomain(name: str, prefix: bool) -> list[str]:
     return is_dns1123_subdomain(_mask_trailing_dash(name) if prefix else name)
 
 
+def name_is_long(name: str, prefix: bool) -> list[str]:
+    """A DNS subdomain, in the words of upstream's newer checks: of a generated name only the result counts."""
+    found = [] if prefix else is_dns1123_subdomain(name)
+    return [text.replace("253 characters", "253 bytes") for text in found]
+
+
 def name_is_dns_label(name: str, prefix: bool) -> list[str]:
     return is_dns1123_label(_mask_trailing_dash(name) if prefix else name)
 

@@ -323,6 +323,7 @@ STRATEGIES = {
         create_on_update=True,
     ),
     ("", "replicationcontrollers"): Strategy(
+        check_name=validation_names.name_is_long,
         default=defaults.replication_controller,
         prepare_create=(create_controller,),
         validate=validation.replication_controller,

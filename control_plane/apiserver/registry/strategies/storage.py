@@ -39,12 +39,6 @@ def _count_driver(context: RequestContext, new: Object, old: Object) -> None:
         new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
 
 
-def _class_name(name: str, prefix: bool) -> list[str]:
-    """Of a generated name only the result counts here."""
-    found = [] if prefix else validation_names.is_dns1123_subdomain(name)
-    return [text.replace("253 characters", "253 bytes") for text in found]
-
-
 def _migration(obj: Object) -> list[FieldError]:
     resource = ((obj.get("spec") or {}).get("resource") or {}).get("resource")
     return [] if resource else [errors.field_required("spec.resource.resource")]
@@ -114,7 +108,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         field_error="field label not supported for resource.k8s.io/v1, Kind=ResourceSlice: {}",
     ),
     (_DEVICES, "deviceclasses"): Strategy(
-        check_name=_class_name,
+        check_name=validation_names.name_is_long,
         validate=devices.device_class,
         validate_update=lambda new, old: devices.device_class(new),
         generation=True,

@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Sequence
 
-from control_plane.api import errors, validation_names
+from control_plane.api import errors, internal_types, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import (
@@ -232,7 +232,8 @@ def _node_addresses(obj: Object, found: Found) -> None:
     for index, address in enumerate((obj.get("status") or {}).get("addresses") or ()):
         key = (address.get("type"), address.get("address"))
         if key in seen:
-            found.append(errors.field_duplicate(f"status.addresses[{index}]", address))
+            shown = internal_types.shown("core.NodeAddress", address)
+            found.append(errors.field_duplicate(f"status.addresses[{index}]", shown))
         seen.add(key)
 
 

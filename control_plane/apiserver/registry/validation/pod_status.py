@@ -138,6 +138,9 @@ def _addresses(status: Object, old_status: Object, found: Found) -> None:
         items, before = status.get(field) or [], old_status.get(field) or []
         if items != before:
             _families(items, before, f"status.{field}", found)
+        if field == "podIPs" and items and not (status.get("podIP") or items[0].get("ip")):
+            text = "podIP and podIPs must either both be set or both be unset"
+            found.append(errors.field_invalid("status.podIPs", _shown(items), text))
 
 
 def _shown(items: list[Object]) -> list[Object] | None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import templates
 from control_plane.apiserver.registry.validation import security
-from control_plane.apiserver.registry.warnings import common
+from control_plane.apiserver.registry.warnings import common, volume_paths
 
 _POD_NAME = (
     "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label "
@@ -149,7 +149,6 @@ def claim_spec(spec: Object, path: str) -> Iterator[str]:
 
 
 def _volumes(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[str]:
-    projected = False
     for index, volume in enumerate(volumes):
         for kind, source in volume.items():
             if source is None:
@@ -160,37 +159,8 @@ def _volumes(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[
                 template = source.get("volumeClaimTemplate") or {}
                 base = f"{path}.volumes[{index}].ephemeral.volumeClaimTemplate.spec"
                 yield from claim_spec(template.get("spec") or {}, base)
-            projected = projected or (kind == "projected" and len(source.get("sources") or ()) > 1)
-    if projected:
-        yield from _projected_paths(volumes, path)
-
-
-def _projected_paths(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[str]:
-    """Files that would take the place of a token."""
-    sources = [
-        (index, source)
-        for index, volume in enumerate(volumes)
-        for source in (volume.get("projected") or {}).get("sources") or ()
-    ]
-    tokens = {
-        source["serviceAccountToken"].get("path")
-        for _, source in sources
-        if source.get("serviceAccountToken")
-    }
-    for index, source in sources if tokens else ():
-        base = f"{path}.volumes[{index}].projected.sources"
-        for kind, shown in (
-            ("configMap", "configMap"),
-            ("secret", "secrets"),
-            ("downwardAPI", "downwardAPI"),
-        ):
-            for number, item in enumerate((source.get(kind) or {}).get("items") or ()):
-                if item.get("path") in tokens:
-                    place = f"{base}.{shown}[{number}]"
-                    yield f'{place}: has duplicated path with ServiceAccountToken "{item["path"]}"'
-        bundle = (source.get("clusterTrustBundle") or {}).get("path")
-        if bundle in tokens:
-            yield f'{base}.ClusterTrustBundle: has duplicated path with ServiceAccountToken "{bundle}"'
+    for volume in volumes:
+        yield from volume_paths.of_volume(volume)
 
 
 def _profiles(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:

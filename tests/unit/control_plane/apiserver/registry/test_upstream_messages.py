@@ -302,3 +302,23 @@ def test_a_claim_for_extended_resources_is_about_what_containers_ask_for() -> No
         f"{path}.requestMappings: Required value: at least one request mapping is required",
         f"{path}.resourceClaimName: Required value",
     ]
+
+
+def test_a_pod_with_an_empty_address_has_addresses_but_no_first_one() -> None:
+    found = texts(strategy_of("pods").validate_status(good("pods", {"status.podIPs": [{}]}), good("pods")))
+    assert found[1:] == [
+        'status.podIPs: Invalid value: [{"IP":""}]: podIP and podIPs must either both be set or both be unset'
+    ]
+
+
+def test_an_address_that_a_node_has_twice_is_shown_with_gos_names() -> None:
+    new = good("nodes", {"status.addresses": [{"address": "192.0.2.1", "type": "InternalIP"}] * 2})
+    assert texts(strategy_of("nodes").validate_status(new, good("nodes"))) == [
+        'status.addresses[1]: Duplicate value: {"Type":"InternalIP","Address":"192.0.2.1"}'
+    ]
+
+
+def test_the_name_of_a_replication_controller_is_counted_in_bytes() -> None:
+    assert strategy_of("replicationcontrollers").check_name(_LONG, False) == [
+        "must be no more than 253 bytes"
+    ]

@@ -1,0 +1,94 @@
+"""Files of one volume that would take each other's place: at the same path, or one below the other.
+
+Source: kubernetes/kubernetes pkg/api/pod/warnings.go (warningsForOverlappingVirtualPaths).
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from control_plane.api.meta import Object
+
+#: Pairs that are told of a volume: each file may overlap with each other.
+_MOST = 100
+_CERTIFICATE_FILES = {
+    "certificateChainPath": "chain",
+    "keyPath": "key",
+    "credentialBundlePath": "credential bundle",
+}
+
+
+class _File(NamedTuple):
+    """``source`` is told in projected volumes, which have several."""
+
+    path: str
+    source: str = ""
+
+    def __str__(self) -> str:
+        return _quoted(self.path) + (f" ({self.source})" if self.source else "")
+
+
+def of_volume(volume: Object) -> Iterator[str]:
+    """Nothing for volumes that do not name their files."""
+    name = volume.get("name")
+    for kind, field in (("configMap", "name"), ("secret", "secretName"), ("downwardAPI", "")):
+        source = volume.get(kind)
+        if source and source.get("items"):
+            yield from _told(name, _title(kind, source.get(field)), _items(source))
+    files: list[_File] = []
+    for source in (volume.get("projected") or {}).get("sources") or ():
+        if all(value is None for value in source.values()):
+            yield f"volume {_quoted(name)} (Projected) has no sources provided"
+        files += _projected(source)
+    yield from _told(name, "Projected", files)
+
+
+def _quoted(text: str | None) -> str:
+    return json.dumps(text or "", ensure_ascii=False)
+
+
+def _title(kind: str, name: str | None) -> str:
+    title = kind[0].upper() + kind[1:]
+    return title if kind == "downwardAPI" else f"{title} {_quoted(name)}"
+
+
+def _file(path: str | None, source: str) -> _File:
+    return _File((path or "").rstrip("/"), source)
+
+
+def _items(source: Object, title: str = "") -> list[_File]:
+    return [_file(item.get("path"), title) for item in source.get("items") or ()]
+
+
+def _projected(source: Object) -> list[_File]:
+    for kind in ("configMap", "secret", "downwardAPI"):
+        if found := source.get(kind):
+            return _items(found, _title(kind, found.get("name")))
+    if found := source.get("serviceAccountToken"):
+        return [_file(found.get("path"), "ServiceAccountToken")]
+    if found := source.get("clusterTrustBundle"):
+        title = _title("clusterTrustBundle", found.get("name") or found.get("signerName"))
+        return [_file(found.get("path"), title)]
+    found = source.get("podCertificate") or {}
+    return [_file(found.get(field), f"PodCertificate {what}") for field, what in _CERTIFICATE_FILES.items()]
+
+
+def _told(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[str]:
+    if len(files) > 1:
+        for later, earlier in sorted(itertools.islice(_overlapping(files), _MOST)):
+            pair = f"{files[later]} with {files[earlier]}"
+            yield f"volume {_quoted(volume)} ({title}): overlapping paths: {pair}"
+
+
+def _overlapping(files: Sequence[_File]) -> Iterator[tuple[int, int]]:
+    """Pairs of their numbers, the later first. Sorted, all that is below a path follows it at once."""
+    above: list[tuple[str, int]] = []
+    for path, number in sorted((f"{one.path}/", number) for number, one in enumerate(files) if one.path):
+        while above and not path.startswith(above[-1][0]):
+            above.pop()
+        for _, other in above:
+            yield max(number, other), min(number, other)
+        above.append((path, number))
