@@ -57,10 +57,11 @@ def old(released: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
     try:
         # Its load balancer takes slow API servers for dead ones: on a busy computer it needs more runs.
         for _ in range(3):
-            if run(released, "up", "-i", cluster.inventory, seconds=600, expect=None).returncode == 0:
+            done = run(released, "up", "-i", cluster.inventory, seconds=600, expect=None)
+            if done.returncode == 0:
                 break
         else:
-            pytest.skip("the released version does not come up on a computer as busy as this one")
+            pytest.skip(f"the released version does not come up here: {done.stderr[-2000:]}")
         cluster.kubectl("create", "namespace", NAMESPACE)
         cluster.apply(
             web_deployment("web", 4, **TAKES_ALL),
