@@ -427,7 +427,7 @@ def name_is_dns_subdomain(name: str, prefix: bool) -> list[str]:
 
 
 def name_is_long(name: str, prefix: bool) -> list[str]:
-    """A DNS subdomain, in the words of upstream's newer checks: of a generated name only the result counts."""
+    """A DNS subdomain, as upstream's newer checks word it: of a generated name only the result counts."""
     found = [] if prefix else is_dns1123_subdomain(name)
     return [text.replace("253 characters", "253 bytes") for text in found]
 

@@ -49,17 +49,16 @@ _RUNTIME = "sigs.k8s.io/controller-runtime/pkg"
         ),
         pytest.param(
             ["github.com/fluxcd/pkg/ssa/..."],
-            # Objects of a version that was removed from their definition can still be applied here. The other
-            # test asks for the last time at its own deadline.
-            ["MigrateAPIVersion", "TestWaitForSet_JobWithTTL"],
+            # Objects of a version that was removed from their definition can still be applied here.
+            ["MigrateAPIVersion"],
             [],
             id="flux",
         ),
         pytest.param(
             ["github.com/ray-project/kuberay/ray-operator/controllers/ray"],
             [],
-            # These end a Job by a status that Kubernetes 1.32 and newer refuse.
-            ["-ginkgo.skip=(Successful|Retrying) RayJob in K8s|RayJob with DeletionStrategy"],
+            # It expects none of the three pods that the operator makes, and passes where it looks first.
+            ["-ginkgo.skip=RayCluster with invalid NumOfHosts Check the number of worker Pods"],
             id="kuberay",
         ),
     ],

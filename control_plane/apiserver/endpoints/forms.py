@@ -150,7 +150,7 @@ class Rendering:
         return _partial(entry.data, self.form.version)
 
     def bookmark(self, revision: int, initial_end: bool) -> Frame:
-        metadata: Object = {"resourceVersion": str(revision), "creationTimestamp": None}
+        metadata: Object = {"resourceVersion": str(revision)}
         if initial_end:
             metadata["annotations"] = {"k8s.io/initial-events-end": "true"}
         if self.form.transform == "Table":
