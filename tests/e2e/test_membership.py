@@ -234,7 +234,6 @@ def test_workers_join_the_control_plane_and_five_machines_of_it_become_three(
     cluster.kubectl("get", "configmap", "kept")
 
 
-@pytest.mark.long
 def test_a_worker_gets_another_address_and_a_control_plane_machine_another_release(
     cluster: Cluster, machines: Machines
 ) -> None:
