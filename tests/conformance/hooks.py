@@ -83,7 +83,10 @@ class Hooks:
             def do_POST(self) -> None:
                 review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 request = review.pop("request")
-                answer = hooks.answers[urlsplit(self.path).path](request)
+                path = urlsplit(self.path).path
+                # Of several refusals the quickest is told: the marker is to be refused by its own hook alone.
+                spared = request.get("name") == "marker" and path != "/marker"
+                answer = {"allowed": True} if spared else hooks.answers[path](request)
                 data = json.dumps({**review, "response": {"uid": request["uid"], **answer}}).encode()
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")

@@ -10,6 +10,8 @@ from tests.conformance.api import Api, ApiError, Object
 from tests.conformance.conftest import fresh
 from tests.e2e.cluster import eventually
 
+_STATUS_WITHOUT_METADATA = ("volumeattachments", "servicecidrs", "validatingadmissionpolicies")
+
 
 def discovered(api: Api, api_version: str, *resources: str) -> None:
     """Group, version and resources are in the discovery documents."""
@@ -85,7 +87,7 @@ def _status(api: Api, path: str, status: Object) -> None:
     assert "metadata" in api.get(place)
     patched = api.patch(place, {"metadata": {"annotations": {"status": "patched"}}, "status": status})
     assert _holds(patched["status"], status), patched["status"]
-    if "volumeattachments" not in path:  # whose status takes no metadata along
+    if path.split("/")[-2] not in _STATUS_WITHOUT_METADATA:
         assert patched["metadata"]["annotations"]["status"] == "patched"
     without = next(iter(status))
     updated = api.change(place, lambda found: found["status"].pop(without))

@@ -42,6 +42,8 @@ def _due(namespace: Namespace, body: Object, minutes_ago: int, suspend: bool = F
     namespace.api.change(namespace.at(body, "status"), edit)
     spec = {"schedule": f"{due.minute} * * * *", "suspend": suspend}
     namespace.api.patch(namespace.at(body), {"spec": spec})
+    # A new schedule alone waits for its next time; any other change has the controller look now.
+    namespace.api.patch(namespace.at(body), {"metadata": {"annotations": {"due": due.isoformat()}}})
 
 
 def _active(namespace: Namespace, body: Object, count: int) -> set[str]:
