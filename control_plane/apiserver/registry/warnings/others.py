@@ -263,6 +263,13 @@ def runtime_class(obj: Object, old: Object | None) -> list[str]:
     return [*common.of_node_selector(selector, "scheduling.nodeSelector")]
 
 
+def resource_slice(obj: Object, old: Object | None) -> list[str]:
+    name = (obj.get("spec") or {}).get("driver") or ""
+    if name == name.lower():
+        return []
+    return [f'spec.driver: driver names should be lowercase; "{name}" contains uppercase characters']
+
+
 def _bounded(check: Warnings) -> Warnings:
     return lambda obj, old: check(obj, old)[:_MOST]
 
@@ -290,6 +297,7 @@ _CHECKS: dict[tuple[str, str], Warnings] = {
     ("storage.k8s.io", "csistoragecapacities"): storage_capacity,
     ("storage.k8s.io", "csidrivers"): driver,
     ("node.k8s.io", "runtimeclasses"): runtime_class,
+    ("resource.k8s.io", "resourceslices"): resource_slice,
 }
 
 TABLE = {key: _bounded(check) for key, check in _CHECKS.items()}

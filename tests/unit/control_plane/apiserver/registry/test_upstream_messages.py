@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from control_plane.apiserver.registry.defaults import pods as defaults
+from control_plane.apiserver.registry.warnings import others
 from control_plane.apiserver.registry.warnings import pods as pod_warnings
 from tests.unit.control_plane.apiserver.registry.good_objects import good, strategy_of
 from tests.unit.control_plane.apiserver.registry.pod_objects import texts
@@ -321,4 +322,12 @@ def test_an_address_that_a_node_has_twice_is_shown_with_gos_names() -> None:
 def test_the_name_of_a_replication_controller_is_counted_in_bytes() -> None:
     assert strategy_of("replicationcontrollers").check_name(_LONG, False) == [
         "must be no more than 253 bytes"
+    ]
+
+
+def test_capitals_in_the_name_of_a_driver_of_devices_are_warned_of() -> None:
+    warnings = others.TABLE["resource.k8s.io", "resourceslices"]
+    assert warnings(good(_SLICE), None) == []
+    assert warnings(good(_SLICE, {"spec.driver": "GPU.a.b"}), None) == [
+        'spec.driver: driver names should be lowercase; "GPU.a.b" contains uppercase characters'
     ]
