@@ -87,8 +87,8 @@ def _status(api: Api, path: str, status: Object) -> None:
     assert "metadata" in api.get(place)
     patched = api.patch(place, {"metadata": {"annotations": {"status": "patched"}}, "status": status})
     assert _holds(patched["status"], status), patched["status"]
-    if path.split("/")[-2] not in _STATUS_WITHOUT_METADATA:
-        assert patched["metadata"]["annotations"]["status"] == "patched"
+    wanted = None if path.split("/")[-2] in _STATUS_WITHOUT_METADATA else "patched"
+    assert patched["metadata"].get("annotations", {}).get("status") == wanted
     without = next(iter(status))
     updated = api.change(place, lambda found: found["status"].pop(without))
     assert updated.get("status", {}).get(without) != status[without]

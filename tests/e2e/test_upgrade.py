@@ -24,6 +24,8 @@ from tests.e2e.traffic import Traffic
 
 RELEASED = "4239287"
 """The commit that was released as 0.1.0."""
+TOO_SLOW = (4, 7, 8)
+"""Its exit codes for machines, services and checks that do not answer in time."""
 NAMESPACE = "upgrade"
 WRITES, QUESTIONS = 200, 100
 TAKES_ALL = {"tolerations": [{"operator": "Exists"}]}
@@ -60,6 +62,7 @@ def old(released: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
             done = run(released, "up", "-i", cluster.inventory, seconds=600, expect=None)
             if done.returncode == 0:
                 break
+            assert done.returncode in TOO_SLOW, done.stderr
         else:
             pytest.skip(f"the released version does not come up here: {done.stderr[-2000:]}")
         cluster.kubectl("create", "namespace", NAMESPACE)
