@@ -64,7 +64,7 @@ def to_table(
     else:
         printer = common.Printer((), columns.cells)
         definitions = list(columns.definitions)
-    found = list(objects)
+    found = list(objects) if printer.order is None else sorted(objects, key=printer.order)
     rows = [_row(printer, obj, include_object, version, now) for obj in found]
     if list_meta is None:
         revision = meta.resource_version_of(found[0]) if found else ""

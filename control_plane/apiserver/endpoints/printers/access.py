@@ -189,6 +189,7 @@ PRINTERS: Final[dict[tuple[str, str], Printer]] = {
             Column("MissingPL", description="Whether the priority level does not exist."),
         ),
         _flow_schema_cells,
+        order=lambda obj: (number(obj, "spec", "matchingPrecedence"), meta.name_of(obj)),
     ),
     ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration"): Printer(
         (

@@ -42,13 +42,15 @@ class Column(msgspec.Struct, frozen=True):
 class Printer(msgspec.Struct, frozen=True):
     """A kind's columns, and the function that makes an object's cells; it gets the present time for ages.
 
-    ``default``: the name of the one in a list that counts where none is asked for.
+    ``default``: the name of the one in a list that counts where none is asked for. ``order``: what a list's
+    rows are sorted by, where not by name.
     """
 
     columns: tuple[Column, ...]
     cells: Callable[[meta.Object, datetime], Cells]
     conditions: Callable[[meta.Object], list[meta.Object]] | None = None
     default: Callable[[Sequence[meta.Object]], str] | None = None
+    order: Callable[[meta.Object], tuple[int, str]] | None = None
 
 
 NAME: Final = Column("Name", description="Unique within a namespace.", format="name")

@@ -233,6 +233,16 @@ def test_only_the_default_that_counts_is_marked_and_only_in_lists() -> None:
     assert names(classes[:1], None) == ["old"]
 
 
+def test_flow_schemas_are_listed_in_the_order_in_which_they_are_tried() -> None:
+    resource = next(one for one in scheme.RESOURCES if one.kind == "FlowSchema")
+    schemas = [
+        {"metadata": {"name": name}, "spec": {"matchingPrecedence": precedence}}
+        for name, precedence in (("catch-all", 10000), ("b", 900), ("a", 900), ("exempt", 1))
+    ]
+    rows = table.to_table(resource, schemas, list_meta={}, now=NOW)["rows"]
+    assert [row["cells"][0] for row in rows] == ["exempt", "a", "b", "catch-all"]
+
+
 def test_definitions_and_device_taints_show_what_they_are_about() -> None:
     versions = [{"name": "v2", "served": True}, {"name": "v1", "served": True, "storage": True}]
     spec = {
