@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import threading
 import time
 from collections import Counter
@@ -18,7 +19,8 @@ from typing import Self
 from control_plane.api import errors, resources
 from control_plane.client import config, rest
 
-WRITERS = 10
+PACE = 4
+"""Writes a second of one writer: so few that the rate holds while answers take a quarter of a second."""
 BLOCK = 50
 """Writes that go into one ConfigMap: each is a key of its own, so that each can be missed."""
 DEADLINE = 5.0
@@ -65,8 +67,9 @@ class Traffic:
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for number in range(WRITERS):
+            for number in range(math.ceil(self._writes / PACE)):
                 group.create_task(self._write(f"writer-{number}"), name=f"writer-{number}")
+                await asyncio.sleep(1 / self._writes)  # so that they take turns
             group.create_task(self._ask_all(), name="questions")
         async with rest.Client(config.load_kubeconfig(str(self._kubeconfig)), "traffic") as client:
             maps = (await client.list(resources.CONFIG_MAPS, self._namespace)).items
@@ -76,13 +79,13 @@ class Traffic:
     async def _write(self, name: str) -> None:
         async with rest.Client(config.load_kubeconfig(str(self._kubeconfig)), "traffic") as client:
             read = self._kubeconfig.stat().st_mtime_ns
+            due = time.perf_counter()
             for number in itertools.count():
                 if self._stop.is_set():
                     return
                 if (changed := self._kubeconfig.stat().st_mtime_ns) != read:
                     await client.reload(config.load_kubeconfig(str(self._kubeconfig)))
                     read = changed
-                began = time.perf_counter()
                 place = f"{name}-{number // BLOCK}"
                 try:
                     if number % BLOCK == 0:
@@ -101,7 +104,8 @@ class Traffic:
                     self.refused[type(error.__cause__).__name__] += 1
                 except errors.StatusError as error:
                     self.refused[f"{error.code} {error.reason}"] += 1
-                await asyncio.sleep(max(0.0, began + WRITERS / self._writes - time.perf_counter()))
+                due += 1 / PACE
+                await asyncio.sleep(due - time.perf_counter())
 
     async def _create(self, client: rest.Client, name: str) -> None:
         """Make the next ConfigMap, as often as it takes."""
@@ -123,9 +127,12 @@ class Traffic:
 
     async def _ask_all(self) -> None:
         async with asyncio.TaskGroup() as group:
+            due = time.perf_counter()
             while not self._stop.is_set():
                 group.create_task(self._ask())
-                await asyncio.sleep(1 / self._questions)
+                # Those missed are made up for, but never more than a tenth of a second's at once.
+                due = max(due + 1 / self._questions, time.perf_counter() - 0.1)
+                await asyncio.sleep(due - time.perf_counter())
 
     async def _ask(self) -> None:
         """One question over a connection of its own."""
