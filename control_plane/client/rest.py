@@ -34,6 +34,7 @@ PatchType = Literal[
 ]
 MERGE: PatchType = "application/merge-patch+json"
 STRATEGIC: PatchType = "application/strategic-merge-patch+json"
+APPLY: PatchType = "application/apply-patch+yaml"
 JSON: PatchType = "application/json-patch+json"
 
 _RETRIES_429 = 10

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import selectors
 from control_plane.api.meta import Object
 from control_plane.apiserver.authorization import interface, rules
 from control_plane.apiserver.request import UserInfo
@@ -255,24 +254,3 @@ def aggregate(problems: tuple[str, ...]) -> str:
     """One message as it is, several in brackets, as upstream's aggregated errors."""
     distinct = list(dict.fromkeys(problems))
     return distinct[0] if len(distinct) == 1 else "[" + ", ".join(distinct) + "]"
-
-
-def aggregate_rules(role: Object, cluster_roles: list[Object]) -> list[Object]:
-    """The rules of an aggregated ClusterRole: those of all selected ones, sorted by name, without duplicates.
-
-    Source: kubernetes/pkg/controller/clusterroleaggregation.
-    """
-    chosen: list[Object] = []
-    found: list[Object] = []
-    for wanted in (role.get("aggregationRule") or {}).get("clusterRoleSelectors") or ():
-        selector = selectors.from_object(wanted)
-        for candidate in sorted(cluster_roles, key=lambda item: str(item["metadata"]["name"])):
-            metadata = candidate["metadata"]
-            if metadata["name"] == role["metadata"]["name"] or candidate in chosen:
-                continue
-            if selector.matches(metadata.get("labels")):
-                chosen.append(candidate)
-                for rule in candidate.get("rules") or ():
-                    if rule not in found:
-                        found.append(rule)
-    return found

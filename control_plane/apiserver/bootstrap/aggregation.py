@@ -11,9 +11,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from control_plane.api import errors, meta
+from control_plane.api import aggregated_roles, errors, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver.authorization import rbac
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.component_base.clock import Clock
@@ -44,12 +43,13 @@ class Aggregation:
         # Roles that feed each other in a ring could go on for ever.
         for _ in range(MAX_ROUNDS):
             moved = False
-            for role in roles:
+            for index, role in enumerate(roles):
                 if not role.get("aggregationRule"):
                     continue
-                wanted = rbac.aggregate_rules(role, roles)
-                if wanted != (role.get("rules") or []):
-                    role["rules"] = changed[meta.name_of(role)] = wanted
+                wanted = aggregated_roles.rules_of(role, roles)
+                roles[index] = aggregated_roles.with_rules(role, wanted)
+                if roles[index] is not role:
+                    changed[meta.name_of(role)] = wanted
                     moved = True
             if not moved:
                 break
@@ -58,7 +58,7 @@ class Aggregation:
 
     async def _write_rules(self, name: str, wanted: list[Object]) -> None:
         def change(role: Object) -> Object:
-            return {**role, "rules": wanted} if role.get("aggregationRule") else role
+            return aggregated_roles.with_rules(role, wanted) if role.get("aggregationRule") else role
 
         try:
             await self._write.update(writer.RBAC["ClusterRole"], "", name, change)

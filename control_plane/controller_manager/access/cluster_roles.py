@@ -5,26 +5,12 @@ Source: k8s.io/kubernetes/pkg/controller/clusterroleaggregation.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-from control_plane.api import selectors
-from control_plane.api.meta import Object, labels_of, name_of
+from control_plane.api import aggregated_roles
+from control_plane.api.meta import Object, name_of
 from control_plane.api.resources import CLUSTER_ROLES
+from control_plane.client import rest
 from control_plane.client.controller import Controller
 from control_plane.controller_manager.context import ControllerContext
-
-
-def aggregated(role: Object, roles: Iterable[Object]) -> list[Object]:
-    """The rules a role should have; each once, in the order of the roles' names within each selector."""
-    rules: list[Object] = []
-    ordered = sorted(roles, key=name_of)
-    for selector_object in (role.get("aggregationRule") or {}).get("clusterRoleSelectors") or ():
-        selector = selectors.from_object(selector_object)
-        for other in ordered:
-            if name_of(other) == name_of(role) or not selector.matches(labels_of(other)):
-                continue
-            rules.extend(rule for rule in other.get("rules") or () if rule not in rules)
-    return rules
 
 
 class ClusterRoleAggregationController:
@@ -51,7 +37,20 @@ class ClusterRoleAggregationController:
         role = self._roles.lister.get(name)
         if role is None or not role.get("aggregationRule"):
             return None
-        rules = aggregated(role, self._roles.lister.list())
+        rules = aggregated_roles.rules_of(role, self._roles.lister.list())
         if rules != (role.get("rules") or []):
-            self._roles.learn(await self._client.update(CLUSTER_ROLES, {**role, "rules": rules}))
+            metadata = {"name": name, "resourceVersion": role["metadata"]["resourceVersion"]}
+            applied = {
+                "apiVersion": "rbac.authorization.k8s.io/v1",
+                "kind": "ClusterRole",
+                "metadata": metadata,
+            }
+            await self._client.patch(
+                CLUSTER_ROLES,
+                name,
+                {**applied, "rules": rules} if rules else applied,
+                patch_type=rest.APPLY,
+                field_manager=aggregated_roles.MANAGER,
+                force=True,
+            )
         return None

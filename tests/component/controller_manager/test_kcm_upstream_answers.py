@@ -8,6 +8,7 @@ import pytest
 
 from control_plane.api.meta import annotations_of, is_condition_true, uid_of
 from control_plane.api.resources import (
+    CLUSTER_ROLES,
     CONFIG_MAPS,
     CONTROLLER_REVISIONS,
     DAEMON_SETS,
@@ -119,3 +120,28 @@ async def test_a_nodes_lease_goes_with_it(cluster: Cluster) -> None:
     await cluster.client.create(LEASES, {"metadata": meta, "spec": {"holderIdentity": "leaving"}})
     await cluster.client.delete(NODES, "leaving")
     await cluster.gone(LEASES, "leaving", "kube-node-lease")
+
+
+async def test_rules_written_into_an_aggregated_role_hold_until_others_are_found(cluster: Cluster) -> None:
+    async def create(name: str, verb: str, *, selects: str = "", labelled: str = "") -> None:
+        role = {
+            "metadata": {"name": name, "labels": {"part-of": labelled}},
+            "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": [verb]}],
+        }
+        if selects:
+            role["aggregationRule"] = {"clusterRoleSelectors": [{"matchLabels": {"part-of": selects}}]}
+        await cluster.client.create(CLUSTER_ROLES, role)
+
+    async def until(name: str, *verbs: str) -> None:
+        def has(role) -> bool:
+            return tuple(rule["verbs"][0] for rule in role.get("rules") or ()) == verbs
+
+        await cluster.until(CLUSTER_ROLES, name, has, namespace="")
+
+    await create("alone", "get", selects="alone")
+    await create("joined", "get", selects="joined")
+    await create("part", "list", labelled="joined")
+    await until("joined", "list")
+    await cluster.client.delete(CLUSTER_ROLES, "part")
+    await until("joined")
+    await until("alone", "get")

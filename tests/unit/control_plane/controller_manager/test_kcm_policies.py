@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from control_plane.api import claims
+from control_plane.api import aggregated_roles, claims
 from control_plane.api.meta import Object, get_condition
 from control_plane.api.resources import (
     PERSISTENT_VOLUME_CLAIMS,
@@ -22,7 +22,7 @@ from control_plane.api.resources import (
     PODS,
     STATEFUL_SETS,
 )
-from control_plane.controller_manager.access import bootstrap_tokens, cluster_roles, tokens
+from control_plane.controller_manager.access import bootstrap_tokens, tokens
 from control_plane.controller_manager.policy import disruption
 from control_plane.controller_manager.volume import binding, ephemeral, protection
 from control_plane.controller_manager.volume.binder import VolumeBinder
@@ -84,7 +84,7 @@ def test_aggregated_roles_hold_each_rule_once_by_name() -> None:
         "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"agg": "yes"}}]},
     }
     roles = [role("b", "get", "list"), role("a", "get"), role("c", "watch", label="no"), wanted]
-    assert cluster_roles.aggregated(wanted, roles) == [{"verbs": ["get"]}, {"verbs": ["list"]}]
+    assert aggregated_roles.rules_of(wanted, roles) == [{"verbs": ["get"]}, {"verbs": ["list"]}]
 
 
 def _bootstrap(token_id: str, **fields: str) -> Object:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import aggregated_roles
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.authorization import escalation, factory, interface, rbac, rules
 from control_plane.apiserver.authorization.bootstrap_policy import (
@@ -190,10 +191,10 @@ async def test_a_binding_needs_the_roles_rules_or_the_right_to_bind(store: FakeS
 def test_aggregated_roles_take_in_what_is_labelled_for_them() -> None:
     roles = list(cluster_roles.CLUSTER_ROLES)
     by_name = {item["metadata"]["name"]: item for item in roles}
-    view = rbac.aggregate_rules(by_name["view"], roles)
+    view = aggregated_roles.rules_of(by_name["view"], roles)
     assert view == by_name["system:aggregate-to-view"]["rules"]
     by_name["view"] = {**by_name["view"], "rules": view}
-    edit = rbac.aggregate_rules(by_name["edit"], list(by_name.values()))
+    edit = aggregated_roles.rules_of(by_name["edit"], list(by_name.values()))
     compiled = [rules.compile_rule(item) for item in edit]
     assert any(item.matches_resource("create", "", "pods/exec", "exec") for item in compiled)
     assert any(item.matches_resource("get", "apps", "deployments", "") for item in compiled)

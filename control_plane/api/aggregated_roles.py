@@ -1,0 +1,52 @@
+"""The rules of an aggregated ClusterRole, for the API server and the controller, which both keep them.
+
+Rules that somebody wrote into such a role hold until its selectors find any: upstream's controller applies
+what it finds, and an apply of nothing takes away only what the same manager brought.
+
+Source: k8s.io/kubernetes/pkg/controller/clusterroleaggregation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from control_plane.api import meta, selectors
+from control_plane.api.meta import Object
+
+MANAGER: Final = "clusterrole-aggregation-controller"
+_RULES: Final = "f:rules"
+
+
+def rules_of(role: Object, roles: Iterable[Object]) -> list[Object]:
+    """Those of all selected roles; each once, in the order of the roles' names within each selector."""
+    rules: list[Object] = []
+    ordered = sorted(roles, key=meta.name_of)
+    for given in (role.get("aggregationRule") or {}).get("clusterRoleSelectors") or ():
+        selector = selectors.from_object(given)
+        for other in ordered:
+            if meta.name_of(other) != meta.name_of(role) and selector.matches(meta.labels_of(other)):
+                rules.extend(rule for rule in other.get("rules") or () if rule not in rules)
+    return rules
+
+
+def with_rules(role: Object, rules: list[Object]) -> Object:
+    """The role once ``rules`` are found for it; itself where nothing changes. Who wrote the rules before owns
+    them no more, or those that are found would stay when their roles have gone."""
+    entries = role["metadata"].get("managedFields") or ()
+    if not any(map(_is_by_hand, entries)):
+        return role if rules == (role.get("rules") or []) else {**role, "rules": rules}
+    if not rules:
+        return role
+    kept = [_without_rules(entry) if _is_by_hand(entry) else entry for entry in entries]
+    return meta.with_metadata(
+        {**role, "rules": rules}, managedFields=[one for one in kept if one.get("fieldsV1")]
+    )
+
+
+def _is_by_hand(entry: Object) -> bool:
+    return entry.get("manager") != MANAGER and _RULES in (entry.get("fieldsV1") or ())
+
+
+def _without_rules(entry: Object) -> Object:
+    return {**entry, "fieldsV1": {name: below for name, below in entry["fieldsV1"].items() if name != _RULES}}
