@@ -47,9 +47,9 @@ def remove(status: Object, kind: str) -> None:
 def desired(obj: Object, others: list[Object], now: datetime) -> Object:
     """``others`` are the other definitions of the group."""
     status: Object = dict(obj.get("status") or {})
+    _approval(obj, status, now)  # upstream's controllers race, and this one is mostly first
     _names(obj, status, others, now)
     _structural(obj, status, now)
-    _approval(obj, status, now)
     return status
 
 
