@@ -103,7 +103,7 @@ test-upstream: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/upstream-e2e/bin/
 	$(BIN)/pytest -q tests/upstream
 
 # Not part of `make test`: a machine in software takes a processor for one to two minutes.
-test-emulated: $(STAMP) $(APT_STAMP)  ## what this kernel may lack: mode ipvs, IPsec, SELinux; needs qemu, secilc and in /boot a kernel of Debian
+test-emulated: $(STAMP) $(APT_STAMP)  ## what this kernel may lack: mode ipvs, IPsec, SELinux, NFS, iSCSI; needs qemu and in /boot a kernel of Debian
 	$(BIN)/pytest -q -rs tests/emulated
 
 # Not part of `make test`: it compiles for minutes.

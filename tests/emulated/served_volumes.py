@@ -1,0 +1,158 @@
+"""What the kubelet makes of volumes of an NFS server and of iSCSI targets. Run as root, where they are."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from control_plane.kubelet.volumes.payload import VolumeError
+from control_plane.kubelet.volumes.remote.volumes import RemoteVolumes
+
+SECRET = {
+    "discovery.sendtargets.auth.username": "finder",
+    "discovery.sendtargets.auth.password": "quite secret",
+    "node.session.auth.username": "node",
+    "node.session.auth.password": "very secret",
+}
+_NUMBERS = itertools.count(1)
+
+
+def run(*command: object, check: bool = True) -> str:
+    return subprocess.run(list(map(str, command)), check=check, stdout=subprocess.PIPE, text=True).stdout
+
+
+def sessions() -> list[str]:
+    return run("iscsiadm", "-m", "session", check=False).splitlines()
+
+
+class Node:
+    """Each call is another kubelet's, which knows only what the one before has left on the disk."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.secret = root, dict(SECRET)
+
+    async def _secret(self, namespace: str, name: str) -> dict[str, str]:
+        return self.secret
+
+    def start(self, uid: str, volume: dict, **options: bool) -> Path:
+        pod = {"metadata": {"name": uid, "namespace": "ns", "uid": uid}, "spec": {}}
+        volumes = RemoteVolumes(str(self.root), self._secret)
+        return Path(asyncio.run(volumes.mount(pod, "data", volume, **options)))
+
+    def end(self, uid: str) -> None:
+        asyncio.run(RemoteVolumes(str(self.root), self._secret).unmount_pod(uid))
+
+
+class Target:
+    """With one empty disk, for whoever is let in."""
+
+    def __init__(self) -> None:
+        self.number = next(_NUMBERS)
+        self.iqn = f"iqn.2026-01.test:disk{self.number}"
+        disk = Path(f"/run/disk{self.number}")
+        disk.touch()
+        os.truncate(disk, 16 << 20)
+        self.do("new", "target", "--targetname", self.iqn)
+        self.do("new", "logicalunit", "--lun", 1, "--backing-store", disk)
+
+    def do(self, operation: str, mode: str, *arguments: object) -> None:
+        run("tgtadm", "--lld", "iscsi", "--op", operation, "--mode", mode, "--tid", self.number, *arguments)
+
+    def volume(self, **more: object) -> dict:
+        return {"iscsi": {"targetPortal": "127.0.0.1", "iqn": self.iqn, "lun": 1, **more}}
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    yield Node(tmp_path)
+    assert str(tmp_path) not in Path("/proc/mounts").read_text()
+    assert not sessions()
+
+
+@pytest.fixture
+def target() -> Iterator[Target]:
+    made = Target()
+    made.do("bind", "target", "--initiator-address", "ALL")
+    yield made
+    made.do("delete", "target", "--force")
+
+
+def test_pods_share_a_folder_of_an_nfs_server(node: Node) -> None:
+    volume = {"nfs": {"server": "127.0.0.1", "path": "/"}, "mountOptions": ["nfsvers=4.1"]}
+    writer, reader = node.start("writer", volume), node.start("reader", volume, read_only=True)
+    assert "vers=4.1" in run("findmnt", "--noheadings", "--output=OPTIONS", writer)
+    (writer / "file").write_text("shared")
+    assert (reader / "file").read_text() == "shared"
+    with pytest.raises(OSError, match="Read-only"):
+        (reader / "other").touch()
+    node.end("writer")
+    node.end("reader")
+    assert Path("/run/exported/file").read_text() == "shared"
+
+
+def test_a_path_that_the_server_does_not_have_is_told(node: Node) -> None:
+    with pytest.raises(VolumeError, match="No such file or directory"):
+        node.start("pod", {"nfs": {"server": "127.0.0.1", "path": "/none"}, "mountOptions": ["nfsvers=4.1"]})
+    node.end("pod")
+
+
+def test_a_disk_is_formatted_once_and_given_up_with_its_last_pod(node: Node, target: Target) -> None:
+    (node.start("first", target.volume()) / "file").write_text("kept")
+    second = node.start("second", target.volume(readOnly=True))
+    node.end("first")
+    assert (second / "file").read_text() == "kept"
+    node.end("second")
+    assert not sessions()
+    assert (node.start("third", target.volume()) / "file").read_text() == "kept"
+    node.end("third")
+
+
+def test_passwords_let_in_and_do_not_stay_on_the_node(node: Node, target: Target) -> None:
+    for prefix, number in (("node.session.auth.", target.number), ("discovery.sendtargets.auth.", None)):
+        account = ("tgtadm", "--lld", "iscsi", "--mode", "account", "--user", SECRET[f"{prefix}username"])
+        run(*account, "--op", "new", "--password", SECRET[f"{prefix}password"])
+        run(*account, "--op", "bind", *(("--tid", number) if number else ()))
+    try:
+        volume = target.volume(chapAuthDiscovery=True, chapAuthSession=True, secretRef={"name": "chap"})
+        node.secret["node.session.auth.password"] = "not the one"
+        with pytest.raises(VolumeError, match="authorization failure"):
+            node.start("pod", volume)
+        node.secret = dict(SECRET)
+        assert os.path.ismount(node.start("pod", volume))
+        node.end("pod")
+    finally:
+        run("tgtadm", "--lld", "iscsi", "--mode", "account", "--op", "delete", "--user", "finder")
+    kept = [path for folder in ("/etc/iscsi", "/var/lib/iscsi") for path in Path(folder).rglob("*")]
+    assert not [path for path in kept if path.is_file() and b"y secret" in path.read_bytes()]
+    assert not [path for path in kept if path.is_file() and b"quite secret" in path.read_bytes()]
+
+
+def test_a_volume_logs_in_by_a_name_of_its_own_and_is_a_device(node: Node) -> None:
+    target, name = Target(), "iqn.2026-01.test:other"
+    target.do("bind", "target", "--initiator-name", name)
+    assert node.start("pod", target.volume(initiatorName=name), device=True).is_block_device()
+    node.end("pod")
+    assert name not in run("iscsiadm", "-m", "iface")
+
+
+def test_two_portals_are_one_disk_which_outlives_one_of_them(node: Node, target: Target) -> None:
+    Path("/etc/multipath.conf").write_text("defaults {\n find_multipaths no\n}\n")
+    with subprocess.Popen(["multipathd", "-d", "-s"]) as daemon:
+        try:
+            run("multipathd", "show", "daemon", check=False)
+            folder = node.start("pod", target.volume(portals=["127.0.0.2"]))
+            assert run("findmnt", "--noheadings", "--output=SOURCE", folder).startswith("/dev/mapper/")
+            run("iscsiadm", "-m", "node", "-T", target.iqn, "-p", "127.0.0.1:3260", "--logout")
+            (folder / "file").write_text("by the other way")
+            node.end("pod")
+            assert not run("multipath", "-ll")
+            assert (node.start("next", target.volume(portals=["127.0.0.2"])) / "file").read_text()
+            node.end("next")
+        finally:
+            daemon.terminate()
