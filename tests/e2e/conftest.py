@@ -51,6 +51,7 @@ _OWN_ORDER = (
     "test_backup",
     "test_own_machines",
     "test_tuned_machines",
+    "test_encryption",
     "test_watch",
     "test_command_line",
 )

@@ -1,0 +1,99 @@
+"""Encryption between machines is switched on, changed and switched off by `up`, in a cluster that runs.
+
+Local machines have this computer's kernel. Where that lacks WireGuard or IPsec, wireguard-go and strongSwan's
+plug-in kernel-libipsec do its part, and the machines are shown the modules' names.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.e2e.cluster import Cluster, copy_of, eventually, idle_pod, service, web_deployment
+
+pytestmark = pytest.mark.long
+_INSTALL = (
+    "apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends"
+)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    inventory = copy_of("single.yml", name="e2e-encrypted", network="10.73.0.0/24")
+    inventory["all"]["children"]["workers"] = {"hosts": {"w1": {"ansible_host": "10.73.0.21"}}}
+    made = Cluster(tmp_path_factory.mktemp("encrypted"), "e2e-encrypted", inventory)
+    try:
+        made.up()
+        web = web_deployment("web", 1, nodeName="w1")
+        made.apply(web, service("web"), idle_pod("client", nodeName="node1"), namespace="default")
+        made.wait("pod/client", condition="condition=Ready", namespace="default")
+        yield made
+    finally:
+        made.down()
+
+
+def lacks(cluster: Cluster, module: str) -> bool:
+    """Whether the kernel does; `up` does not notice afterwards."""
+    if shutil.which("modprobe"):
+        subprocess.run(["modprobe", "--quiet", module], check=False)
+    if Path("/sys/module", module).exists():
+        return False
+    cover = "names=$(ls /sys/module) && mount -t tmpfs tmpfs /sys/module"
+    for machine in cluster.addresses:
+        cluster.on(machine, f"{cover} && cd /sys/module && mkdir $names {module}")
+    return True
+
+
+def switch(cluster: Cluster, encryption: str) -> None:
+    inventory = yaml.safe_load(cluster.inventory.read_text())
+    inventory["all"]["vars"]["kubeforge"]["network"] = {"encryption": encryption}
+    cluster.inventory.write_text(yaml.safe_dump(inventory))
+    cluster.up()
+
+
+def is_readable(cluster: Cluster) -> bool:
+    """Whether a pod's question to a Service on the other machine arrives there as it was sent."""
+    chain = "add chain netdev wire in { type filter hook ingress device eth0 priority 0; }"
+    rules = f"add table netdev wire; {chain}; add rule netdev wire in tcp dport 9376 counter"
+    cluster.on("w1", f"nft '{rules}'")
+    ask = ("exec", "client", "--", "wget", "-q", "-T", "2", "-O", "-", "http://web")
+    eventually(lambda: cluster.try_kubectl(*ask).stdout.startswith("web-"), what="the Service's answer")
+    return "packets 0 " not in cluster.on("w1", "nft list table netdev wire; nft delete table netdev wire")
+
+
+def test_without_it_pods_are_overheard(cluster: Cluster) -> None:
+    assert is_readable(cluster)
+
+
+def test_wireguard_hides_what_pods_say(cluster: Cluster) -> None:
+    if lacks(cluster, "wireguard"):
+        for machine in cluster.addresses:
+            cluster.on(machine, f"{_INSTALL} wireguard-go >/dev/null", seconds=180)
+            cluster.on(machine, "systemd-run wireguard-go -f kubeforge-wg0")
+    switch(cluster, "wireguard")
+    assert not is_readable(cluster)
+    assert "latest handshake" in cluster.on("w1", "wg show")
+
+
+def test_ipsec_takes_over(cluster: Cluster) -> None:
+    if lacks(cluster, "esp4"):
+        for machine in cluster.addresses:
+            cluster.on(machine, f"{_INSTALL} libcharon-extra-plugins >/dev/null", seconds=180)
+            cluster.on(
+                machine, "sed -i 's/load = no/load = yes/' /etc/strongswan.d/charon/kernel-libipsec.conf"
+            )
+    switch(cluster, "ipsec")
+    assert not is_readable(cluster)
+    assert "INSTALLED" in cluster.on("w1", "swanctl --list-sas")
+    assert "kubeforge-wg0" not in cluster.on("w1", "ip link")
+
+
+def test_nothing_of_it_stays(cluster: Cluster) -> None:
+    switch(cluster, "none")
+    assert is_readable(cluster)
+    assert "kubeforge-ipsec" not in cluster.on("w1", "nft list tables")
