@@ -77,11 +77,11 @@ def _hosts(url: str, registries: Mapping[str, RegistrySettings], name: str = "")
     name = name or urlsplit(url).netloc
     registry = registries.get(name, registries.get(ALL, RegistrySettings()))
     url = url.rstrip("/")
-    known = {
-        "ca": name if registry.ca else "",
-        "skip_verify": registry.insecure,
-        "override_path": "/v2" in urlsplit(url).path,
-    }
-    yield {"url": url, **known}
-    if registry.insecure and url.startswith("https://"):
-        yield {"url": f"http://{url.removeprefix('https://')}", **known}
+    # Told anything of certificates, containerd 2 begins with TLS where there is none.
+    plain = {"ca": "", "skip_verify": False, "override_path": "/v2" in urlsplit(url).path}
+    if url.startswith("http://"):
+        yield {"url": url, **plain}
+        return
+    yield {"url": url, **plain, "ca": name if registry.ca else "", "skip_verify": registry.insecure}
+    if registry.insecure and url:
+        yield {"url": f"http://{url.removeprefix('https://')}", **plain}

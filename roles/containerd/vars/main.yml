@@ -1,8 +1,8 @@
 ---
-# What is installed: 2 and later have another form of configuration. In check mode there may be none yet.
-__containerd_major: >-
+# What is installed: each release has its form of configuration. In check mode there may be none yet.
+__containerd_version: >-
   {{ (__containerd_installed | default({})).versions | default({}) | dict2items | selectattr('key', 'search', 'containerd')
-     | map(attribute='value') | map('regex_replace', '^(?:[0-9]+:)?([0-9]+).*$', '\1') | map('int') | first | default(1) }}
+     | map(attribute='value') | map('regex_replace', '^[0-9]+:', '') | first | default('1.6.0') }}
 __containerd_written:
   - template: config.toml.j2
     dest: /etc/containerd/config.toml

@@ -29,7 +29,9 @@ Settings = registries.RegistrySettings
 def write(folder: Path, settings: dict[str, Settings]) -> Path:
     """The folder with what the role says of registries, for a containerd that lies there."""
     (folder / "templates").symlink_to(ROLE / "templates")
+    told = subprocess.run(["containerd", "--version"], capture_output=True, text=True, check=True).stdout
     variables = {
+        "__containerd_installed": {"versions": {"containerd": told.split()[2].removeprefix("v")}},
         **yaml.safe_load((ROLE / "defaults/main.yml").read_text()),
         "containerd_sandbox_image": images.PAUSE,
         "containerd_registry_config": f"{folder}/certs.d",
@@ -146,6 +148,11 @@ def test_a_registry_is_reached_with_its_login_and_authority_when_its_mirror_has_
 ) -> None:
     assert pull(runtime, f"{origin.host}/team/app:1")
     assert "team/app" in mirror.asked
+
+
+def test_containerd_knows_all_that_the_role_writes(runtime: str) -> None:
+    log = Path(runtime.removeprefix("unix://")).with_name("containerd.log")
+    assert "unknown key" not in log.read_text()
 
 
 def test_a_mirror_comes_first(runtime: str, origin: Registry, mirror: Registry) -> None:

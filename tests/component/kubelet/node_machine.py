@@ -41,6 +41,8 @@ state = "{folder}/state"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "{folder}/cni"
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = "{folder}/certs.d"
   [plugins."io.containerd.grpc.v1.cri".containerd]
     snapshotter = "native"
 [plugins."io.containerd.internal.v1.opt"]

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kubeforge.bundle import cache, images, wheels
-from tests.component.kubelet.node_machine import Node
+from tests.component.kubelet.node_machine import Containerd, Node
 from tests.component.kubelet.test_kubelet_pods import SLEEP, states
 from tests.registry import Registry
 
@@ -19,8 +19,11 @@ _ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture(scope="module")
-def registry(node: Node) -> Iterator[Registry]:
+def registry(node: Node, containerd: Containerd) -> Iterator[Registry]:
     made = Registry(node.registry_port)
+    hosts = containerd.folder / "certs.d" / made.host
+    hosts.mkdir(parents=True)
+    (hosts / "hosts.toml").write_text(f'server = "http://{made.host}"\n')
     (image,) = [one for one in images.IMAGES if one.name == images.BUSYBOX]
     store = cache.Cache(_ROOT / ".cache" / "bundle")
     archive = images.make(image, wheels.own_arch(), store, lambda _: None)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kubeforge.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.test_kubelet_devices import SLEEP
 from tests.waiting import eventually
@@ -93,6 +94,19 @@ def test_a_checkpoint_is_a_file_for_root_alone_or_needs_criu(new_runtime: Node) 
         assert (answer.status, "needs the program criu" in str(answer.body)) == (500, True), answer.body
     node.delete("frozen")
     node.wait_gone("frozen")
+
+
+def test_an_image_is_a_volume_that_cannot_be_written(new_runtime: Node) -> None:
+    node = new_runtime
+    script = "[ -x /whole/bin/busybox -a -x /part/busybox ] && ! touch /whole/new && exec sleep 1000"
+    mounts = [{"name": "v", "mountPath": "/whole"}, {"name": "v", "mountPath": "/part", "subPath": "bin"}]
+    container = {"name": "c", "command": ["sh", "-c", script], "volumeMounts": mounts}
+    container["readinessProbe"] = {"exec": {"command": ["pidof", "sleep"]}, "periodSeconds": 1}
+    volume = {"name": "v", "image": {"reference": images.BUSYBOX, "pullPolicy": "Never"}}
+    node.create("reader", {"containers": [container], "volumes": [volume]})
+    node.wait_ready("reader")
+    node.delete("reader")
+    node.wait_gone("reader")
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ GIVEN = {
 }
 
 
-def configuration(major: int, **more: Any) -> dict[str, Any]:
+def configuration(version: str, **more: Any) -> dict[str, Any]:
     """What the role writes, read as containerd does."""
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(resources.path("roles") / "containerd/templates"),
@@ -41,7 +41,7 @@ def configuration(major: int, **more: Any) -> dict[str, Any]:
     )
     environment.filters["to_json"] = json.dumps
     values = {
-        "__containerd_major": major,
+        "__containerd_version": version,
         "containerd_restrict_oom_score_adj": False,
         "containerd_sandbox_image": "pause:1",
         "containerd_cni_bin_dir": "/usr/lib/cni",
@@ -62,7 +62,7 @@ def configuration(major: int, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_containerd_has_a_handler_for_each(major: int, runtime: str, images: str) -> None:
-    found = configuration(major)
+    found = configuration(f"{major}.7.0")
     assert found["version"] == (2 if major == 1 else 3)
     handlers = found["plugins"][runtime]["containerd"]["runtimes"]
     assert handlers["runc"]["options"] == {"SystemdCgroup": True}
@@ -78,6 +78,20 @@ def test_containerd_has_a_handler_for_each(major: int, runtime: str, images: str
     assert registry["configs"]["r.example"]["auth"] == {"username": "me", "password": 'a"b'}
     pinned = found["plugins"][images]
     assert (pinned["sandbox_image"] if major == 1 else pinned["pinned_images"]["sandbox"]) == "pause:1"
+
+
+@pytest.mark.parametrize(
+    ("version", "found"),
+    [
+        ("2.0.5-0ubuntu1", {"bin_dir": "/usr/lib/cni"}),
+        ("2.1.0-1", {"bin_dirs": ["/usr/lib/cni"]}),
+        ("2.10.1-1~debian.12~bookworm", {"bin_dirs": ["/usr/lib/cni"]}),
+    ],
+)
+def test_each_release_is_told_of_the_network_plugins_as_it_reads_it(version: str, found: Any) -> None:
+    """2.4 passes over `bin_dir`, and then finds none."""
+    cni = configuration(version)["plugins"]["io.containerd.cri.v1.runtime"]["cni"]
+    assert cni == {"conf_dir": "/etc/cni/net.d", **found}
 
 
 def test_each_has_its_class_and_only_packaged_ones_are_installed() -> None:

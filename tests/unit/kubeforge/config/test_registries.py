@@ -33,7 +33,7 @@ def test_what_is_said_of_a_registry_holds_for_it_as_a_mirror() -> None:
     (hub, _) = registries.hosts(settings)
     assert [(host["url"], host["ca"], host["skip_verify"]) for host in hub["hosts"]] == [
         ("https://a.example:5000/hub", "a.example:5000", True),
-        ("http://a.example:5000/hub", "a.example:5000", True),
+        ("http://a.example:5000/hub", "", False),
     ]
     assert registries.logins(settings) == [{"host": "a.example:5000", "username": "me", "password": "pw"}]
 
