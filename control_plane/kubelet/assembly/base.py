@@ -120,7 +120,7 @@ def build(host: Host, client: rest.Client | None, group: asyncio.TaskGroup) -> B
         workers=workers,
         report=reporter.Reporter(api.recorder if api else None, options.node_name, mirrors.target),
         node_changed=node_changed,
-        health=RuntimeHealth(runtime, clock, health_changed),
+        health=RuntimeHealth(runtime, host.identity.version, clock, health_changed),
         cache=RuntimeCache(
             runtime, clock, workers.wake, host.identity.name, ipv6_first=":" in host.addresses[0]
         ),

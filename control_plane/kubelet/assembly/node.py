@@ -122,7 +122,6 @@ def build(base: Base, plugins: Plugins, storage: Storage) -> Node:
             options,
             host.machine,
             host.addresses,
-            host.identity.version,
             host.runtime,
             clock,
             problems=lambda: [

@@ -45,7 +45,7 @@ def _runtime_node(base: Base, node: Node) -> translate.Node:
         throttling=config.memory_throttling_factor if v2 else None,
         allocatable_memory=lambda: quantity.value(node.facts.allocatable()["memory"]),
         kill_alone=config.single_process_oom_kill,
-        runtime=base.host.identity.version,
+        runtime=lambda: base.health.version,
         selinux=machine.selinux is not None,
     )
 

@@ -35,7 +35,6 @@ class NodeFacts:
         options: Options,
         machine: machines.Machine,
         addresses: tuple[str, ...],
-        runtime_version: str,
         runtime: cri_client.RuntimeClient,
         clock: Clock,
         *,
@@ -49,7 +48,6 @@ class NodeFacts:
         self._options = options
         self._machine = machine
         self._addresses = addresses
-        self._runtime_version = runtime_version
         self._runtime = runtime
         self._clock = clock
         self._problems = problems
@@ -73,7 +71,7 @@ class NodeFacts:
             max_pods=most,
             ephemeral_storage=self._eviction.node_disk_capacity,
             reserved=self._eviction.reserved,
-            runtime_version=self._runtime_version,
+            runtime_version=self._health.version,
             kubelet_version=status.VERSION,
             port=config.port,
             images=self._images,

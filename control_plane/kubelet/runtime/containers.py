@@ -269,7 +269,7 @@ class ContainerRunner:
             inside = sub_path.requested(mount, values)
             if mount["name"] in mounted:
                 image = mounted[mount["name"]]
-                made.append(image_volumes.mount(mount, image, inside, self._node.runtime))
+                made.append(image_volumes.mount(mount, image, inside, self._node.runtime()))
                 continue
             if inside:
                 target = os.path.join(

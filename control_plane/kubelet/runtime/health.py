@@ -21,7 +21,12 @@ _BAD_SECONDS: Final = 0.5
 
 
 class RuntimeHealth:
-    def __init__(self, runtime: client.RuntimeClient, clock: Clock, on_change: Callable[[], None]) -> None:
+    """``version``: as ``containerd://2.1.0``. It changes when the runtime is updated under the kubelet."""
+
+    def __init__(
+        self, runtime: client.RuntimeClient, version: str, clock: Clock, on_change: Callable[[], None]
+    ) -> None:
+        self.version = version
         self._runtime = runtime
         self._clock = clock
         self._on_change = on_change
@@ -37,12 +42,13 @@ class RuntimeHealth:
 
     async def check(self) -> bool:
         """Asks the runtime; True when the answer is another than before."""
-        before = self.problems
+        before = self.problems, self.version
         try:
-            reply = await self._runtime.status()
+            reply, told = await self._runtime.status(), await self._runtime.version()
         except client.RuntimeCallError as error:
             self.runtime_problem = f"container runtime is down: {error}"
-            return self.problems != before
+            return (self.problems, self.version) != before
+        self.version = f"{told.runtime_name}://{told.runtime_version}"
         self.handlers = {handler.name: handler.features for handler in reply.runtime_handlers}
         self.features = reply.features
         conditions = {condition.type: condition for condition in reply.status.conditions}
@@ -56,7 +62,7 @@ class RuntimeHealth:
         if network is None or not network.status:
             detail = f" reason:{network.reason} message:{network.message}" if network is not None else ""
             self.network_problem = f"container runtime network not ready: NetworkReady=false{detail}"
-        return self.problems != before
+        return (self.problems, self.version) != before
 
     async def run(self) -> None:
         while True:

@@ -75,7 +75,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     tiered_memory: bool = False
     throttling: float | None = None
     allocatable_memory: Callable[[], int] = int
-    runtime: str = ""
+    runtime: Callable[[], str] = str
     selinux: bool = False
 
 
@@ -276,7 +276,7 @@ def container(pod: meta.Object, spec: meta.Object, given: Inputs, node: Node) ->
     values = dict(given.environment)
     name = spec["name"]
     if given.cdi_devices:
-        check_runtime(node.runtime, _CDI_SINCE, f"the CDI device {given.cdi_devices[0]} is")
+        check_runtime(node.runtime(), _CDI_SINCE, f"the CDI device {given.cdi_devices[0]} is")
     config = cri.ContainerConfig(
         metadata=cri.ContainerMetadata(name=name, attempt=given.restart_count),
         image=cri.ImageSpec(image=given.image.id, user_specified_image=spec.get("image", "")),
