@@ -2,23 +2,30 @@
 
 Each service has its own connection, and the kubelet its node's identity. Informers begin at a revision that
 they are given, and keep no more of an object than its name: a thousand nodes' copies would not fit.
+Watches are kept by a process of their own: no real node's lease waits for the handshakes of other nodes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import gc
+import multiprocessing
 import random
 import ssl
-from collections import Counter
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
+
+import uvloop
 
 from control_plane.api import meta, node_storage, resources
 from control_plane.client import config, informer, rest, streams
 from control_plane.http11.client import Pool
 
 if TYPE_CHECKING:
+    from multiprocessing.connection import Connection
+
     from tests.component.apiserver.running_server import RunningServer
 
 #: Seconds between two reports of a kubelet that has nothing new to say.
@@ -55,20 +62,25 @@ def watches_of(node: str) -> dict[str, list[tuple[resources.GroupVersionResource
     }
 
 
+class Counts:
+    """For both processes: what watches were told, and how often they had to list again."""
+
+    def __init__(self) -> None:
+        self.events, self.lists = multiprocessing.RawValue("q"), multiprocessing.RawValue("q")
+
+
 class _Follower(informer.Informer):
-    """Counts what it is told, and how often it had to list again."""
+    counts: Counts
 
-    counts: Counter[str]
-
-    def begin_at(self, version: str, counts: Counter[str]) -> None:
+    def begin_at(self, version: str, counts: Counts) -> None:
         self._resource_version, self.counts = version, counts
 
     async def _list(self) -> None:
-        self.counts["lists"] += 1
+        self.counts.lists.value += 1
         await super()._list()
 
     def _apply(self, event_type: str, obj: meta.Object) -> None:
-        self.counts["events"] += event_type != "BOOKMARK"
+        self.counts.events.value += event_type != "BOOKMARK"
         self._resource_version = meta.resource_version_of(obj)
 
 
@@ -95,9 +107,8 @@ class Agents:
         self._share = share
         self._server = server
         self._kubelets: dict[str, rest.Client] = {}
-        self._others: list[rest.Client] = []
         self._services: dict[str, tuple[config.ClientConfig, tuple[ssl.SSLContext, ssl.SSLContext]]] = {}
-        self.counts: Counter[str] = Counter()
+        self.counts = Counts()
         self.watches = 0
         rbac = "/apis/rbac.authorization.k8s.io/v1"
         rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["list", "watch"]}
@@ -111,6 +122,11 @@ class Agents:
             }
             assert server.admin.post(f"{rbac}/clusterroles", role).status == 201
             assert server.admin.post(f"{rbac}/clusterrolebindings", binding).status == 201
+        joining, self._joining = multiprocessing.Pipe(duplex=False)
+        self.watchers = multiprocessing.get_context("fork").Process(
+            target=lambda: uvloop.run(self._watch(joining)), daemon=True
+        )
+        self.watchers.start()
 
     def _settings(self, user: str, group: str) -> config.ClientConfig:
         certificate, key = self._server.authority.issue(user, (group,))
@@ -132,22 +148,32 @@ class Agents:
 
     def join(self, node: str, version: str, group: asyncio.TaskGroup) -> None:
         """Start the services of one node."""
-        client = kubelet = self.kubelet(node)
-        for service, watches in watches_of(node).items():
-            if service != "kubelet" and (client is kubelet or not self._share):
-                self._others.append(client := self._service(service))
-            for resource, narrowed in watches:
-                follower = _Follower(client, resource, transform=_name_alone, **narrowed)
-                follower.begin_at(version, self.counts)
-                group.create_task(follower.run())
-                self.watches += 1
+        self.kubelet(node)  # issues its certificate
+        self._joining.send((node, version))
+        self.watches += sum(map(len, watches_of(node).values()))
         group.create_task(self._report(node))
+
+    async def _watch(self, joining: Connection) -> None:
+        """All that the other process does."""
+        self._joining.close()
+        async with asyncio.TaskGroup() as group:
+            while True:
+                node, version = await asyncio.to_thread(joining.recv)
+                gc.freeze()  # on a machine of its own, no node would wait for all others' objects
+                client = kubelet = self.kubelet(node)
+                for service, watches in watches_of(node).items():
+                    if service != "kubelet" and (client is kubelet or not self._share):
+                        client = self._service(service)
+                    for resource, narrowed in watches:
+                        follower = _Follower(client, resource, transform=_name_alone, **narrowed)
+                        follower.begin_at(version, self.counts)
+                        group.create_task(follower.run())
 
     async def _report(self, node: str) -> None:
         await asyncio.sleep(random.uniform(0, _STATUS_SECONDS))
         while True:
             ready = {"type": "Ready", "lastHeartbeatTime": meta.format_time(datetime.now(UTC))}
-            try:
+            with contextlib.suppress(rest.Unavailable):
                 await self.kubelet(node).patch(
                     resources.NODES,
                     node,
@@ -155,10 +181,10 @@ class Agents:
                     patch_type=rest.STRATEGIC,
                     subresource="status",
                 )
-            except rest.Unavailable:
-                self.counts["reports_lost"] += 1
             await asyncio.sleep(_STATUS_SECONDS)
 
     async def close(self) -> None:
-        for client in (*self._kubelets.values(), *self._others):
+        self.watchers.kill()
+        self.watchers.join()
+        for client in self._kubelets.values():
             await client.close()

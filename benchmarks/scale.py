@@ -14,8 +14,9 @@ and keeps the watches of kubelet, kube-proxy, kube-network and node-storage (`no
   fail-over  the first server is killed: the time until the second has all watches and has renewed all leases,
              and the longest that a request of somebody else took meanwhile
 
-Processes are given in percent of a core and MiB; `nodes` is this one. All of it shares the machine. `lists`
-counts watches that had to list again, `not_ready` nodes that were taken for dead: both must be 0.
+Processes are given in percent of a core and MiB; `nodes` is this one, `watchers` keeps the watches. All of it
+shares the machine. `lists` counts watches that had to list again, `not_ready` nodes that were taken for dead:
+both must be 0.
 """
 
 from __future__ import annotations
@@ -81,9 +82,9 @@ class Scale:
         report: measure.Report,
     ) -> None:
         self.server, self.count, self.options, self.report = server, count, options, report
-        self.pids = {**pids, "nodes": os.getpid()}
-        self.client = rest.Client(config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters"))))
         self.agents = node_agents.Agents(server, share=options.share)
+        self.pids = {**pids, "nodes": os.getpid(), "watchers": self.agents.watchers.pid}
+        self.client = rest.Client(config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters"))))
         clock = RealClock()
         self.informers = informer.SharedInformerFactory(self.client, clock)
         self.fleet = fleet.Fleet(
@@ -154,7 +155,7 @@ class Scale:
 
     async def _churn(self) -> None:
         self.started.clear()
-        buckets, events = await self._buckets(), self.agents.counts["events"]
+        buckets, events = await self._buckets(), self.agents.counts.events.value
         began, turns = time.monotonic(), int(self.options.rate * self.options.seconds)
         with self._processes(f"{self.options.rate:g} pods/s"):
             await _side_by_side([self._replace(began + turn / self.options.rate) for turn in range(turns)])
@@ -164,7 +165,7 @@ class Scale:
             reached_per_s=turns / (time.monotonic() - began),
             **measure.spread(self.started),
             api_p99_s=quantile(await self._buckets() - buckets, 0.99),
-            events=self.agents.counts["events"] - events,
+            events=self.agents.counts.events.value - events,
             **self._losses(),
         )
 
@@ -203,10 +204,13 @@ class Scale:
             leases = (await self.client.list(resources.LEASES, lease.NAMESPACE)).items
             return all(one["spec"]["renewTime"] > since for one in leases)
 
-        await self._until(lambda: timed(all_watch))
-        watching = time.monotonic() - began
-        await self._until(all_renewed)
-        renewed = time.monotonic() - began
+        async def seconds(done: Awaitable[None]) -> float:
+            await done
+            return time.monotonic() - began
+
+        watching, renewed = await asyncio.gather(
+            seconds(self._until(lambda: timed(all_watch), 1.0)), seconds(self._until(all_renewed, 2.0))
+        )
         self.report.add(
             "fail-over", watching_s=watching, renewed_s=renewed, longest_request_s=longest, **self._losses()
         )
@@ -222,13 +226,13 @@ class Scale:
         await self.client.create(resources.PODS, pod, "default")
         self.there.append(name)
 
-    async def _until(self, check: Callable[[], Awaitable[bool]]) -> None:
+    async def _until(self, check: Callable[[], Awaitable[bool]], pause: float = 0.25) -> None:
         async with asyncio.timeout(_PATIENCE):
             while True:
                 with contextlib.suppress(rest.Unavailable):
                     if await check():
                         return
-                await asyncio.sleep(0.25)
+                await asyncio.sleep(pause)
 
     async def _until_watching(self, count: int) -> None:
         async def enough() -> bool:
@@ -240,7 +244,7 @@ class Scale:
     # -- figures
 
     def _losses(self) -> dict[str, int]:
-        return {"lists": self.agents.counts["lists"], "not_ready": len(self.not_ready)}
+        return {"lists": self.agents.counts.lists.value, "not_ready": len(self.not_ready)}
 
     @contextlib.contextmanager
     def _processes(self, name: str) -> Iterator[None]:

@@ -1,6 +1,6 @@
 """Sockets: bind, accept, tell TLS from plain HTTP, hand the connection to the loop.
 
-A connection's first byte is peeked at before TLS starts, so that a client that speaks plain HTTP gets
+A connection's first bytes are peeked at before TLS starts, so that a client that speaks plain HTTP gets
 upstream's answer in plain HTTP and not a broken handshake.
 
 Source: net/http server.go (the answer to plain HTTP on a TLS port).
@@ -16,20 +16,22 @@ import ssl
 from collections.abc import Callable
 
 from control_plane import sockets
+from control_plane.apiserver.server.turns import Turns
 from control_plane.component_base import logs
 from control_plane.component_base.flags import UsageError
 
 log = logging.getLogger(__name__)
 
-HANDSHAKE_TIMEOUT = 10.0
+#: As upstream's. A handshake that is cut off when it is nearly done is made again.
+HANDSHAKE_TIMEOUT = 32.0
 # How long a closed connection waits for the client's own close_notify before TCP is closed under it: a client
 # that sits on an idle pooled connection never sends one (Go's server does not wait at all).
 TLS_CLOSE_TIMEOUT = 1.0
 BACKLOG = 4096
 #: Connections that have not finished their handshake; above, the oldest is dropped for the newest.
 PENDING_LIMIT = 4096
-#: Each brings a handshake and then a handful of watches: those who are there already wait for that.
-_ACCEPTS_A_TURN = 16
+_ACCEPTS_A_TURN = 128
+_HELLO_SIZE = 4096
 _TLS_HANDSHAKE = 0x16
 _PLAIN_HTTP_ANSWER = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
@@ -69,7 +71,8 @@ class Acceptor:
         self._listener = listener
         self._protocol = protocol
         self._context = context
-        # In order of arrival.
+        self._turns = Turns()
+        # In order of arrival, or of their turn.
         self._pending: dict[asyncio.Task[None], None] = {}
         self._loop = asyncio.get_running_loop()
         #: Handshakes that have failed.
@@ -122,13 +125,16 @@ class Acceptor:
             # is not taken: who pauses the log that he reads must not lose it.
             sockets.keep_alive(connection, idle=30, interval=15, count=4)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                first = await self._first_byte(connection)
-            if not first:
-                connection.close()
-                return
-            if first[0] != _TLS_HANDSHAKE:
-                await self._refuse_plain(connection)
-                return
+                first = await self._first_bytes(connection)
+                if not first:
+                    connection.close()
+                    return
+                if first[0] != _TLS_HANDSHAKE:
+                    await self._refuse_plain(connection)
+                    return
+                await self._turns.wait(first)
+            if (task := asyncio.current_task()) in self._pending:
+                self._pending[task] = self._pending.pop(task)
             if sockets.has_left(connection):
                 raise ConnectionResetError("the client left before its turn")
             await self._loop.connect_accepted_socket(
@@ -149,10 +155,10 @@ class Acceptor:
                 connection.close()
             raise
 
-    async def _first_byte(self, connection: socket.socket) -> bytes:
+    async def _first_bytes(self, connection: socket.socket) -> bytes:
         while True:
             try:
-                return connection.recv(1, socket.MSG_PEEK)
+                return connection.recv(_HELLO_SIZE, socket.MSG_PEEK)
             except (BlockingIOError, InterruptedError):
                 await self._readable(connection)
             except ConnectionResetError:  # a load balancer that only asks whether somebody accepts
