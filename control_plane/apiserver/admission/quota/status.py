@@ -8,6 +8,7 @@ Source: kubernetes/pkg/controller/resourcequota (the recount has its place there
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import logging
 from collections.abc import Callable, Iterable
@@ -82,6 +83,7 @@ class Recount:
         self._changed: dict[tuple[str, str], float] = {}
         #: Quotas with lines that nobody has counted yet
         self._new: set[tuple[str, str]] = set()
+        self._has_new = asyncio.Event()
         #: namespace → since when a recount is wanted
         self._dirty: dict[str, float] = {}
         self._followed: dict[str, Callable[[], None]] = {}
@@ -110,6 +112,7 @@ class Recount:
         hard = (quota.get("spec") or {}).get("hard") or {}
         if hard != ((quota.get("status") or {}).get("hard") or {}):
             self._new.add((namespace, name))
+            self._has_new.set()
             # What was admitted before the quota was there may be stored after this.
             self._dirty.setdefault(namespace, now)
         self._wanted |= usage.counted_resources(hard)
@@ -148,9 +151,24 @@ class Recount:
                 del self._ending[namespace]
 
     async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._count_at_once(), name="new-quotas")
+            while True:
+                await self._clock.sleep(INTERVAL)
+                await self.recount()
+
+    async def _count_at_once(self) -> None:
+        """Who has made a quota looks at it next."""
         while True:
-            await self._clock.sleep(INTERVAL)
-            await self.recount()
+            await self._has_new.wait()
+            self._has_new.clear()
+            await self._count_new()
+
+    async def _count_new(self) -> None:
+        for namespace, name in list(self._new):
+            self._new.discard((namespace, name))
+            if not await self._try(namespace, name, complete):
+                self._new.add((namespace, name))
 
     async def recount(self) -> None:
         """One round over the namespaces that wait."""
@@ -161,9 +179,7 @@ class Recount:
             self._resynced = now
             for namespace in self._ending.keys() & self._quotas.keys():
                 self._dirty.setdefault(namespace, now)
-        for namespace, name in list(self._new):
-            if await self._try(namespace, name, complete):
-                self._new.discard((namespace, name))
+        await self._count_new()
         for namespace, since in list(self._dirty.items()):
             names = self._quotas.get(namespace, set())
             moving = any(now - self._changed.get((namespace, name), 0.0) < SETTLE for name in names)

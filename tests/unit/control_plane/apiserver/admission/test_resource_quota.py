@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, cast
 
 import pytest
@@ -92,6 +93,15 @@ async def test_recount_gives_back_what_is_gone_when_the_quota_is_still(server: S
     await server.clock.advance(status.SETTLE + 1)
     await recount.recount()
     assert server.store.get_object("resourcequotas", "shop", "q")["status"]["used"] == {"pods": "1"}
+
+
+async def test_a_new_quota_is_counted_before_any_time_has_passed(server: Server) -> None:
+    running = asyncio.create_task(status.Recount(cast(Store, server.store), server.clock).run())
+    server.store.put("resourcequotas", quota({"pods": "1"}))
+    await server.clock.advance(0)
+    running.cancel()
+    await asyncio.wait([running])
+    assert used(server, "q") == {"pods": "0"}
 
 
 async def test_the_first_count_keeps_what_is_reserved_and_not_stored_yet(server: Server) -> None:
