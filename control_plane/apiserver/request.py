@@ -27,7 +27,7 @@ class UserInfo(msgspec.Struct, frozen=True):
     extra: Mapping[str, tuple[str, ...]] = {}
 
 
-class RequestInfo(msgspec.Struct, frozen=True, kw_only=True):
+class RequestInfo(msgspec.Struct, frozen=True, gc=False):
     """The parsed request line. ``verb`` is the API verb (get, list, watch, create, update, patch, delete,
     deletecollection, proxy) for resource requests, else the lower-cased HTTP method.
 

@@ -106,7 +106,7 @@ class NodeGraph:
     def _on_pod(self, event: Event) -> None:
         entry = event.entry
         key = (entry.namespace, entry.name)
-        if event.type == "DELETED":
+        if event.type == "DELETED" or b'"nodeName"' not in entry.data:
             self._drop_pod(key)
             return
         head = _HEAD.decode(entry.data)

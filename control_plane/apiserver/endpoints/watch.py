@@ -31,7 +31,7 @@ BOOKMARK_INTERVAL = 60.0
 BOOKMARK_BEFORE_END = 2.0
 #: Seconds that events are gathered for after a write, for each event in that write, and at most.
 GATHER = 0.005
-GATHER_MOST = 0.02
+GATHER_MOST = 0.03
 
 
 class WatchSettings(msgspec.Struct, frozen=True):

@@ -56,9 +56,10 @@ class Authenticate:
         self._users[user.name if user.name in _SHOWN else "email_id" if "@" in user.name else "other"] += 1
         # Nothing behind this stage may see the credentials, least of all a proxied backend.
         headers.pop("authorization", None)
-        for name in [name for name in headers if name.startswith(self._private)]:
-            del headers[name]
-            request.repeated.pop(name, None)
+        for name in [*headers]:
+            if name.startswith(self._private):
+                del headers[name]
+                request.repeated.pop(name, None)
         exchange.user = exchange.authenticated = user
         if credentials.annotations:
             exchange.audit_annotations.update(credentials.annotations)

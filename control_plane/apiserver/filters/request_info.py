@@ -39,7 +39,7 @@ def parse_query(query: str) -> dict[str, list[str]]:
 
 def parse(method: str, path: str, query: dict[str, list[str]]) -> RequestInfo:
     """Raises StatusError 400 for paths whose resource cannot be told."""
-    parts = [part for part in path.split("/") if part]
+    parts = [*filter(None, path.split("/"))]
     if len(parts) < 3 or parts[0] not in ("api", "apis"):
         return RequestInfo(is_resource_request=False, path=path, verb=method.lower())
     prefix, group = parts[0], ""
@@ -73,21 +73,11 @@ def parse(method: str, path: str, query: dict[str, list[str]]) -> RequestInfo:
             verb = "watch" if asked and asked[0].lower() not in ("false", "0") else "list"
         elif verb == "delete":
             verb = "deletecollection"
+    # By position: names would be looked up, one by one, for each request.
     return RequestInfo(
-        is_resource_request=True,
-        path=path,
-        verb=verb,
-        api_prefix=prefix,
-        group=group,
-        version=version,
-        namespace=namespace,
-        resource=resource,
-        subresource=subresource,
-        name=name,
-        parts=tuple(parts),
-        field_selector=field_selector,
-        label_selector=label_selector,
-    )
+        True, path, verb, prefix, group, version, namespace, resource, subresource, name, tuple(parts),
+        field_selector, label_selector,
+    )  # fmt: skip
 
 
 def _first(query: dict[str, list[str]], name: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections import deque
 from typing import NoReturn, cast
 
@@ -260,9 +261,14 @@ class HttpConnection(asyncio.Protocol):
 
     # -- a request's life
 
+    @functools.cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        """In Python 3.11 asking for it is a system call."""
+        return asyncio.get_running_loop()
+
     def _begin(self, request: Request) -> None:
         self.current = request
-        self.task = asyncio.get_running_loop().create_task(carrier.run(self, request))
+        self.task = self._loop.create_task(carrier.run(self, request))
 
     def finish(self, request: Request) -> None:
         self.current = None

@@ -17,10 +17,12 @@ from control_plane.api.meta import Object
 _TOKEN_VOLUME: Final = re.compile("kube-api-access-[a-z0-9]{5}")
 _MOST: Final = 8192
 _encode: Final = msgspec.json.Encoder().encode
+_last: tuple[Object, bytes] = {}, b""
 
 
 def mark(spec: Object, *more: object) -> int:
     """A number for what a check looks at: the spec, whatever its token's volume is called, and ``more``."""
+    global _last
     text = _encode(spec)
     volumes = spec.get("volumes")
     if volumes:
@@ -28,7 +30,14 @@ def mark(spec: Object, *more: object) -> int:
         if _TOKEN_VOLUME.fullmatch(name):
             # JSON holds no bare control characters, so that no other text becomes the same.
             text = text.replace(name.encode(), b"\0")
+    _last = spec, text
     return hash((text, *more))
+
+
+def mark_again(spec: Object, *more: object) -> int:
+    """``mark``, for a spec that has not been changed since it got one."""
+    marked, text = _last
+    return hash((text, *more)) if marked is spec else mark(spec, *more)
 
 
 class Sound:

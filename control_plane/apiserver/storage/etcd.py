@@ -269,8 +269,10 @@ def _unchanged(key: bytes, expected: int) -> Any:
 
 
 def _put(key: bytes, expected: int, value: bytes, lease: int) -> Any:
-    return pb.TxnRequest(
-        compare=[_unchanged(key, expected)],
-        success=[pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))],
-        failure=[pb.RequestOp(request_range=pb.RangeRequest(key=key))],
-    )
+    """Filled in place: a message that is given to another one is copied, and the value with it."""
+    request = pb.TxnRequest()
+    compare, put = request.compare.add(), request.success.add().request_put
+    compare.key, compare.target, compare.mod_revision = key, pb.Compare.MOD, expected
+    put.key, put.value, put.lease = key, value, lease
+    request.failure.add().request_range.key = key
+    return request

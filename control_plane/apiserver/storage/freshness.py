@@ -10,6 +10,7 @@ Source: KEP-2340 (consistent reads from cache), the Raft dissertation, section 6
 from __future__ import annotations
 
 import asyncio
+import functools
 import heapq
 from collections.abc import Awaitable, Callable
 
@@ -54,9 +55,14 @@ class Freshness:
         self._readers: list[asyncio.Future[int]] = []
         self._asking: asyncio.Task[None] | None = None
 
+    @functools.cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        """In Python 3.11 asking for it is a system call."""
+        return asyncio.get_running_loop()
+
     async def revision(self) -> int:
         """The backend's newest revision, from a question sent after this call."""
-        loop = asyncio.get_running_loop()
+        loop = self._loop
         reader: asyncio.Future[int] = loop.create_future()
         self._readers.append(reader)
         if self._asking is None:

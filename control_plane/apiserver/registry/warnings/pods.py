@@ -64,8 +64,8 @@ _MOST_REPEATED = 32
 def _of_spec(holder: Object, prefix: str) -> list[str]:
     spec = holder.get("spec") or {}
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
-    # Of annotations only the keys matter.
-    mark = templates.mark(spec, *annotations)
+    # Of annotations only the keys matter. Warnings come right after validation.
+    mark = templates.mark_again(spec, *annotations)
     if mark in _SOUND:
         return []
     found = list(_look(spec, annotations, prefix))
