@@ -74,6 +74,11 @@ def allow_unverified(context: ssl.SSLContext) -> bool:
     return True
 
 
+def openssl_of(context: ssl.SSLContext) -> tuple[ctypes.CDLL, ctypes.c_void_p] | None:
+    """The library and the context's ``SSL_CTX``, where the self-test has found them."""
+    return None if _problem() else (_library(), ctypes.c_void_p(_pointer(context)))
+
+
 @functools.cache
 def _problem() -> str:
     """Why it cannot be done here; empty when the self-test passed. Asked once for each process."""

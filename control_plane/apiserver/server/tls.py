@@ -10,6 +10,7 @@ Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go, RFC 8446.
 from __future__ import annotations
 
 import logging
+import operator
 import os
 import ssl
 
@@ -26,6 +27,8 @@ VERSIONS = {"VersionTLS12": ssl.TLSVersion.TLSv1_2, "VersionTLS13": ssl.TLSVersi
 
 #: ``_ssl.ENCODING_DER``
 _DER = 2
+#: In the order of Go's servers. OpenSSL begins with the second, which takes longer for each byte.
+_TLS13_SUITES = b"TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
 
 
 class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,6 +44,13 @@ class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
     def files(self) -> tuple[str, ...]:
         pairs = [path for pair in self.named for path in (pair.certificate_file, pair.key_file)]
         return (self.certificate_file, self.key_file, *self.client_ca_files, *pairs)
+
+
+class _Direct(ssl.SSLObject):
+    """Without the methods in Python that only hand each read and write on."""
+
+    read = property(operator.attrgetter("_sslobj.read"))
+    write = property(operator.attrgetter("_sslobj.write"))
 
 
 def build_context(settings: TLSSettings) -> ssl.SSLContext:
@@ -69,6 +79,10 @@ def _one_context(settings: TLSSettings, certificate_file: str, key_file: str) ->
         raise UsageError(f"--tls-min-version: unknown tls version {settings.min_version!r} (known: {known})")
     context.minimum_version = VERSIONS[settings.min_version]
     context.set_ciphers(openssl_ciphers(settings.cipher_suites))
+    if found := client_verification.openssl_of(context):  # Python has no word for these
+        library, pointer = found
+        library.SSL_CTX_set_ciphersuites(pointer, _TLS13_SUITES)
+    context.sslobject_class = _Direct
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     # Each ticket is a write and a round of key derivation at the end of every handshake; nobody resumes.
     context.num_tickets = 0

@@ -92,6 +92,13 @@ def test_curl_reads_and_writes_by_http_2(apiserver: RunningServer, tmp_path: Pat
         assert answer.stderr == "2" and json.loads(answer.stdout)["data"] == data
 
 
+def test_the_cipher_is_the_one_that_upstream_chooses(apiserver: RunningServer) -> None:
+    context = ssl.create_default_context(cafile=apiserver.authority.cafile)
+    plain = socket.create_connection(("127.0.0.1", apiserver.port))
+    with context.wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+        assert connection.cipher()[0] == "TLS_AES_128_GCM_SHA256"
+
+
 def test_old_tls_is_refused(apiserver: RunningServer) -> None:
     old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     old.check_hostname, old.verify_mode = False, ssl.CERT_NONE
