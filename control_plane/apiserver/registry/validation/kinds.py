@@ -94,7 +94,7 @@ def completed(key: Key, strategy: Strategy) -> Strategy:
         return any_path_segment(name, prefix) + check_name(name, prefix)
 
     fields = declared.FIELDS.get(key)
-    once = key in _NAMED_ONCE or key[0] in _GROUPS_NAMED_ONCE
+    once = key in _NAMED_ONCE or (key[0] in _GROUPS_NAMED_ONCE and key[1] != "controllerrevisions")
     return msgspec.structs.replace(
         strategy,
         check_name=check_name,

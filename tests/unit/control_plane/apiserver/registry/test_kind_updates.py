@@ -467,3 +467,8 @@ def test_what_is_taken_with_a_warning(name: str, changes: dict[str, Any], wanted
     assert strategy.warnings is not None
     assert strategy.warnings(good(name), None) == []
     assert strategy.warnings(good(name, changes), None) == wanted
+
+
+def test_of_the_workloads_a_revision_alone_has_its_prefix_judged_again() -> None:
+    assert strategy_of("controllerrevisions.apps").check_name_again("A", True)
+    assert not strategy_of("deployments.apps").check_name_again("A", True)
