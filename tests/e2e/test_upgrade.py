@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +28,9 @@ RELEASED = "4239287"
 TOO_SLOW = (4, 7, 8)
 """Its exit codes for machines, services and checks that do not answer in time."""
 NAMESPACE = "upgrade"
-WRITES, QUESTIONS = 200, 100
+_CORES = len(os.sched_getaffinity(0)) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+WRITES, QUESTIONS = (200, 100) if _CORES >= 2 else (50, 25)
+"""A second. One core does not carry the higher rates: they would only slow the tests beside this one."""
 TAKES_ALL = {"tolerations": [{"operator": "Exists"}]}
 
 

@@ -104,7 +104,7 @@ class Traffic:
                     self.refused[type(error.__cause__).__name__] += 1
                 except errors.StatusError as error:
                     self.refused[f"{error.code} {error.reason}"] += 1
-                due += 1 / PACE
+                due = max(due + 1 / PACE, time.perf_counter() - 2)  # what is missed for longer stays so
                 await asyncio.sleep(due - time.perf_counter())
 
     async def _create(self, client: rest.Client, name: str) -> None:
