@@ -3,7 +3,8 @@ actions.
 
 The generator lists sandboxes and containers once a second (less often while the runtime tells of changes by
 itself) and compares the listing with what is cached; a pod that differs is read anew and its worker is woken.
-After an action of our own only the container concerned is read.
+After an action of our own only the container concerned is read. Reads of one pod take turns: an answer that
+overtook another would be overwritten by the older one, and a running container be started once more.
 
 Source: kubernetes pkg/kubelet/pleg/generic.go, pkg/kubelet/container/cache.go.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -52,6 +54,7 @@ class RuntimeCache:
         self._name = runtime_name
         self._ipv6_first = ipv6_first
         self._pods: dict[str, state.PodRuntimeStatus] = {}
+        self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._hint = asyncio.Event()
         self._last_relist = clock.monotonic()
 
@@ -74,18 +77,27 @@ class RuntimeCache:
             f"threshold is {RELIST_THRESHOLD_SECONDS:.0f}s"
         )
 
+    def _turn(self, uid: str) -> asyncio.Lock:
+        return self._turns.setdefault(uid, asyncio.Lock())
+
     # ---- after our own actions
     async def refresh(self, uid: str) -> state.PodRuntimeStatus:
-        """Reads all of one pod."""
+        """Reads all of one pod. What is new in it is told: the generator will not find it any more."""
         selector = {labels.POD_UID: uid}
-        sandboxes, containers = await asyncio.gather(
-            self._runtime.list_pod_sandboxes(selector), self._runtime.list_containers(selector)
-        )
-        return await self._read(uid, sandboxes, containers)
+        async with self._turn(uid):
+            before = _states(self.get(uid))
+            sandboxes, containers = await asyncio.gather(
+                self._runtime.list_pod_sandboxes(selector), self._runtime.list_containers(selector)
+            )
+            pod = await self._read(uid, sandboxes, containers)
+        if _states(pod) - before:
+            self._on_change(uid)
+        return pod
 
     async def sandbox_changed(self, uid: str, sandbox_id: str) -> state.SandboxStatus:
         """Reads one sandbox that we have just made or stopped."""
-        reply = await self._runtime.pod_sandbox_status(sandbox_id)
+        async with self._turn(uid):
+            reply = await self._runtime.pod_sandbox_status(sandbox_id)
         fresh = replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
         pod = self.get(uid)
         others = tuple(sandbox for sandbox in pod.sandboxes if sandbox.id != sandbox_id)
@@ -100,17 +112,16 @@ class RuntimeCache:
 
     async def container_changed(self, uid: str, container_id: str, sandbox_id: str) -> None:
         """Reads one container that we have just made, started or stopped."""
-        pod = self.get(uid)
-        others = [status for status in pod.containers if status.id != container_id]
         try:
-            fresh = await self._container(container_id, sandbox_id)
+            async with self._turn(uid):
+                fresh = [await self._container(container_id, sandbox_id)]
         except client.RuntimeCallError as error:
             if not error.not_found:
                 raise
-        else:
-            others.append(fresh)
+            fresh = []
         pod = self.get(uid)
-        self._pods[uid] = msgspec.structs.replace(pod, containers=state.newest_first(others))
+        others = [status for status in pod.containers if status.id != container_id]
+        self._pods[uid] = msgspec.structs.replace(pod, containers=state.newest_first(others + fresh))
 
     def forget(self, uid: str) -> None:
         self._pods.pop(uid, None)
@@ -156,7 +167,10 @@ class RuntimeCache:
                 await self._clock.sleep(RELIST_SECONDS)
 
     async def relist(self) -> bool:
-        """Compares all of the runtime with what is known; True when something differed."""
+        """Compares all of the runtime with what is known; True when something differed.
+
+        Raises: RuntimeCallError, for a pod that cannot be read after all others have been.
+        """
         with metrics.RELIST.time():
             sandboxes, containers = await asyncio.gather(
                 self._runtime.list_pod_sandboxes(), self._runtime.list_containers()
@@ -171,26 +185,30 @@ class RuntimeCache:
         for container in containers:
             uid = container.labels.get(labels.POD_UID, "")
             by_pod.setdefault(uid, ([], []))[1].append(container)
-        changed = [uid for uid in self._pods if uid not in by_pod]
-        for uid in changed:
-            del self._pods[uid]
-            self._on_change(uid)
-        for uid, (pod_sandboxes, pod_containers) in by_pod.items():
-            if uid and self._differs(uid, pod_sandboxes, pod_containers):
-                await self.refresh(uid)
-                changed.append(uid)
+        # The listing may be older than what is known: it only tells which pods to read.
+        suspects = [uid for uid in self._pods if uid not in by_pod]
+        suspects += [uid for uid, listed in by_pod.items() if uid and self._differs(uid, *listed)]
+        faults = []
+        for uid in suspects:
+            before = _states(self.get(uid))
+            try:
+                now_there = _states(await self.refresh(uid))
+            except client.RuntimeCallError as error:
+                faults.append(error)
+                continue
+            if now_there < before:
                 self._on_change(uid)
-        return bool(changed)
+        if faults:
+            raise faults[0]
+        return bool(suspects)
 
     def _differs(
         self, uid: str, sandboxes: Sequence[cri.PodSandbox], containers: Sequence[cri.Container]
     ) -> bool:
-        known = self.get(uid)
-        now = {sandbox.id: sandbox.state == cri.SANDBOX_READY for sandbox in sandboxes}
-        if {sandbox.id: sandbox.ready for sandbox in known.sandboxes} != now:
-            return True
-        states = {container.id: replies.state_of(container.state) for container in containers}
-        return {status.id: status.state for status in known.containers} != states
+        return _states(self.get(uid)) != {
+            *((sandbox.id, sandbox.state == cri.SANDBOX_READY) for sandbox in sandboxes),
+            *((container.id, replies.state_of(container.state)) for container in containers),
+        }
 
     # ---- reading
     async def _read(
@@ -246,6 +264,13 @@ class RuntimeCache:
         if status.state == cri.CONTAINER_EXITED:
             message = termination_message(status)
         return replies.container_status(status, sandbox_id, runtime=self._name, message=message)
+
+
+def _states(pod: state.PodRuntimeStatus) -> set[tuple[str, object]]:
+    return {
+        *((sandbox.id, sandbox.ready) for sandbox in pod.sandboxes),
+        *((container.id, container.state) for container in pod.containers),
+    }
 
 
 def termination_message(status: cri.ContainerStatus) -> str:
