@@ -103,7 +103,20 @@ class _Entry:
         self.dirty = False
         self.deletable = False
         self.task: asyncio.Task[None] | None = None
-        self.resource_version = ""
+        self.written = False
+        self.version = _version(pod)
+        """Of the newest object that the API has shown."""
+        self.news: meta.Object | None = None
+        """That object's status, until it has been compared with ours."""
+
+    def hear(self, shown: meta.Object) -> None:
+        if _version(shown) > self.version:
+            self.version, self.news = _version(shown), shown.get("status") or {}
+
+
+def _version(shown: meta.Object) -> int:
+    version = meta.resource_version_of(shown)
+    return int(version) if version.isdigit() else 0
 
 
 class Watcher(Protocol):
@@ -187,22 +200,24 @@ class StatusManager:
         Puts right what others changed of our status.
         """
         entry = self._entries.get(meta.uid_of(pod))
-        if entry is None or entry.dirty:
+        if entry is None:
             return
         entry.pod = pod
-        version = meta.resource_version_of(pod)
-        if not version.isdigit() or not entry.resource_version.isdigit():
-            return
-        if int(version) <= int(entry.resource_version):
-            return
-        entry.known = pod.get("status") or {}
-        if difference(entry.known, entry.status):
+        entry.hear(pod)
+        if entry.task is None:
+            self._compare(entry)
+
+    def _compare(self, entry: _Entry) -> None:
+        """What the API shows may be another's doing, or that of a write whose answer was lost."""
+        news, entry.news = entry.news, None
+        if news is not None and difference(news, entry.status):
+            entry.known = news
             self._kick(entry)
 
     def target_appeared(self, pod: meta.Object) -> None:
         """A mirror has been seen: if it never got the status of its static pod, it needs it."""
         entry = self._entries.get(meta.uid_of(pod))
-        if entry is not None and not (entry.resource_version and self._told(pod).get("containerStatuses")):
+        if entry is not None and not (entry.written and self._told(pod).get("containerStatuses")):
             entry.known = {}
             self._kick(entry)
 
@@ -223,6 +238,8 @@ class StatusManager:
                 if not await self._send_once(entry):
                     entry.dirty = True
                     await self._clock.sleep(_RETRY_SECONDS)
+                elif not entry.dirty:
+                    self._compare(entry)
         finally:
             entry.task = None
 
@@ -244,7 +261,8 @@ class StatusManager:
                     patch_type=rest.STRATEGIC,
                     subresource="status",
                 )
-                entry.resource_version = meta.resource_version_of(answer)
+                entry.written = True
+                entry.hear(answer)
             entry.known = status
             if entry.deletable and not pod_util.is_static(entry.pod) and status is entry.status:
                 await self._client.delete(
