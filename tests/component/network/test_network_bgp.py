@@ -108,6 +108,17 @@ def birds(tmp_path: Path) -> Iterator[tuple[Bird, Bird]]:
         spaces.close()
 
 
+def connection(router: Bird) -> list[str]:
+    """Both ends of the session. (The time of its begin, as BIRD tells it, wavers by a millisecond.)"""
+    assert "Established" in router.ask("show", "protocols", "node")
+    return eventually(
+        lambda: (
+            len(words := router.space.exec("ss", "-Htn", "state", "established").split()) == 4 and words[2:]
+        ),
+        "one connection is left of those that both have begun",
+    )
+
+
 def test_a_router_learns_and_loses_routes_while_the_session_goes_on(
     birds: tuple[Bird, Bird], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,14 +128,13 @@ def test_a_router_learns_and_loses_routes_while_the_session_goes_on(
     machine.serve("198.51.100.7")
     pods, service = "10.244.1.0/24", "198.51.100.7/32"
     eventually(lambda: router.routes() == dict.fromkeys((pods, service), "192.0.2.11"), "both are known")
-    session = router.ask("show", "protocols", "node")
-    assert "Established" in session
+    session = connection(router)
 
     machine.serve("198.51.100.8")
     eventually(lambda: router.routes().keys() == {pods, "198.51.100.8/32"}, "another address")
     machine.serve()
     eventually(lambda: router.routes().keys() == {pods}, "none")
-    assert router.ask("show", "protocols", "node") == session, "since the same moment"
+    assert connection(router) == session
 
     asyncio.run(speaker.stop(str(node.folder)))
     eventually(lambda: not router.routes(), "nothing is left when BGP is switched off")
