@@ -60,6 +60,14 @@
     - name: Container runtime
       ansible.builtin.import_role: {name: containerd, rolespec_validate: false}
       when: kubeforge_cri_endpoint is undefined
+    - name: Container runtime of one's own
+      ansible.builtin.wait_for:
+        path: "{{ kubeforge_cri_endpoint | regex_replace('^unix://', '') }}"
+        timeout: 10
+        msg: >-
+          there is no socket {{ kubeforge_cri_endpoint }}: install and start the runtime on this machine,
+          or take `container_runtime.endpoint` out to get containerd
+      when: kubeforge_cri_endpoint is defined
     - name: Pod network
       ansible.builtin.import_role: {name: kube_network, rolespec_validate: false}
       when: kubeforge_has_kube_network

@@ -136,12 +136,10 @@ class ContainerRunner:
             else:
                 record("Warning", "Failed", "Error: ImagePullBackOff")
             raise ContainerFault(error.reason, str(error), error.retry_after or 10.0) from error
-        if before is not None:
-            attempt = before.restart_count + 1
-        else:
-            folder = translate.log_directory(pod, self._node.log_root)
-            attempt = log_files.next_attempt(os.path.join(folder, name))
+        logs = os.path.join(translate.log_directory(pod, self._node.log_root), name)
+        attempt = log_files.next_attempt(logs) if before is None else before.restart_count + 1
         try:
+            os.makedirs(logs, mode=0o755, exist_ok=True)  # containerd would, CRI-O does not
             access = await self._devices.access(pod, name)
             config = await self._container_config(pod, spec, image, mounted, attempt, context, access)
         except (
