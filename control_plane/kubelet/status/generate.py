@@ -60,7 +60,7 @@ def pod_status(given: Input) -> meta.Object:
     if given.host_ips:
         status["hostIP"] = given.host_ips[0]
         status["hostIPs"] = [{"ip": address} for address in given.host_ips]
-    ips = _pod_ips(given)
+    ips = _pod_ips(given, over=status["phase"] in ("Succeeded", "Failed"))
     if ips:
         status["podIP"] = ips[0]
         status["podIPs"] = [{"ip": address} for address in ips]
@@ -79,14 +79,14 @@ def pod_status(given: Input) -> meta.Object:
     return status
 
 
-def _pod_ips(given: Input) -> tuple[str, ...]:
+def _pod_ips(given: Input, *, over: bool) -> tuple[str, ...]:
     if pod_util.is_host_network(given.pod):
         return given.host_ips
     if given.runtime.ips:
         return given.runtime.ips
     known = tuple(entry["ip"] for entry in given.old.get("podIPs") or ())
     # A sandbox that was stopped has given its address back, and the pod's last status still tells of it.
-    return known if given.terminal or given.ending or not given.runtime.sandboxes else ()
+    return known if over or given.terminal or given.ending or not given.runtime.sandboxes else ()
 
 
 def _settle(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> None:

@@ -65,6 +65,14 @@ def test_a_pod_that_waits_for_its_sandbox_is_pending_and_creating() -> None:
     assert "podIP" not in status
 
 
+@pytest.mark.parametrize(("policy", "address"), [("Never", "10.1.1.1"), ("Always", None)])
+def test_the_address_of_a_stopped_sandbox_stays_with_a_pod_that_is_over(policy, address) -> None:
+    ended = (container(state=State.EXITED),)
+    stopped = PodRuntimeStatus(uid="u", sandboxes=(SandboxStatus(id="s", ready=False),), containers=ended)
+    status = status_of(spec={"restartPolicy": policy}, old=status_of(container()), runtime=stopped)
+    assert status.get("podIP") == address
+
+
 def test_a_running_pod_shows_addresses_and_is_ready() -> None:
     status = status_of(container())
     assert (status["phase"], status["podIP"], status["hostIP"]) == ("Running", "10.1.1.1", "192.0.2.7")
