@@ -7,6 +7,8 @@ future of a call tells the server.
 from __future__ import annotations
 
 import asyncio
+import functools
+import math
 import socket
 import ssl
 from collections import deque
@@ -36,11 +38,11 @@ def client_context(ca: bytes | None, certificate_file: str = "", key_file: str =
 
 
 class _Unary(Call):
-    __slots__ = ("answer", "future")
+    __slots__ = ("answer", "deadline", "future", "timeout")
 
-    def __init__(self, future: asyncio.Future[bytes]) -> None:
+    def __init__(self, future: asyncio.Future[bytes], timeout: float, deadline: float) -> None:
         super().__init__()
-        self.future = future
+        self.future, self.timeout, self.deadline = future, timeout, deadline
         self.answer: bytes | None = None
 
     def message(self, data: bytes) -> None:
@@ -145,6 +147,9 @@ class Channel:
         self._open_connections: set[Connection] = set()
         self._connecting: asyncio.Task[None] | None = None
         self._waiting: list[tuple[bytes, bytes, bool, Call]] = []
+        self._unanswered: dict[asyncio.Future[bytes], _Unary] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._next_look = math.inf
         self._closed = False
 
     def unary(
@@ -153,25 +158,41 @@ class Channel:
         """``method`` is ``/package.Service/Method``, ``metadata`` of this call alone. The future raises
         RpcError.
         """
-        loop = asyncio.get_running_loop()
+        loop = self._loop
         future: asyncio.Future[bytes] = loop.create_future()
-        call = _Unary(future)
-
-        def late() -> None:
-            if not future.done():
-                self.forget(call)
-                future.set_exception(RpcError(Code.DEADLINE_EXCEEDED, f"no answer within {timeout:g} s"))
-
-        timer = loop.call_later(timeout, late)
-
-        def done(_: asyncio.Future[bytes]) -> None:
-            timer.cancel()
-            if future.cancelled():
-                self.forget(call)
-
-        future.add_done_callback(done)
-        self._begin(method, message, (), True, call, hpack.encode(metadata))
+        deadline = loop.time() + timeout
+        call = self._unanswered[future] = _Unary(future, timeout, deadline)
+        future.add_done_callback(self._over)
+        if deadline < self._next_look:
+            self._look_at(deadline)
+        self._begin(method, message, (), True, call, hpack.encode(metadata) if metadata else b"")
         return future
+
+    @functools.cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
+
+    def _over(self, future: asyncio.Future[bytes]) -> None:
+        call = self._unanswered.pop(future)
+        if future.cancelled():
+            self.forget(call)
+
+    def _look_at(self, moment: float) -> None:
+        """One timer for all calls: nearly none is late, and one for each costs as much as sending it."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._next_look = moment
+        self._timer = self._loop.call_at(moment, self._end_late) if moment < math.inf else None
+
+    def _end_late(self) -> None:
+        now, first = max(self._loop.time(), self._next_look), math.inf
+        for call in self._unanswered.values():
+            if call.deadline > now:
+                first = min(first, call.deadline)
+            elif not call.future.done():
+                self.forget(call)
+                call.ended(RpcError(Code.DEADLINE_EXCEEDED, f"no answer within {call.timeout:g} s"))
+        self._look_at(first)
 
     def stream(self, method: str, message: bytes, metadata: Metadata = (), *, end: bool = False) -> Stream:
         """Begins a call with its first message; ``end``: it is the only one."""
@@ -272,6 +293,8 @@ class Channel:
 
     async def close(self) -> None:
         self._closed = True
+        if not self._unanswered:
+            self._look_at(math.inf)
         connecting = self._connecting
         if connecting is not None:
             connecting.cancel()

@@ -23,6 +23,8 @@ from control_plane.rpc.status import Code, RpcError, of_http, of_number, of_rese
 _REFUSALS = 10
 #: Seconds before the first of these; doubled with each.
 _PAUSE = 0.001
+#: Seconds until a ping is answered.
+_PING_PAUSE = 0.1
 #: What we let a server send ahead of us: on one stream, and on the connection.
 WINDOW = 1 << 24
 _CONNECTION_WINDOW = (1 << 31) - 1
@@ -135,6 +137,11 @@ class Connection(asyncio.Protocol):
         if not self._out:
             self._loop.call_soon(self._flush)
         self._out.append(data)
+
+    def _answer_ping(self, payload: bytes) -> None:
+        """After a pause: Go's servers measure the line with a ping whenever the last one is answered and a
+        request comes, so that a busy connection would write twice as often."""
+        self._loop.call_later(_PING_PAUSE, self._write, frames.frame(frames.PING, frames.ACK, 0, payload))
 
     def _flush(self) -> None:
         out, self._out = self._out, []
@@ -258,7 +265,7 @@ class Connection(asyncio.Protocol):
                 self._on_settings(payload)
         elif kind == frames.PING:
             if not flags & frames.ACK:
-                self._write(frames.frame(frames.PING, frames.ACK, 0, payload))
+                self._answer_ping(payload)
         elif kind == frames.RST_STREAM:
             self._on_reset(number, frames.U32.unpack(payload)[0])
         elif kind == frames.GOAWAY:

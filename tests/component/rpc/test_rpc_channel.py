@@ -259,3 +259,25 @@ async def test_broken_answers_are_errors(sent: bytes, code: Code) -> None:
         with pytest.raises(RpcError) as caught:
             await channel.unary("/a/b", b"", 5)
         assert caught.value.code is code
+
+
+async def test_each_call_is_late_at_its_own_time(channel: Channel) -> None:
+    patient, later, first = (channel.unary("/t.T/Wait", b"", seconds) for seconds in (600, 0.2, 0.05))
+    faults = await asyncio.gather(later, first, return_exceptions=True)
+    assert [fault.details for fault in faults] == ["no answer within 0.2 s", "no answer within 0.05 s"]
+    assert not patient.done()
+    patient.cancel()
+
+
+async def test_a_ping_is_answered_though_there_is_nothing_else_to_say() -> None:
+    async def pinging(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(SETTINGS)
+        number = await request(reader)
+        writer.write(frame(6, 0, 0, b"12345678"))
+        while await read_frame(reader) != (6, 1, 0, b"12345678"):
+            pass
+        writer.write(answer(number))
+        await reader.read()
+
+    async with peer(pinging) as channel:
+        assert await channel.unary("/a/b", b"", 20) == b"ok"
