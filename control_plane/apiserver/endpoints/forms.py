@@ -82,7 +82,7 @@ class Rendering:
         return _encode(self._table([entry.decode() for entry in entries], {})["rows"])[1:-1]
 
     def list(self, entries: Sequence[Entry], metadata: Object) -> Iterator[bytes]:
-        """JSON of a list in pieces of about a hundred items."""
+        """JSON of a list in pieces of at most a hundred items."""
         form = self.form
         if form.transform == "Table":
             head = self._table([], metadata)
@@ -215,10 +215,10 @@ def _pieces(
         return
     lead += b"["
     separator = b"," + opening
-    size = responses.GROUP
+    size = min(responses.GROUP, 1 + responses.PIECE // len(entries[0].data))
     for start in range(0, len(entries), size):
         first, *others = render(entries[start : start + size])
-        # Joined once, not copied again for what comes before: a piece is some hundred KB.
+        # Joined once, not copied again for what comes before: a piece is large.
         yield separator.join((b"".join((lead, opening, first)), *others))
         lead = b","
     yield b"]}"

@@ -58,7 +58,7 @@ async def send_list(
     if isinstance(rendering, forms_protobuf.ProtobufRendering):
         return await _send_protobuf(request, context, rendering, page.entries, metadata)
     pieces = rendering.list(page.entries, metadata)
-    small = len(page.entries) <= responses.GROUP or _size(page.entries) < responses.STREAM_FROM
+    small = len(page.entries) <= responses.GROUP or not _fill(page.entries, responses.STREAM_FROM)
     if form.pretty or form.media != negotiation.JSON or small:
         return responses.from_bytes(request, list(pieces), form)
     await responses.stream(request, context, _newline(pieces), form.media)
@@ -83,8 +83,13 @@ async def _send_protobuf(
     return None
 
 
-def _size(entries: Iterable[Entry]) -> int:
-    return sum(len(entry.data) for entry in entries)
+def _fill(entries: Iterable[Entry], size: int) -> bool:
+    """Whether they have so many bytes together."""
+    for entry in entries:
+        size -= len(entry.data)
+        if size <= 0:
+            return True
+    return False
 
 
 def _newline(pieces: Iterable[bytes]) -> Iterable[bytes]:

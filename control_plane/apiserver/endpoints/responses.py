@@ -21,6 +21,8 @@ GZIP_FROM = 128 * 1024
 #: More than this goes out in chunks, so that neither side holds a whole list twice.
 STREAM_FROM = 512 * 1024
 GROUP = 100
+#: Bytes of a list's piece, about: it is copied four times on its way, best inside the processor's cache.
+PIECE = 100_000
 #: Measured on pod lists: level 1 has most of the gain (8:1) for a fifth of level 6's time.
 _GZIP_LEVEL = 1
 _GZIP = zlib.MAX_WBITS | 16
