@@ -141,6 +141,8 @@ def _parse_element(text: str) -> str | None:
 #: Nodes that are in order, by identity: those of values that repeat from object to object.
 _settled: Final[dict[int, FieldSet]] = {}
 _MOST_SETTLED: Final = 8192
+#: The JSON of those that were written twice; None after the first time, since many are never seen again.
+_texts: Final[dict[int, msgspec.Raw | None]] = {}
 
 
 def settled(node: FieldSet) -> FieldSet:
@@ -148,7 +150,25 @@ def settled(node: FieldSet) -> FieldSet:
     result = ordered(node)
     if len(_settled) >= _MOST_SETTLED:
         _settled.clear()
+        _texts.clear()
     _settled[id(result)] = result
+    return result
+
+
+def prewritten(node: FieldSet) -> dict[str, Any]:
+    """For msgspec's encoder alone: the same with ready JSON in the place of settled nodes right below."""
+    result: dict[str, Any] = dict(node)
+    for element, below in node.items():
+        key = id(below)
+        if _settled.get(key) is not below:
+            continue
+        if key not in _texts:
+            _texts[key] = None
+            continue
+        text = _texts[key]
+        if text is None:
+            text = _texts[key] = msgspec.Raw(_encode(below))
+        result[element] = text
     return result
 
 

@@ -16,15 +16,14 @@ from control_plane.apiserver.admission.plugin import Plugin, Target
 class Chain:
     def __init__(self, plugins: Sequence[Plugin]) -> None:
         self.plugins = tuple(plugins)
-        self._mutating: dict[tuple[Target, Operation], tuple[Plugin, ...]] = {}
-        self._validating: dict[tuple[Target, Operation], tuple[Plugin, ...]] = {}
+        self._mutating: dict[tuple[str, str, str, Operation], tuple[Plugin, ...]] = {}
+        self._validating: dict[tuple[str, str, str, Operation], tuple[Plugin, ...]] = {}
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
-        target = Target(attributes.group, attributes.resource, attributes.subresource)
-        key = (target, attributes.operation)
+        key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
         chosen = self._mutating.get(key)
         if chosen is None:
-            chosen = tuple(p for p in self.plugins if p.is_mutating(*key))
+            chosen = tuple(p for p in self.plugins if p.is_mutating(Target(*key[:3]), key[3]))
             self._mutating[key] = chosen
         began, rejected = time.perf_counter(), True
         try:
@@ -41,11 +40,10 @@ class Chain:
             METRICS.observe("admit", attributes.operation, time.perf_counter() - began, rejected=rejected)
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
-        target = Target(attributes.group, attributes.resource, attributes.subresource)
-        key = (target, attributes.operation)
+        key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
         chosen = self._validating.get(key)
         if chosen is None:
-            chosen = tuple(p for p in self.plugins if p.is_validating(*key))
+            chosen = tuple(p for p in self.plugins if p.is_validating(Target(*key[:3]), key[3]))
             self._validating[key] = chosen
         began, rejected = time.perf_counter(), True
         try:

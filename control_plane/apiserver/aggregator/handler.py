@@ -140,21 +140,25 @@ class Aggregator:
 
     # -- requests
 
-    async def __call__(
+    def __call__(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
-    ) -> http.Response | None:
+    ) -> Awaitable[http.Response | None]:
+        """No coroutine of its own: nearly all requests only pass."""
         remote = self._services.remote
         if remote:
             info = context.info
-            if info.is_resource_request:
-                found = remote.get((info.group, info.version))
-                if found is not None:
-                    return await self._proxy.serve(request, context, found)
-            else:
-                answered, response = await self._special(request, context, query)
-                if answered:
-                    return response
-        return await self._endpoint(request, context, query)
+            if not info.is_resource_request:
+                return self._other_path(request, context, query)
+            found = remote.get((info.group, info.version))
+            if found is not None:
+                return self._proxy.serve(request, context, found)
+        return self._endpoint(request, context, query)
+
+    async def _other_path(
+        self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
+    ) -> http.Response | None:
+        answered, response = await self._special(request, context, query)
+        return response if answered else await self._endpoint(request, context, query)
 
     async def _special(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]

@@ -39,6 +39,7 @@ class UnionAuthenticator:
         self._authenticators = tuple(authenticators)
         self._tokens = tuple(tokens)
         self._anonymous = anonymous
+        self._last: tuple[request.UserInfo, request.UserInfo] | tuple[None, None] = None, None
         self.api_audiences = api_audiences
         #: What is to run as long as the server does; ``None``: nothing.
         self.run = run
@@ -57,7 +58,10 @@ class UnionAuthenticator:
                 failures.append(error)
                 continue
             if user is not None:
-                return with_authenticated_group(user)
+                # Authenticators keep their users, and requests of one come in runs.
+                if user is not self._last[0]:
+                    self._last = user, with_authenticated_group(user)
+                return self._last[1]
         token = credentials.bearer_token
         if not token and "sec-websocket-protocol" in credentials.headers:
             try:

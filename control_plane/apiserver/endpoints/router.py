@@ -73,11 +73,15 @@ class Router:
         self._cached.clear()
         self._aggregated.clear()
 
-    async def __call__(
+    def __call__(
+        self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
+    ) -> Awaitable[http.Response | None]:
+        serve = self._resources.serve if context.info.is_resource_request else self._other_path
+        return serve(request, context, query)
+
+    async def _other_path(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> http.Response | None:
-        if context.info.is_resource_request:
-            return await self._resources.serve(request, context, query)
         path = request.path
         if path.startswith(("/healthz", "/livez", "/readyz")):
             answer = await self._checks.serve(request, path, query)

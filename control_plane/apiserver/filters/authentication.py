@@ -16,6 +16,8 @@ from control_plane.apiserver.filters.outcomes import Outcomes
 _PRIVATE = ("x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-")
 #: Users that are counted by their own name.
 _SHOWN = frozenset(("admin", "client", "kube_proxy"))
+#: Most requests have no other headers.
+_USUAL = ("host", "accept", "accept-encoding", "user-agent", "content-type", "content-length")
 
 
 class Authenticate:
@@ -27,6 +29,7 @@ class Authenticate:
     def __init__(self, authenticator: Authenticator, private_headers: Iterable[str] = ()) -> None:
         self._authenticator = authenticator
         self._private = (*_PRIVATE, *(name.lower() for name in private_headers if name))
+        self._plain = frozenset(name for name in _USUAL if not name.startswith(self._private))
         #: Bounded: whoever may make up names must not fill the memory.
         self._users = dict.fromkeys((*_SHOWN, "email_id", "other"), 0)
         self._outcomes = Outcomes(
@@ -56,10 +59,11 @@ class Authenticate:
         self._users[user.name if user.name in _SHOWN else "email_id" if "@" in user.name else "other"] += 1
         # Nothing behind this stage may see the credentials, least of all a proxied backend.
         headers.pop("authorization", None)
-        for name in [*headers]:
-            if name.startswith(self._private):
-                del headers[name]
-                request.repeated.pop(name, None)
+        if not self._plain.issuperset(headers):
+            for name in [*headers]:
+                if name.startswith(self._private):
+                    del headers[name]
+                    request.repeated.pop(name, None)
         exchange.user = exchange.authenticated = user
         if credentials.annotations:
             exchange.audit_annotations.update(credentials.annotations)

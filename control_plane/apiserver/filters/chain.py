@@ -39,9 +39,9 @@ _NO_STORE = ("Cache-Control", "no-cache, private")
 
 
 class Endpoint(Protocol):
-    async def __call__(
+    def __call__(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
-    ) -> http.Response | None: ...
+    ) -> Awaitable[http.Response | None]: ...
 
 
 class Auditor(Protocol):

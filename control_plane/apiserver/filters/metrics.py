@@ -32,16 +32,14 @@ Key = tuple[str, str, str, str, str, str]
 
 
 class _Histogram:
+    """``RequestMetrics.observe`` adds to it in place: calls would be most of its cost."""
+
     __slots__ = ("_bounds", "counts", "total")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self._bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
-
-    def observe(self, value: float) -> None:
-        self.counts[bisect_left(self._bounds, value)] += 1
-        self.total += value
 
     def buckets(self) -> list[tuple[str, float]]:
         result: list[tuple[str, float]] = []
@@ -51,6 +49,16 @@ class _Histogram:
             result.append((str(bound), float(seen)))
         result.append(("+Inf", float(seen + self.counts[-1])))
         return result
+
+
+class _Series:
+    """The histograms of one key. ``slis``: durations without the time in queues."""
+
+    __slots__ = ("durations", "sizes", "slis")
+
+    def __init__(self) -> None:
+        self.durations, self.slis = _Histogram(DURATION_BUCKETS), _Histogram(DURATION_BUCKETS)
+        self.sizes = _Histogram(SIZE_BUCKETS)
 
 
 class RequestMetrics:
@@ -66,9 +74,7 @@ class RequestMetrics:
         self._inflight = inflight
         self._find = find
         self._total: dict[tuple[Key, int, bool], int] = {}
-        self._durations: dict[Key, _Histogram] = {}
-        self._slis: dict[Key, _Histogram] = {}
-        self._sizes: dict[Key, _Histogram] = {}
+        self._series: dict[Key, _Series] = {}
         self._long_running: dict[Key, int] = {}
         self._aborted: dict[Key, int] = {}
         self._terminated: dict[tuple[Key, int], int] = {}
@@ -98,9 +104,7 @@ class RequestMetrics:
         kept = self._is_served
         self._total = {entry: count for entry, count in self._total.items() if kept(entry[0])}
         self._terminated = {entry: count for entry, count in self._terminated.items() if kept(entry[0])}
-        for histograms in (self._durations, self._slis, self._sizes):
-            for key in [key for key in histograms if not kept(key)]:
-                del histograms[key]
+        self._series = {key: series for key, series in self._series.items() if kept(key)}
         for counts in (self._long_running, self._aborted):
             for key in [key for key in counts if not kept(key)]:
                 del counts[key]
@@ -108,10 +112,12 @@ class RequestMetrics:
     def observe(self, exchange: Exchange, key: Key, status: int, seconds: float) -> None:
         dry_run = exchange.context is not None and exchange.context.dry_run
         total = (key, status, dry_run)
-        if total not in self._total and not self._is_served(key):  # it went while the request was under way
+        count = self._total.get(total, 0)
+        if not count and not self._is_served(key):  # it went while the request was under way
             key = (key[0], "", "", "", "", key[5])
             total = (key, status, dry_run)
-        self._total[total] = self._total.get(total, 0) + 1
+            count = self._total.get(total, 0)
+        self._total[total] = count + 1
         if exchange.request.timed_out:
             self._aborted[key] = self._aborted.get(key, 0) + 1
         if status in (429, 503, 504):
@@ -119,15 +125,21 @@ class RequestMetrics:
             self._terminated[ended] = self._terminated.get(ended, 0) + 1
         if exchange.long_running:
             return
-        histogram = self._durations.get(key)
-        if histogram is None:
-            histogram = self._durations[key] = _Histogram(DURATION_BUCKETS)
-            self._slis[key] = _Histogram(DURATION_BUCKETS)
-            self._sizes[key] = _Histogram(SIZE_BUCKETS)
-        histogram.observe(seconds)
-        self._slis[key].observe(seconds - exchange.waited)
+        series = self._series.get(key)
+        if series is None:
+            series = self._series[key] = _Series()
+        bucket = bisect_left(DURATION_BUCKETS, seconds)
+        series.durations.counts[bucket] += 1
+        series.durations.total += seconds
+        if exchange.waited:
+            seconds -= exchange.waited
+            bucket = bisect_left(DURATION_BUCKETS, seconds)
+        series.slis.counts[bucket] += 1
+        series.slis.total += seconds
         if key[0] in ("GET", "LIST"):
-            self._sizes[key].observe(exchange.request.sent)
+            sent = exchange.request.sent
+            series.sizes.counts[bisect_left(SIZE_BUCKETS, sent)] += 1
+            series.sizes.total += sent
 
     def collect(self) -> Iterable[Metric]:
         names = ("verb", "group", "version", "resource", "subresource", "scope")
@@ -147,8 +159,8 @@ class RequestMetrics:
             "scope and component.",
             labels=(*names, "component"),
         )
-        for key, histogram in self._durations.items():
-            durations.add_metric((*key, *component), histogram.buckets(), histogram.total)
+        for key, series in self._series.items():
+            durations.add_metric((*key, *component), series.durations.buckets(), series.durations.total)
         yield durations
         yield self._sli(names)
         sizes = HistogramMetricFamily(
@@ -157,9 +169,9 @@ class RequestMetrics:
             "scope.",
             labels=(*names, "component"),
         )
-        for key, histogram in self._sizes.items():
-            if histogram.total:
-                sizes.add_metric((*key, *component), histogram.buckets(), histogram.total)
+        for key, series in self._series.items():
+            if series.sizes.total:
+                sizes.add_metric((*key, *component), series.sizes.buckets(), series.sizes.total)
         yield sizes
         running = GaugeMetricFamily(
             "apiserver_longrunning_requests",
@@ -203,8 +215,8 @@ class RequestMetrics:
             "times) in seconds for each verb, group, version, resource, subresource, scope and component.",
             labels=(*names, "component"),
         )
-        for key, histogram in self._slis.items():
-            family.add_metric((*key, "apiserver"), histogram.buckets(), histogram.total)
+        for key, series in self._series.items():
+            family.add_metric((*key, "apiserver"), series.slis.buckets(), series.slis.total)
         return family
 
     def _deprecated(self) -> Metric:

@@ -5,6 +5,8 @@ Source: RFC 9112 (sections 3.2, 6.1, 6.3), net/http (readRequest, readTransfer).
 
 from __future__ import annotations
 
+import functools
+
 from control_plane.apiserver.http.messages import REASONS, Pairs, http_date
 from control_plane.apiserver.http.request import Request
 
@@ -32,19 +34,16 @@ def problem(request: Request, version: str) -> tuple[int, str, str] | None:
 
 def head(request: Request, status: int, content_type: str, headers: Pairs, framing: str) -> bytes:
     """``framing`` is the header line that tells where the body ends."""
-    lines = [f"HTTP/1.1 {status} {REASONS.get(status, 'Unknown')}\r\n"]
-    for name, value in request.extra_headers:
-        lines.append(f"{name}: {value}\r\n")
-    for name, value in headers:
-        lines.append(f"{name}: {value}\r\n")
-    if content_type:
-        lines.append(f"Content-Type: {content_type}\r\n")
-    lines.append(http_date())
-    lines.append(framing)
-    if not request.keep_alive:
-        lines.append("Connection: close\r\n")
-    lines.append("\r\n")
-    return "".join(lines).encode("latin-1", "replace")
+    pairs = [*request.extra_headers, *headers] if headers else request.extra_headers
+    lines = "\r\n".join((_status_line(status), *map(": ".join, pairs)))
+    kind = f"Content-Type: {content_type}\r\n" if content_type else ""
+    last = "" if request.keep_alive else "Connection: close\r\n"
+    return f"{lines}\r\n{kind}{http_date()}{framing}{last}\r\n".encode("latin-1", "replace")
+
+
+@functools.lru_cache(128)
+def _status_line(status: int) -> str:
+    return f"HTTP/1.1 {status} {REASONS.get(status, 'Unknown')}"
 
 
 def refusal(status: int, message: str, detail: str) -> bytes:

@@ -60,14 +60,14 @@ class Freshness:
         """In Python 3.11 asking for it is a system call."""
         return asyncio.get_running_loop()
 
-    async def revision(self) -> int:
+    def revision(self) -> asyncio.Future[int]:
         """The backend's newest revision, from a question sent after this call."""
         loop = self._loop
         reader: asyncio.Future[int] = loop.create_future()
         self._readers.append(reader)
         if self._asking is None:
             self._asking = loop.create_task(self._run(), name="read-index")
-        return await reader
+        return reader
 
     async def _run(self) -> None:
         try:

@@ -24,6 +24,7 @@ import msgspec
 
 from control_plane.api import codec, errors, meta, protobuf, schema
 from control_plane.api.meta import Object
+from control_plane.api.structured import fieldset
 
 _HEAD = re.compile(
     rb'\{"(?:kind|apiVersion)":"[^"\\]*","(?:kind|apiVersion)":"[^"\\]*","metadata":\{(?:"resourceVersion":"(\d*)",?)?'
@@ -54,6 +55,10 @@ def encode(obj: Object) -> bytes:
     metadata = obj["metadata"]
     if not metadata.keys().isdisjoint(_NOT_STORED):
         metadata = {name: item for name, item in metadata.items() if name not in _NOT_STORED}
+    entries = metadata.get("managedFields")
+    if entries and len(entries) == 1 and (fields := entries[0].get("fieldsV1")):
+        # Half of a new pod's text, and the same for all of one template.
+        metadata = {**metadata, "managedFields": [{**entries[0], "fieldsV1": fieldset.prewritten(fields)}]}
     ordered = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": metadata, **obj}
     ordered["metadata"] = metadata
     return _encode(ordered)

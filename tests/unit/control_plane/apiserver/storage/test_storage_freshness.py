@@ -28,10 +28,10 @@ async def settle() -> None:
 async def test_readers_share_a_question_only_before_it_is_sent() -> None:
     backend = Backend()
     freshness = Freshness(backend.ask)
-    early = [asyncio.create_task(freshness.revision()) for _ in range(3)]
+    early = [freshness.revision() for _ in range(3)]
     await settle()
     assert len(backend.questions) == 1
-    late = [asyncio.create_task(freshness.revision()) for _ in range(3)]
+    late = [freshness.revision() for _ in range(3)]
     await settle()
     assert len(backend.questions) == 1  # one at a time
     backend.questions[0].set_result(5)
@@ -46,12 +46,12 @@ async def test_readers_share_a_question_only_before_it_is_sent() -> None:
 async def test_failed_question_fails_its_readers_and_not_the_next() -> None:
     backend = Backend()
     freshness = Freshness(backend.ask)
-    first = asyncio.create_task(freshness.revision())
+    first = freshness.revision()
     await settle()
     backend.questions[0].set_exception(BackendUnavailable("down"))
     with pytest.raises(BackendUnavailable):
         await first
-    second = asyncio.create_task(freshness.revision())
+    second = freshness.revision()
     await settle()
     backend.questions[1].set_result(3)
     assert await second == 3
@@ -60,7 +60,7 @@ async def test_failed_question_fails_its_readers_and_not_the_next() -> None:
 async def test_cancelled_reader_leaves_the_question_to_the_others() -> None:
     backend = Backend()
     freshness = Freshness(backend.ask)
-    gone, stays = [asyncio.create_task(freshness.revision()) for _ in range(2)]
+    gone, stays = [freshness.revision() for _ in range(2)]
     await settle()
     gone.cancel()
     await asyncio.gather(gone, return_exceptions=True)
@@ -71,9 +71,9 @@ async def test_cancelled_reader_leaves_the_question_to_the_others() -> None:
 async def test_closing_fails_those_who_wait() -> None:
     backend = Backend()
     freshness = Freshness(backend.ask)
-    asked = asyncio.create_task(freshness.revision())
+    asked = freshness.revision()
     await settle()
-    waiting = asyncio.create_task(freshness.revision())
+    waiting = freshness.revision()
     await settle()
     await freshness.close()
     for task in (asked, waiting):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from control_plane.api.structured import fieldset
 from control_plane.apiserver.storage import value
 
 SHAPES = [
@@ -64,3 +65,12 @@ def test_same_ignores_the_order_of_keys_only() -> None:
     assert value.same(b'{"a":1,"b":2}', b'{"b":2,"a":1}')
     assert not value.same(b'{"a":1,"b":2}', b'{"b":1,"a":2}')
     assert not value.same(b'{"a":1}', b'{"a":1,"b":2}')
+
+
+def test_fields_that_many_objects_share_are_written_the_same_each_time() -> None:
+    shared = fieldset.settled({"f:containers": {'k:{"name":"a"}': {".": {}}}})
+    for number in range(3):
+        fields = {"f:metadata": {"f:labels": {f"f:{number}": {}}}, "f:spec": shared}
+        metadata = {"name": "p", "managedFields": [{"manager": "m", "fieldsV1": fields}]}
+        obj = {"kind": "Pod", "apiVersion": "v1", "metadata": metadata}
+        assert value.encode(obj) == json.dumps(obj, separators=(",", ":")).encode()
