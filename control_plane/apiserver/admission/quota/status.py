@@ -1,7 +1,8 @@
 """A quota's status from what is in the store, and keeping it so when objects go away.
 
-Admission adds to ``status.used`` before an object is stored; this recount takes away what is no longer there.
-It waits until a quota has been still for a moment, as a reservation may be ahead of its object.
+Admission adds to ``status.used`` before an object is stored; this recount takes away what is no longer there,
+or never came. It waits until a quota has been still for a moment, as a reservation may be ahead of its
+object; and whatever has changed, a recount has the last word.
 
 Source: kubernetes/pkg/controller/resourcequota (the recount has its place there upstream).
 """
@@ -86,6 +87,8 @@ class Recount:
         self._has_new = asyncio.Event()
         #: namespace → since when a recount is wanted
         self._dirty: dict[str, float] = {}
+        #: Namespaces that are counted once their quotas are still, however long that takes
+        self._unchecked: set[str] = set()
         self._followed: dict[str, Callable[[], None]] = {}
         #: Terminating pods by namespace, and when they were last counted anew
         self._ending: dict[str, set[str]] = {}
@@ -108,6 +111,7 @@ class Recount:
             return
         self._quotas.setdefault(namespace, set()).add(name)
         self._changed[namespace, name] = now
+        self._unchecked.add(namespace)
         quota = event.entry.decode()
         hard = (quota.get("spec") or {}).get("hard") or {}
         if hard != ((quota.get("status") or {}).get("hard") or {}):
@@ -135,7 +139,9 @@ class Recount:
             self._note_ending(event)
         if namespace not in self._quotas or namespace in self._dirty:
             return
-        if event.type == "DELETED" or (event.type == "MODIFIED" and _may_release(prefix, event)):
+        if event.type == "ADDED":
+            self._unchecked.add(namespace)
+        elif event.type == "DELETED" or _may_release(prefix, event):
             self._dirty[namespace] = self._clock.monotonic()
 
     def _note_ending(self, event: Event) -> None:
@@ -180,18 +186,26 @@ class Recount:
             for namespace in self._ending.keys() & self._quotas.keys():
                 self._dirty.setdefault(namespace, now)
         await self._count_new()
-        for namespace, since in list(self._dirty.items()):
+        for namespace in self._dirty.keys() | self._unchecked:
             names = self._quotas.get(namespace, set())
             moving = any(now - self._changed.get((namespace, name), 0.0) < SETTLE for name in names)
-            if moving and now - since < PATIENCE:
+            overdue = now - self._dirty.get(namespace, now) >= PATIENCE
+            if moving and not overdue:
                 continue
-            del self._dirty[namespace]
-            for name in sorted(names):
-                if not await self._try(namespace, name, self._count_all):
+            self._dirty.pop(namespace, None)
+            self._unchecked.discard(namespace)
+            for entry in list(self._store.scan(PREFIX, namespace)):
+                counting = functools.partial(self._count_all, None if overdue else entry.decode())
+                if not await self._try(namespace, entry.name, counting):
                     self._dirty.setdefault(namespace, now)
 
-    def _count_all(self, quota: Object, store: Store) -> usage.Usage:
-        return count(quota, store, quota["metadata"]["namespace"], now=self._clock.now())
+    def _count_all(self, still: Object | None, quota: Object, store: Store) -> usage.Usage:
+        """``still``: the quota when it was found so. What has been reserved since then is not stored yet."""
+        namespace = quota["metadata"]["namespace"]
+        if still is not None and still.get("status") != quota.get("status"):
+            self._dirty.setdefault(namespace, self._clock.monotonic())
+            return complete(quota, store)
+        return count(quota, store, namespace, now=self._clock.now())
 
     async def _try(self, namespace: str, name: str, used: Callable[[Object, Store], usage.Usage]) -> bool:
         """False: the data cannot be reached for the moment."""

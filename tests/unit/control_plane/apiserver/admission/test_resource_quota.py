@@ -123,6 +123,50 @@ async def test_what_was_stored_right_after_a_new_quota_was_counted_is_counted_to
     assert used(server, "q") == {"pods": "1"}
 
 
+async def when_still(server: Server, recount: status.Recount) -> dict[str, str]:
+    await server.clock.advance(status.SETTLE + 1)
+    await recount.recount()
+    return used(server, "q")
+
+
+async def settled(server: Server) -> status.Recount:
+    server.store.put("resourcequotas", quota({"pods": "1"}))
+    recount = status.Recount(cast(Store, server.store), server.clock)
+    for _ in range(3):
+        await when_still(server, recount)
+    return recount
+
+
+async def test_what_was_reserved_and_never_stored_is_given_back(server: Server) -> None:
+    recount = await settled(server)
+    await server.send("CREATE", "pods", pod("its-name-is-taken"))
+    assert await when_still(server, recount) == {"pods": "0"}
+
+
+async def test_what_is_stored_long_after_it_was_reserved_is_counted(server: Server) -> None:
+    recount = await settled(server)
+    await server.send("CREATE", "pods", pod("slow"))
+    for _ in range(3):
+        await when_still(server, recount)
+    server.store.put("pods", pod("slow"))
+    assert await when_still(server, recount) == {"pods": "1"}
+
+
+async def test_a_recount_keeps_what_is_reserved_while_it_writes(server: Server, monkeypatch) -> None:
+    recount = await settled(server)
+    server.store.put("pods", pod("gone"))
+    server.store.remove("pods", "shop", "gone")
+    update = server.store.update
+
+    async def overtaken(*arguments, **options):
+        monkeypatch.setattr(server.store, "update", update)
+        await server.send("CREATE", "pods", pod("a"))
+        return await update(*arguments, **options)
+
+    monkeypatch.setattr(server.store, "update", overtaken)
+    assert await when_still(server, recount) == {"pods": "1"}
+
+
 def used(server: Server, name: str) -> dict[str, str]:
     found: dict[str, str] = server.store.get_object("resourcequotas", "shop", name)["status"]["used"]
     return found
