@@ -172,3 +172,14 @@ def test_a_running_cluster_gets_ipv6_and_another_proxy_mode_and_keeps_what_it_ha
     single.settings = content["all"]["vars"]["kubeforge"]
     two_families.check_objects(single)
     two_families.check_traffic(single)
+
+
+def test_a_runtime_of_ones_own_that_is_not_there_is_named(single: Cluster) -> None:
+    content = yaml.safe_load(single.inventory.read_text())
+    settings = content["all"]["vars"]["kubeforge"]
+    del settings["runtimes"]
+    settings |= {"container_runtime": {"endpoint": "unix:///run/crio/crio.sock"}, "images": {"test": IMAGE}}
+    single.inventory.write_text(yaml.safe_dump(content))
+    done = single.kubeforge("up", seconds=600, expect=None)
+    assert done.returncode != 0
+    assert "there is no socket unix:///run/crio/crio.sock: install and start" in done.stdout + done.stderr

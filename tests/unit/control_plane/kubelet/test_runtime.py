@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from control_plane.component_base import tasks
@@ -107,3 +109,23 @@ async def test_who_is_cancelled_lets_a_start_come_to_its_end() -> None:
     with pytest.raises(asyncio.CancelledError):
         await task
     assert ended == [True]
+
+
+async def test_the_folder_of_a_containers_logs_is_there_before_the_runtime_is_asked(tmp_path) -> None:
+    class Starting(Runtime):
+        async def ensure(self, *_):
+            return None
+
+        async def access(self, *_):
+            raise OSError("no further")
+
+    fake, node = Starting(), msgspec.structs.replace(NODE, log_root=str(tmp_path))
+    runner = containers.ContainerRunner(fake, fake, fake, fake, node, FakeClock(), ignore, fake, fake, fake)
+    pod = {
+        "metadata": {"name": "p", "namespace": "n", "uid": "u"},
+        "spec": {"containers": [{"name": "main"}]},
+    }
+    context = SimpleNamespace(pull_secrets=(), volumes={}, runtime_handler="")
+    with pytest.raises(containers.ContainerFault, match="no further"):
+        await runner.start(pod, "main", "s", None, context)
+    assert (tmp_path / "n_p_u/main").is_dir()
