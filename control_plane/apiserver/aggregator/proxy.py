@@ -42,7 +42,7 @@ class Proxy:
             return _refused(503, "service unavailable")
         target = request.raw_path + (f"?{request.query}" if request.query else "")
         # Only what has no body can be sent once more over another connection.
-        reusable = request.method in _NO_BODY and request.complete and not request.upgrade
+        reusable = request.method in _NO_BODY and not request.has_more and not request.upgrade
         headers = proxy.forwarded_headers(request, keep=reusable)
         headers += transport.identity_headers(user or context.user)
         audit_id = next((value for name, value in request.extra_headers if name == "Audit-Id"), "")
@@ -58,7 +58,7 @@ class Proxy:
             return _refused(503, f"error trying to reach service: {error}")
         try:
             if not request.upgrade:
-                await _send_body(request, source)
+                await _send_body(request, source, headers)
             try:
                 await source.head(timeout=transport.HEAD_TIMEOUT)
             except (OSError, TimeoutError) as error:
@@ -74,9 +74,11 @@ class Proxy:
             self._transport.release(remote, source)
 
 
-async def _send_body(request: http.Request, source: transport.Connection) -> None:
+async def _send_body(
+    request: http.Request, source: transport.Connection, headers: list[tuple[str, str]]
+) -> None:
     try:
-        await proxy.send_body(request, source)
+        await proxy.send_body(request, source, headers)
     except http.Disconnected:
         raise
     except OSError as error:

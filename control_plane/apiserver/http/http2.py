@@ -354,7 +354,9 @@ class Http2Connection(asyncio.Protocol):
             self.reset(stream, frames.REFUSED_STREAM)
             return
         request = self._request(stream, headers)
-        if request is None:
+        if request is None or (
+            flags & frames.END_STREAM and request.headers.get("content-length", "0") != "0"
+        ):
             self.reset(stream, frames.PROTOCOL_ERROR)
             return
         request.keep_alive = not self.server.draining
@@ -401,7 +403,10 @@ class Http2Connection(asyncio.Protocol):
             if not number or (number > self._last and not self._leaving):
                 raise Broken(frames.PROTOCOL_ERROR, "data of no stream")
             return
-        if not stream.feed(frames.unpadded(flags, payload), size):
+        data = frames.unpadded(flags, payload)
+        if stream.is_too_much(data):
+            self.reset(stream, frames.PROTOCOL_ERROR)
+        elif not stream.feed(data, size):
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
         elif flags & frames.END_STREAM:
             self._body_ended(stream)

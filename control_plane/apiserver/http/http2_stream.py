@@ -82,6 +82,14 @@ class Http2Stream:
 
     # -- the body
 
+    def is_too_much(self, data: bytes) -> bool:
+        """Whether the body would be longer than it was announced."""
+        length = self.current.headers.get("content-length") if self.current is not None else None
+        if length is None:
+            return False
+        is_number = length.isascii() and length.isdigit() and len(length) < 20
+        return not is_number or self.received + len(data) > int(length)
+
     def feed(self, data: bytes, size: int) -> bool:
         """``size`` counts the padding too. False: more came than was asked for."""
         self._room -= size

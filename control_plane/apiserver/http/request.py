@@ -104,6 +104,11 @@ class Request:
     def remote_address(self) -> str:
         return self.connection.remote_address
 
+    @property
+    def has_more(self) -> bool:
+        """Whether something of a body is unread, or may yet come."""
+        return not self.complete or self._size > 0
+
     def feed(self, data: bytes) -> None:
         self._chunks.append(data)
         self._size += len(data)

@@ -37,6 +37,7 @@ HOP_BY_HOP = frozenset(
 )
 _PRIVATE_PREFIXES = ("impersonate-", "x-remote-")
 _TOKEN_PROTOCOL = "base64url.bearer.authorization.k8s.io."
+_CHUNKED = ("Transfer-Encoding", "chunked")
 _CONNECT_TIMEOUT = 30.0
 
 
@@ -174,18 +175,19 @@ async def serve(
             target = request.raw_path + "/" + (f"?{request.query}" if request.query else "")
             return http.Response(301, b"", "", (("Location", target),))
         path = "/"
+    headers = forwarded_headers(request)
     source = await upstream.open_request(
         destination.host,
         destination.port,
         destination.context,
         request.method,
         path + (f"?{request.query}" if request.query else ""),
-        forwarded_headers(request),
+        headers,
         connect_timeout=_CONNECT_TIMEOUT,
     )
     try:
         if not request.upgrade:
-            await send_body(request, source)
+            await send_body(request, source, headers)
         try:
             await source.head(timeout=600.0)
         except (OSError, TimeoutError) as error:
@@ -219,8 +221,8 @@ def forwarded_headers(request: http.Request, *, keep: bool = False) -> list[tupl
     else:
         if not keep:
             headers.append(("Connection", "close"))
-        if "content-length" not in request.headers and not request.complete:
-            headers.append(("Transfer-Encoding", "chunked"))
+        if "content-length" not in request.headers and request.has_more:
+            headers.append(_CHUNKED)
     return headers
 
 
@@ -229,10 +231,13 @@ def _holds_token(value: str) -> bool:
     return _TOKEN_PROTOCOL in value
 
 
-async def send_body(request: http.Request, source: upstream.Upstream) -> None:
-    chunked = "content-length" not in request.headers and not request.complete
+async def send_body(request: http.Request, source: upstream.Upstream, headers: list[tuple[str, str]]) -> None:
+    """Framed as ``headers``, those that were sent, announce it: the backend would take anything beyond that
+    for another request."""
+    chunked = _CHUNKED in headers
     async for chunk in request.chunks():
-        await source.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
+        if chunk:  # an empty one would be the last
+            await source.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
     if chunked:
         await source.write(b"0\r\n\r\n")
 

@@ -359,3 +359,27 @@ async def _feed(pieces: list[bytes], cut: int) -> None:
 @given(pieces=st.lists(st.one_of(_FRAME, st.binary(max_size=20)), max_size=12), cut=st.integers(0, 200))
 def test_no_frames_break_a_connection(pieces: list[bytes], cut: int) -> None:
     asyncio.run(_feed(pieces, cut))
+
+
+@pytest.mark.parametrize(("length", "body"), [("2", b"four"), ("x", b"four"), ("5", None)])
+async def test_a_handler_never_gets_another_body_than_was_announced(length: str, body: bytes | None) -> None:
+    """A proxy passes on what comes, as it comes."""
+    seen = []
+
+    async def handle(request: http.Request) -> http.Response:
+        async for chunk in request.chunks():
+            seen.append(chunk)
+        seen.append("whole")
+        return http.Response(200, b"")
+
+    client = Client(handle)
+    await client.settle()
+    flags = frames.END_HEADERS | (0 if body else frames.END_STREAM)
+    block = hpack.encode([*HEADERS, ("content-length", length)])
+    client.ours.data_received(frames.frame(frames.HEADERS, flags, 1, block))
+    if body:
+        client.ours.data_received(frames.frame(frames.DATA, 0, 1, body))
+    for _ in range(5):
+        await asyncio.sleep(0)
+    client.ours.connection_lost(None)
+    assert seen == []

@@ -1,0 +1,50 @@
+"""A body of unknown length reaches the backend as one request's body, whenever it arrives."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import httptools
+import pytest
+
+from control_plane.apiserver.endpoints.connect import proxy, upstream
+from control_plane.apiserver.http.request import Request
+
+
+class Backend:
+    def __init__(self):
+        self.parser = httptools.HttpRequestParser(self)
+        self.body, self.requests = b"", 0
+
+    def put(self, data):
+        self.parser.feed_data(data)
+
+    async def write(self, data):
+        self.put(data)
+
+    def on_body(self, data):
+        self.body += data
+
+    def on_message_complete(self):
+        self.requests += 1
+
+
+@pytest.mark.parametrize("body", [b"", b"some", b"GET /other HTTP/1.1\r\nHost: x\r\n\r\n"])
+@pytest.mark.parametrize("early", [True, False], ids=["with its head", "while the backend is dialled"])
+async def test_the_backend_gets_one_request_with_all_of_it(body, early):
+    connection = SimpleNamespace(server=SimpleNamespace(clock=float), remote_address="192.0.2.1")
+    request, backend = Request(connection, "POST", b"/"), Backend()
+
+    def arrive():
+        for piece in (body[:2], b"", body[2:]):
+            request.feed(piece)
+        request.complete = True
+
+    if early:
+        arrive()
+    headers = proxy.forwarded_headers(request, keep=True)
+    if not early:
+        arrive()
+    upstream.send_head(backend, "backend", 443, "POST", "/", headers)
+    await proxy.send_body(request, backend, headers)
+    assert (backend.requests, backend.body) == (1, body)
