@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from control_plane.api import meta, quantity, resource_claims
+from control_plane.api import meta, qos, resource_claims
 
 CONFIG_SOURCE: Final = "kubernetes.io/config.source"
 CONFIG_HASH: Final = "kubernetes.io/config.hash"
@@ -179,24 +179,13 @@ def qos_class(pod: meta.Object) -> str:
     known = (pod.get("status") or {}).get("qosClass")
     if known:
         return str(known)
-    wanted: dict[str, Any] = {}
-    capped: dict[str, Any] = {}
-    guaranteed = True
-    groups = [spec_of(pod)] if spec_of(pod).get("resources") else [*containers(pod), *init_containers(pod)]
-    for container in groups:
-        resources = container.get("resources") or {}
-        limits = resources.get("limits") or {}
-        requests = {**limits, **(resources.get("requests") or {})}
-        for name in ("cpu", "memory"):
-            if name in requests and quantity.parse(requests[name]) > 0:
-                wanted[name] = wanted.get(name, 0) + quantity.parse(requests[name])
-            if name in limits and quantity.parse(limits[name]) > 0:
-                capped[name] = capped.get(name, 0) + quantity.parse(limits[name])
-            else:
-                guaranteed = False
-    if not wanted and not capped:
-        return "BestEffort"
-    return "Guaranteed" if guaranteed and wanted == capped else "Burstable"
+    # Where no API server has filled them in, requests are the limits.
+    return qos.of_resources(
+        [
+            {**one, "requests": {**(one.get("limits") or {}), **(one.get("requests") or {})}}
+            for one in qos.counted(spec_of(pod))
+        ]
+    )
 
 
 def expand(text: str, values: dict[str, str]) -> str:

@@ -5,7 +5,7 @@ Source: kubernetes/kubernetes pkg/registry/core/pod/strategy.go, pkg/apis/core/h
 
 from __future__ import annotations
 
-from control_plane.api import quantity
+from control_plane.api import qos
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import pods as defaults
 from control_plane.apiserver.registry.strategy import Strategy
@@ -41,45 +41,6 @@ def fields(obj: Object) -> dict[str, str]:
         "status.podIP": address,
         "status.nominatedNodeName": status.get("nominatedNodeName") or "",
     }
-
-
-def qos_class(spec: Object) -> str:
-    """Guaranteed, Burstable or BestEffort, by the CPU and memory that containers ask for."""
-    level = spec.get("resources")
-    if level and (level.get("requests") or level.get("limits")):
-        return _qos_of([level])
-    return _qos_of(
-        [item.get("resources") or {} for item in (spec.get("containers") or ())]
-        + [item.get("resources") or {} for item in (spec.get("initContainers") or ())]
-    )
-
-
-def _qos_of(all_resources: list[Object]) -> str:
-    any_set = False
-    guaranteed = True
-    requests: dict[str, list[str]] = {}
-    limits: dict[str, list[str]] = {}
-    for resources in all_resources:
-        given = 0
-        for side, sums in (("requests", requests), ("limits", limits)):
-            for name, amount in (resources.get(side) or {}).items():
-                if name in ("cpu", "memory") and amount not in ("0", 0):
-                    any_set = True
-                    sums.setdefault(name, []).append(amount)
-                    if side == "limits":
-                        given += 1
-        if given < 2:
-            guaranteed = False
-    if not any_set:
-        return "BestEffort"
-    if not guaranteed or requests.keys() != limits.keys():
-        return "Burstable"
-    same = all(_sum(requests[name]) == _sum(limits[name]) for name in requests)
-    return "Guaranteed" if same else "Burstable"
-
-
-def _sum(amounts: list[str]) -> int:
-    return sum(quantity.milli_value(amount) for amount in amounts)
 
 
 def _gated_condition(generation: int) -> Object:
@@ -149,7 +110,7 @@ def _take_annotated_apparmor(context: RequestContext, obj: Object) -> None:
 def prepare_create(context: RequestContext, obj: Object) -> None:
     spec = obj["spec"]
     _take_annotated_apparmor(context, obj)
-    status: Object = {"phase": "Pending", "qosClass": qos_class(spec)}
+    status: Object = {"phase": "Pending", "qosClass": qos.of_spec(spec)}
     if spec.get("schedulingGates"):
         condition = _gated_condition(1)
         del condition["observedGeneration"]

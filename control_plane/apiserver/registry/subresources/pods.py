@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.api import errors, meta, selectors, validation_names
+from control_plane.api import errors, meta, qos, selectors, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating
-from control_plane.apiserver.registry.strategies.pods import qos_class
 from control_plane.apiserver.registry.subresources.base import SUCCESS, Refusing, no_validation
 from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
 from control_plane.apiserver.request import RequestContext
@@ -395,8 +394,8 @@ class ResizeRegistry(GenericRegistry):
             new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
 
     def _validate_update(self, new: Object, old: Object) -> list[FieldError]:
-        before = (old.get("status") or {}).get("qosClass") or qos_class(old["spec"])
-        return pod_resize.validate_resize(new, old, qos_class(new["spec"]), before)
+        before = (old.get("status") or {}).get("qosClass") or qos.of_spec(old["spec"])
+        return pod_resize.validate_resize(new, old, qos.of_spec(new["spec"]), before)
 
 
 def _resized(container: Object, wanted: Object) -> Object:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.registry.strategies import pods as strategy
+from control_plane.api import qos
 from control_plane.apiserver.registry.validation import pod_resize
 from control_plane.apiserver.registry.warnings import pods as warnings
 from tests.unit.control_plane.apiserver.registry.pod_objects import pod, texts
@@ -99,7 +99,7 @@ def test_a_resize_changes_cpu_and_memory_alone(
     before: dict[str, Any], after: dict[str, Any], wanted: list[str]
 ) -> None:
     new, old = pod({**before, **after}), pod(before)
-    classes = [strategy.qos_class(obj["spec"]) for obj in (new, old)]
+    classes = [qos.of_spec(obj["spec"]) for obj in (new, old)]
     assert texts(pod_resize.validate_resize(new, old, classes[0], classes[1])) == wanted
 
 
@@ -109,7 +109,7 @@ def test_a_resize_keeps_the_quality_of_service() -> None:
     for path in (C, "spec.containers[1]", "spec.initContainers[0]"):
         one[f"{path}.resources"] = guaranteed
     new, old = pod({**one, f"{C}.resources.requests.cpu": "500m"}), pod(one)
-    classes = [strategy.qos_class(obj["spec"]) for obj in (new, old)]
+    classes = [qos.of_spec(obj["spec"]) for obj in (new, old)]
     assert classes == ["Burstable", "Guaranteed"]
     assert 'spec: Invalid value: "Guaranteed": Pod QOS Class may not change as a result of resizing' in texts(
         pod_resize.validate_resize(new, old, *classes)

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from control_plane.api import qos
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import deletion, selection
@@ -16,7 +17,6 @@ from control_plane.apiserver.registry.interface import DeleteOptions, ListOption
 from control_plane.apiserver.registry.services import addresses, ports
 from control_plane.apiserver.registry.strategies.core import STRATEGIES as CORE
 from control_plane.apiserver.registry.strategies.pods import STRATEGIES as PODS
-from control_plane.apiserver.registry.strategies.pods import qos_class
 from control_plane.apiserver.registry.strategies.workloads import STRATEGIES as WORKLOADS
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -167,10 +167,13 @@ def test_list_and_watch_options_are_checked() -> None:
         ([{"requests": {"cpu": "1", "memory": "1"}, "limits": {"cpu": "1", "memory": "1"}}], "Guaranteed"),
         ([{"limits": {"cpu": "1", "memory": "1"}, "requests": {"cpu": "500m", "memory": "1"}}], "Burstable"),
         ([{"requests": {"cpu": "1", "memory": "1"}, "limits": {"cpu": "1", "memory": "1"}}, {}], "Burstable"),
+        ([{"requests": {"cpu": "0", "memory": "0"}, "limits": {"cpu": "0"}}], "BestEffort"),
+        ([{"requests": {"memory": "1"}, "limits": {"memory": "1"}}], "Burstable"),
+        ([{"requests": {"cpu": "1"}, "limits": {"cpu": "1"}}], "Burstable"),
     ],
 )
 def test_qos_class_follows_requests_and_limits(resources: list[Object], wanted: str) -> None:
-    assert qos_class({"containers": [{"resources": item} for item in resources]}) == wanted
+    assert qos.of_spec({"containers": [{"resources": item} for item in resources]}) == wanted
 
 
 def test_addresses_come_from_the_upper_band_first() -> None:

@@ -1,0 +1,45 @@
+"""A pod's class of service, by the CPU and memory that it asks for; pure.
+
+Source: kubernetes/pkg/apis/core/v1/helper/qos.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from control_plane.api import quantity
+from control_plane.api.meta import Object
+
+_NONE: Final[Object] = {}
+
+
+def of_spec(spec: Object) -> str:
+    """Guaranteed, Burstable or BestEffort."""
+    return of_resources(counted(spec))
+
+
+def counted(spec: Object) -> list[Object]:
+    """The ``resources`` that decide: the pod's own if it has some, else those of its containers."""
+    level = spec.get("resources")
+    if level and (level.get("requests") or level.get("limits")):
+        return [level]
+    containers = (*(spec.get("containers") or ()), *(spec.get("initContainers") or ()))
+    return [container.get("resources") or _NONE for container in containers]
+
+
+def of_resources(all_resources: list[Object]) -> str:
+    """Guaranteed where each has both limits and the requests add up to them; zero counts as nothing."""
+    is_set = is_open = False
+    for name in ("cpu", "memory"):
+        spare = 0
+        for resources in all_resources:
+            request = (resources.get("requests") or _NONE).get(name)
+            limit = (resources.get("limits") or _NONE).get(name)
+            least = max(quantity.milli_value(request), 0) if request else 0
+            most = max(quantity.milli_value(limit), 0) if limit else 0
+            is_set = is_set or least > 0 or most > 0
+            is_open = is_open or not most
+            spare += most - least
+        if is_set and (is_open or spare):
+            return "Burstable"
+    return "Guaranteed" if is_set else "BestEffort"
