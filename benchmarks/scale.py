@@ -239,7 +239,7 @@ class Scale:
             # Watches end and begin anew all the time.
             return await self._watching() >= count * 0.995
 
-        await self._until(enough)
+        await self._until(enough, 1.0)  # writing all metrics is work for the server too
 
     # -- figures
 

@@ -34,7 +34,8 @@ from control_plane.apiserver.authentication.interface import PeerCertificate
 #: Subject attribute that carries a user's UID.
 UID_OID = ObjectIdentifier("1.3.6.1.4.1.57683.2")
 #: How many certificates' results are remembered.
-CACHE_SIZE = 4096
+#: Each of 5,000 nodes has up to six certificates; with room for fewer, every request would check signatures.
+CACHE_SIZE = 32_768
 #: Seconds between looks at a CA file for changes.
 RELOAD_INTERVAL = 60.0
 #: Links of a chain, and certificates looked at as intermediates: what a stranger can make us compute.

@@ -76,7 +76,7 @@ class ClientCertificateAuthenticator:
         return _user(certificate)
 
 
-@lru_cache(4096)
+@lru_cache(certificates.CACHE_SIZE)
 def _user(certificate: certificates.ClientCertificate) -> request.UserInfo:
     return request.UserInfo(
         certificate.common_name,
