@@ -11,8 +11,9 @@ import re
 from collections.abc import Iterable
 from enum import StrEnum
 from fractions import Fraction
-from functools import lru_cache
 from typing import Final
+
+from control_plane.api import memo
 
 FORMAT_ERROR: Final = (
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
@@ -142,22 +143,22 @@ def _number_text(number: int | float | str) -> str:
     return repr(number) if isinstance(number, float) else str(number)
 
 
-@lru_cache(_CACHE_SIZE)
+@memo.remembered(_CACHE_SIZE)
 def _value(text: str) -> int:
     return _round_away(_parse(text)[0])
 
 
-@lru_cache(_CACHE_SIZE)
+@memo.remembered(_CACHE_SIZE)
 def _milli_value(text: str) -> int:
     return _round_away(_parse(text)[0] * 1000)
 
 
-@lru_cache(_CACHE_SIZE)
+@memo.remembered(_CACHE_SIZE)
 def _canonical(text: str) -> str:
     return render(*_parse(text.strip()))
 
 
-@lru_cache(_CACHE_SIZE)
+@memo.remembered(_CACHE_SIZE)
 def _parse(text: str) -> tuple[Fraction, Format]:
     if not text:
         raise ValueError(FORMAT_ERROR)

@@ -9,12 +9,11 @@ Source: kubernetes/apimachinery pkg/labels/selector.go, pkg/fields/selector.go, 
 
 import re
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import go_numbers, validation_names
+from control_plane.api import go_numbers, memo, validation_names
 
 _SYMBOLS: Final = {"in": "In", "notin": "NotIn"}
 _TOKEN: Final = re.compile(r"\s*(==|!=|=|!|<|>|\(|\)|,|[^\s=!<>(),]+)")
@@ -130,7 +129,7 @@ EVERYTHING: Final = LabelSelector()
 NOTHING: Final = LabelSelector(nothing=True)
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def parse_labels(text: str) -> LabelSelector:
     """A selector from its text form, for instance `app=web,tier in (a,b),!old`.
 
@@ -321,7 +320,7 @@ class FieldSelector:
         return hash(self.requirements)
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def parse_fields(text: str) -> FieldSelector:
     """A field selector from its text form, for instance `spec.nodeName=a,status.phase!=Running`.
 

@@ -11,10 +11,9 @@ import base64
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from functools import lru_cache
 from typing import Any, Final
 
-from control_plane.api import field_tags, meta, quantity, schema
+from control_plane.api import field_tags, memo, meta, quantity, schema
 
 #: Upstream's layouts in pieces: how Go names each, and what it takes for it.
 _SECONDS: Final = (
@@ -83,7 +82,7 @@ def _parsed_time(value: Any, layout: Sequence[tuple[str, str]]) -> datetime:
     return _moment(value, layout)
 
 
-@lru_cache(256)
+@memo.remembered(256)
 def _moment(value: str, layout: Sequence[tuple[str, str]]) -> datetime:
     """An object has the same times again and again."""
     rest = value

@@ -8,8 +8,9 @@ Source: kubernetes/apimachinery pkg/util/validation/validation.go, ip.go, pkg/ap
 
 import ipaddress
 import re
-from functools import lru_cache
 from typing import Final
+
+from control_plane.api import memo
 
 DNS1123_LABEL_MAX_LENGTH: Final = 63
 DNS1123_SUBDOMAIN_MAX_LENGTH: Final = 253
@@ -374,7 +375,7 @@ def _is_mapped(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
 _LEADING_ZERO: Final = re.compile(r"(?:^|(?<=[.:]))0+(?=[0-9]+\.)|(?<=\.)0+(?=[0-9])")
 
 
-@lru_cache(1024)
+@memo.remembered(1024)
 def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """The address, or None if the text is none; zones are refused as upstream does.
 
@@ -392,7 +393,7 @@ def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
-@lru_cache(1024)
+@memo.remembered(1024)
 def parse_cidr(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
     """The network, host bits cleared, or None if the text is none."""
     if not re.fullmatch(r"[0-9a-fA-F:.]+/[0-9]+", text):

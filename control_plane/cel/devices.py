@@ -5,9 +5,10 @@ Source: k8s.io/dynamic-resource-allocation/cel/compile.go.
 
 from __future__ import annotations
 
-from functools import cache, lru_cache
+from functools import cache
 from typing import Any, Final
 
+from control_plane.api import memo
 from control_plane.api import quantity as quantities
 from control_plane.api.meta import Object
 from control_plane.cel import errors, types, values
@@ -57,7 +58,7 @@ def environment() -> Environment:
     return Environment.kubernetes().extend({"device": device}, sized_by=device, bindings=True)
 
 
-@lru_cache(1000)
+@memo.remembered(1000)
 def _compiled(source: str) -> Program:
     """What was too complex when it was written is none of a reader's business."""
     return environment().compile(source)

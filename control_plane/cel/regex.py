@@ -5,9 +5,9 @@ Source: github.com/google/re2/wiki/Syntax; the package google-re2 is RE2 itself.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Any, Final
 
+from control_plane.api import memo
 from control_plane.cel.errors import EvaluationError
 
 #: What Go's package says for RE2's reasons; the others read alike.
@@ -23,7 +23,7 @@ _GO_REASONS: Final = {
 }
 
 
-@lru_cache(maxsize=512)
+@memo.remembered(512)
 def compiled(pattern: str) -> Any:
     """Raises: EvaluationError with Go's wording."""
     import re2  # type: ignore[import-untyped]

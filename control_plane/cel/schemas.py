@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
 
+from control_plane.api import memo
 from control_plane.api import schema as definitions
 from control_plane.cel import limits, types, values
 from control_plane.cel.types import Type
@@ -55,7 +56,7 @@ _STRING_SCHEMA: Final[dict[str, Any]] = {"type": "string"}
 _NAME_MAX_LENGTH: Final = 253
 
 
-@cache
+@memo.remembered(4096)
 def escape(name: str) -> str | None:
     """A property's name as an identifier; None if it cannot be one."""
     if name in _RESERVED:

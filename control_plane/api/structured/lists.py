@@ -9,6 +9,7 @@ import operator
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from control_plane.api import memo
 from control_plane.api.structured import fieldset
 from control_plane.api.structured.fieldset import LEAF, MEMBER, FieldSet, json_text
 from control_plane.api.structured.values import (
@@ -319,7 +320,7 @@ class MapList(AssociativeList):
             for index, key in enumerate(sorted(keys))
         )
         # Names repeat from object to object.
-        self._known: dict[Any, str] = {}
+        self._known: memo.Memo[Any, str] = memo.Memo(_MAX_KNOWN)
 
     def path_element(self, item: Any) -> str:
         try:
@@ -338,9 +339,7 @@ class MapList(AssociativeList):
         except (KeyError, TypeError):
             return self._with_defaults(item)
         if remembered:
-            if len(self._known) >= _MAX_KNOWN:
-                self._known.clear()
-            self._known[mark] = text
+            self._known.keep(mark, text)
         return text
 
     def merged(self, live: Any, config: Any) -> Any:

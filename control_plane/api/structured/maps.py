@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from control_plane.api import memo
 from control_plane.api.structured import fieldset
 from control_plane.api.structured.fieldset import LEAF, MEMBER, FieldSet
 from control_plane.api.structured.lists import AssociativeList, AtomicList
@@ -286,6 +287,8 @@ class RepeatedMap(GranularMap):
 
     __slots__ = ("_known",)
     _MOST = 512
+    #: Of the text of a value. What is remembered is as large, and a client chooses it.
+    _LONGEST = 16_384
 
     def __init__(
         self,
@@ -296,16 +299,16 @@ class RepeatedMap(GranularMap):
     ) -> None:
         super().__init__(fields, element, present, omitted)
         #: By the hash of what was asked of which value.
-        self._known: dict[int, Any] = {}
+        self._known: memo.Memo[int, Any] = memo.Memo(self._MOST)
 
     def _once(self, value: Any, question: tuple[object, ...], answer: Callable[[], T]) -> T:
-        mark = hash((_encode(value), *question))
+        text = _encode(value)
+        if len(text) > self._LONGEST:
+            return answer()
+        mark = hash((text, *question))
         found: T | None = self._known.get(mark)
         if found is None:
-            found = _settled(answer())
-            if len(self._known) >= self._MOST:
-                self._known.clear()
-            self._known[mark] = found
+            found = self._known.keep(mark, _settled(answer()))
         return found
 
     def stated(self, value: Any, member: bool, strict: bool = False) -> FieldSet | None:
@@ -319,6 +322,29 @@ class RepeatedMap(GranularMap):
         if not is_empty(old):
             return GranularMap.compare(self, old, new)
         return self._once(new, ("compare",), partial(GranularMap.compare, self, None, new))
+
+
+class RepeatedKeys(GranularMap):
+    """A map of scalars whose keys repeat from object to object, as those of labels do."""
+
+    __slots__ = ("_known",)
+    _MOST = 512
+    _LONGEST = 2048
+
+    def __init__(self, fields: dict[str, Declared], element: Type | None) -> None:
+        super().__init__(fields, element)
+        self._known: memo.Memo[tuple[str, ...], FieldSet] = memo.Memo(self._MOST)
+
+    def added(self, value: Any) -> FieldSet:
+        if not value or type(value) is not dict:
+            return LEAF
+        keys = tuple(value)
+        found = self._known.get(keys)
+        if found is None:
+            found = GranularMap.added(self, value)
+            if memo.length_of(keys) <= self._LONGEST:
+                found = self._known.keep(keys, fieldset.settled(found))
+        return found
 
 
 def _settled(answer: Any) -> Any:

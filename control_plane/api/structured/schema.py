@@ -43,6 +43,7 @@ _KEY_DEFAULTS: Final[dict[tuple[str, str], Any]] = {
 }
 #: What many objects have alike.
 _REPEATED: Final = frozenset(("io.k8s.api.core.v1.PodSpec",))
+_REPEATED_KEYS: Final = frozenset(("labels", "annotations"))
 
 
 # ---- built-in kinds
@@ -107,7 +108,8 @@ def _of_field(field: definitions.Field) -> Type:
         return _list(field, described.element)
     if described.form == "map":
         assert described.element is not None
-        inner = types.GranularMap({}, _of(described.element))
+        of = types.RepeatedKeys if field.name in _REPEATED_KEYS else types.GranularMap
+        inner = of({}, _of(described.element))
         return types.AtomicMap(inner) if field.map_type == "atomic" else inner
     if described.form == "object":
         return _overridden(of_definition(described.definition), field.map_type)

@@ -22,6 +22,7 @@ from control_plane.api.structured.maps import (
     Declared,
     Deduced,
     GranularMap,
+    RepeatedKeys,
     RepeatedMap,
     declared,
 )
@@ -60,6 +61,7 @@ __all__ = [
     "GranularMap",
     "MapList",
     "Mismatch",
+    "RepeatedKeys",
     "RepeatedMap",
     "Scalar",
     "SetList",

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from control_plane.api import memo
 from control_plane.api.meta import Object
 from control_plane.apiserver.authorization import interface, rules
 from control_plane.apiserver.request import UserInfo
@@ -65,8 +66,9 @@ class RBACAuthorizer:
         #: namespace ("" for cluster-wide) → subject → binding's name → binding
         self._bindings: dict[str, dict[Subject, dict[str, Binding]]] = {"": {}}
         self._known: dict[tuple[str, str], Binding] = {}
-        self._granted: dict[tuple[Any, ...], tuple[tuple[Granted, ...], tuple[str, ...]]] = {}
-        self._answers: dict[tuple[Any, ...], _Answer] = {}
+        self._granted: memo.Memo[tuple[Any, ...], tuple[tuple[Granted, ...], tuple[str, ...]]]
+        self._granted = memo.Memo(CACHE_SIZE)
+        self._answers: memo.Memo[tuple[Any, ...], _Answer] = memo.Memo(CACHE_SIZE)
         self._unsubscribe: tuple[Callable[[], None], ...] = (
             store.subscribe("clusterroles", self._on_cluster_role),
             store.subscribe("roles", self._on_role),
@@ -140,9 +142,7 @@ class RBACAuthorizer:
             key = (user.name, user.groups, attributes.verb, attributes.path)
         answer = self._answers.get(key)
         if answer is None:
-            if len(self._answers) >= CACHE_SIZE:
-                self._answers.clear()
-            answer = self._answers[key] = self._answer(attributes)
+            answer = self._answers.keep(key, self._answer(attributes))
         if answer.always is not None:
             return answer.always
         return answer.by_name.get(attributes.name, answer.otherwise)
@@ -175,9 +175,7 @@ class RBACAuthorizer:
         key = (user.name, user.groups, namespace)
         found = self._granted.get(key)
         if found is None:
-            if len(self._granted) >= CACHE_SIZE:
-                self._granted.clear()
-            found = self._granted[key] = self._collect(user, namespace)
+            found = self._granted.keep(key, self._collect(user, namespace))
         return found
 
     def _collect(self, user: UserInfo, namespace: str) -> tuple[tuple[Granted, ...], tuple[str, ...]]:

@@ -10,11 +10,10 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers/negotiation, handlers/rest.go (A
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import lru_cache
 
 import msgspec
 
-from control_plane.api import errors, protobuf
+from control_plane.api import errors, memo, protobuf
 
 JSON = "application/json"
 YAML = "application/yaml"
@@ -67,7 +66,7 @@ class _Clause(msgspec.Struct, frozen=True):
         return -self.quality, self.media == "*/*", self.media.endswith("/*")
 
 
-@lru_cache(maxsize=1024)
+@memo.remembered(1024)
 def negotiate(
     accept: str,
     is_list: bool = False,
@@ -93,7 +92,7 @@ def negotiate(
     raise errors.not_acceptable((*MEDIA_TYPES, PROTOBUF) if protobuf else MEDIA_TYPES)
 
 
-@lru_cache(maxsize=512)
+@memo.remembered(512)
 def check_representations(accept: str, collection: bool) -> None:
     """What upstream's router asks of a built-in resource's request before its media type is negotiated.
 
@@ -110,7 +109,7 @@ def check_representations(accept: str, collection: bool) -> None:
     )
 
 
-@lru_cache(maxsize=512)
+@memo.remembered(512)
 def status_media(accept: str) -> str:
     """What a Status is written in: a plain form that the client takes, or else JSON.
 

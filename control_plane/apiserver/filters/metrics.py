@@ -25,6 +25,7 @@ DURATION_BUCKETS = (
 SIZE_BUCKETS = (1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9)
 #: Deprecated resources that are served, and the release that removes them, where that is known.
 DEPRECATED = {("", "v1", "componentstatuses"): ""}
+_METHODS = frozenset(("CONNECT", "DELETE", "GET", "PATCH", "POST", "PUT"))
 _CONNECT_SUBRESOURCES = frozenset(("attach", "exec", "portforward", "proxy"))
 
 #: verb, group, version, resource, subresource, scope
@@ -82,7 +83,7 @@ class RequestMetrics:
     def key(self, exchange: Exchange) -> Key:
         info = exchange.info
         if not info.is_resource_request:
-            return (exchange.request.method, "", "", "", _known_path(info.path), "")
+            return (_method(exchange), "", "", "", _known_path(info.path), "")
         scope = "resource" if info.name else "namespace" if info.namespace else "cluster"
         resource = self._find(info.group, info.version, info.resource)
         if resource is None or (info.subresource and resource.subresource(info.subresource) is None):
@@ -247,7 +248,12 @@ def _verb(exchange: Exchange) -> str:
         case "deletecollection":
             return "DELETECOLLECTION"
         case _:
-            return exchange.request.method
+            return _method(exchange)
+
+
+def _method(exchange: Exchange) -> str:
+    method = exchange.request.method
+    return method if method in _METHODS else "other"
 
 
 _PATHS = (

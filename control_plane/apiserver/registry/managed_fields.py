@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Final
 
 import msgspec
 
-from control_plane.api import codec, errors, meta, scheme
+from control_plane.api import codec, errors, memo, meta, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import fieldset, types
 from control_plane.api.structured.fieldset import FieldSet
@@ -54,7 +54,7 @@ _NOTHING: Final[Object] = {}
 _NEW: Final[Object] = {"metadata": {}}
 
 
-@lru_cache(1024)
+@memo.remembered(1024)
 def manager_of(field_manager: str, user_agent: str) -> str:
     """Who writes: the ``fieldManager`` option, else what stands before the user agent's first slash."""
     if field_manager:

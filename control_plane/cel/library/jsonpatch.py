@@ -9,9 +9,9 @@ Source: k8s.io/apiserver/pkg/cel/library/jsonpatch.go, pkg/cel/mutation.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Final
 
+from control_plane.api import memo
 from control_plane.cel import functions, values
 from control_plane.cel.types import DYN, STRING, Type
 
@@ -34,7 +34,7 @@ class _AnyField(Mapping[str, Type]):
         return 0
 
 
-@lru_cache(maxsize=1024)
+@memo.remembered(1024)
 def structs(name: str) -> Type | None:
     """The types that expressions of mutations may construct."""
     if name == JSON_PATCH.name:

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 import msgspec
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, memo, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import flow_control, writer
 from control_plane.apiserver.bootstrap import flow_control_objects as table
@@ -99,7 +99,7 @@ class Controller:
         self.schemas: list[FlowSchema] = []
         self.statistics: dict[tuple[str, str], FlowStatistics] = {}
         self.fair_fraction = 0.0
-        self._cache: dict[object, Flow] = {}
+        self._cache: memo.Memo[Hashable, Flow] = memo.Memo(_CACHE_LIMIT)
         self._dirty = True
         self._changed = asyncio.Event()
         self._unsubscribe: list[Callable[[], None]] = []
@@ -127,7 +127,7 @@ class Controller:
         if self._dirty:
             self.digest()
         if info.is_resource_request:
-            key: object = (
+            key: Hashable = (
                 user.name,
                 user.groups,
                 info.verb,
@@ -140,10 +140,7 @@ class Controller:
             key = (user.name, user.groups, info.verb, info.path)
         flow = self._cache.get(key)
         if flow is None:
-            flow = self._find(user, info)
-            if len(self._cache) >= _CACHE_LIMIT:
-                self._cache.clear()
-            self._cache[key] = flow
+            flow = self._cache.keep(key, self._find(user, info))
         return flow
 
     def _find(self, user: UserInfo, info: RequestInfo) -> Flow:

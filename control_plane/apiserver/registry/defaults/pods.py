@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import Any
 
-from control_plane.api import quantity
+from control_plane.api import memo, quantity
 from control_plane.api.meta import Object
 
 _VOLUME_MODES = {"secret": 420, "configMap": 420, "downwardAPI": 420, "projected": 420}
@@ -28,7 +27,7 @@ _LONGEST = 512
 _LONGEST_REPOSITORY = 255
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def pull_policy(image: str) -> str:
     """Always for the tag ``latest``, said or implied; a digest alone implies no tag, nor does what is no
     image's name."""

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Any
 
-from control_plane.api import errors, internal_types, quantity, validation_names
+from control_plane.api import errors, internal_types, memo, quantity, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import objectmeta
@@ -77,22 +76,22 @@ def not_negative_fields(holder: Object, names: Iterable[str], path: str, found: 
             found.append(errors.field_invalid(where, value, NOT_NEGATIVE))
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def dns_label_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_label(text))
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def dns_subdomain_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_subdomain(text))
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def qualified_name_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(text))
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def port_name_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_port_name(text))
 

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import lru_cache
 
-from control_plane.api import errors, validation_names
+from control_plane.api import errors, memo, validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
@@ -39,7 +38,7 @@ _ONE_SOURCE = (
 )
 
 
-@lru_cache(8192)
+@memo.remembered(8192)
 def _env_name_problems(name: str) -> tuple[str, ...]:
     return tuple(validation_names.is_relaxed_env_var_name(name))
 

@@ -6,10 +6,9 @@ Source: k8s.io/apimachinery/pkg/api/validation/objectmeta.go.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache
 from typing import Any
 
-from control_plane.api import errors, validation_names
+from control_plane.api import errors, memo, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import managed_entries
@@ -19,7 +18,7 @@ _EXCLUSIVE_FINALIZERS = ("orphan", "foregroundDeletion")
 _MOST_SHOWN_REFERENCES = 100
 
 
-@lru_cache(65_536)
+@memo.remembered(65_536)
 def label_problems(key: str, value: str) -> tuple[tuple[str, str], ...]:
     """(offending text, message) pairs; labels repeat, so answers are remembered."""
     return tuple(
@@ -28,12 +27,12 @@ def label_problems(key: str, value: str) -> tuple[tuple[str, str], ...]:
     )
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def annotation_key_problems(key: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(key.lower()))
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def finalizer_problems(name: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(name))
 
@@ -171,7 +170,7 @@ def validate_object_meta(
     return found
 
 
-@lru_cache(8192)
+@memo.remembered(8192)
 def _namespace_problems(namespace: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_label(namespace))
 

@@ -5,10 +5,9 @@ Source: kubernetes/kubernetes pkg/apis/core/helper/helpers.go.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final
 
-from control_plane.api import errors, quantity, validation_names
+from control_plane.api import errors, memo, quantity, validation_names
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
 
@@ -47,7 +46,7 @@ def is_native(name: str) -> bool:
     return "/" not in name or "kubernetes.io/" in name
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def is_extended(name: str) -> bool:
     """Provided by somebody else, such as a device."""
     if is_native(name) or name.startswith("requests."):
@@ -68,7 +67,7 @@ def is_standard_for_quota(name: str) -> bool:
     return name in _QUOTA or _huge_pages_of_quota(name)
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def problems(name: str) -> tuple[str, ...]:
     """Of any resource's name."""
     found = tuple(validation_names.is_qualified_name(name))
@@ -77,7 +76,7 @@ def problems(name: str) -> tuple[str, ...]:
     return found
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def container_problems(name: str) -> tuple[str, ...]:
     """Of a resource that containers ask for."""
     found = problems(name)
@@ -89,7 +88,7 @@ def container_problems(name: str) -> tuple[str, ...]:
     return found
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def quota_problems(name: str) -> tuple[str, ...]:
     found = problems(name)
     if "/" not in name and not is_standard_for_quota(name):

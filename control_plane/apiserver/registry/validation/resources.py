@@ -7,10 +7,9 @@ validateResourceClaimNames, validatePodResources).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from functools import lru_cache
 from typing import Final
 
-from control_plane.api import errors, quantity
+from control_plane.api import errors, memo, quantity
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, resource_names
@@ -22,7 +21,7 @@ Problems = Callable[[str], tuple[str, ...]]
 _MAIN: Final = frozenset(("cpu", "memory"))
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def _order(left: str, right: str) -> int:
     return quantity.compare(left, right)
 
@@ -51,7 +50,7 @@ def validate_resources(
         _claims(resources["claims"], claims, f"{path}.claims", found)
 
 
-@lru_cache(16_384)
+@memo.remembered(16_384)
 def _is_sound(name: str, text: str, of_pod: bool) -> bool:
     """Whether nothing is wrong with an amount by itself; pods ask for the same ones again and again."""
     found: Found = []

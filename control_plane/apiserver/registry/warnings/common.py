@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 
-from control_plane.api import quantity, validation_names
+from control_plane.api import memo, quantity, validation_names
 from control_plane.api.meta import Object
 
 _DEPRECATED_LABELS = {
@@ -64,7 +63,7 @@ def of_bytes(amounts: Mapping[str, str] | None, names: tuple[str, ...], path: st
             yield f'{path}[{name}]: fractional byte value "{amount}" is invalid, must be an integer'
 
 
-@lru_cache(4096)
+@memo.remembered(4096)
 def _is_fraction(amount: str) -> bool:
     return not quantity.is_whole(amount)
 

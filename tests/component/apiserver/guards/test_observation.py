@@ -49,7 +49,10 @@ def test_names_that_clients_make_up_are_no_labels_and_those_of_gone_kinds_leave(
     admin = launch().admin
     for path in ("/apis/made-up.io/v1/things", "/api/v1/made-ups/x", "/api/v1/nodes/x/made-up"):
         assert admin.get(path).status == 404
-    assert "made-up" not in admin.get("/metrics").body.decode()
+    for path in ("/version", "/api/v1/nodes"):
+        admin.request("PURGE", path)
+    text = admin.get("/metrics").body.decode()
+    assert "made-up" not in text and "PURGE" not in text and 'verb="other"' in text
 
     definition = crds.crd(group="metrics.example.com")
     served = f"{crds.create(admin, definition)}/crontabs"

@@ -5,6 +5,7 @@ The expected values are what upstream's structured-merge-diff answers to the sam
 
 from __future__ import annotations
 
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -238,3 +239,23 @@ def test_fields_that_have_become_atomic_are_owned_as_a_whole() -> None:
     assert OF.reconciled(fields) == {"f:whole": {}, "f:list": {}, "f:labels": {"f:a": {}}}
     same = {"f:whole": {}, "f:labels": {"f:a": {}}}
     assert OF.reconciled(same) is same
+
+
+def test_labels_give_their_own_fields_whatever_came_before() -> None:
+    pod = schema.builtin(POD)
+    for keys in (["b", "a"], ["a", "b"], ["a"], ["b", "a"]):
+        added = pod.added({"metadata": {"labels": dict.fromkeys(keys, keys[0])}})
+        assert added["f:metadata"]["f:labels"] == {".": {}, **{f"f:{key}": {} for key in keys}}
+
+
+def test_what_is_remembered_of_repeated_values_is_small_however_large_they_are() -> None:
+    pod = schema.builtin(POD)
+    pod.added({"metadata": {"labels": {"a": ""}}, "spec": {"nodeSelector": {"a": ""}}})
+    tracemalloc.start()
+    try:
+        for number in range(60):
+            name = f"{number}{'x' * 100_000}"
+            pod.added({"metadata": {"labels": {name: ""}}, "spec": {"containers": [{"name": name}]}})
+        assert tracemalloc.get_traced_memory()[0] < 3_000_000
+    finally:
+        tracemalloc.stop()

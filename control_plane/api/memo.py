@@ -1,0 +1,76 @@
+"""Answers that are remembered under texts which clients choose.
+
+A bound on their number alone is none on memory: a label of 3 MB is refused, but why would be kept, for each
+of thousands. So the texts are counted too, when an answer is added, and finding one costs nothing more.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any, Final, TypeVar, cast
+
+#: Characters that the keys of one memo may have: for each entry that it has room for, and in all.
+_EACH: Final = 1024
+_ALL: Final = 4 << 20
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def length_of(parts: Iterable[object]) -> int:
+    """Of all texts among ``parts`` and in tuples of them."""
+    length = 0
+    for part in parts:
+        if isinstance(part, (str, bytes)):
+            length += len(part)
+        elif isinstance(part, tuple):
+            length += length_of(part)
+    return length
+
+
+class Memo(dict[K, V]):
+    """A dict that begins anew when it has ``most`` entries, or too much text in its keys."""
+
+    __slots__ = ("_length", "_most")
+
+    def __init__(self, most: int) -> None:
+        self._most = most
+        self._length = 0
+
+    def keep(self, key: K, value: V) -> V:
+        """Returns ``value``."""
+        length = length_of((key,))
+        if len(self) >= self._most or self._length + length > min(self._most * _EACH, _ALL):
+            self.clear()
+        self._length += length
+        self[key] = value
+        return value
+
+    def clear(self) -> None:
+        super().clear()
+        self._length = 0
+
+
+def remembered(most: int) -> Callable[[F], F]:
+    """``functools.lru_cache`` with the bounds of a ``Memo``."""
+
+    def decorate(function: F) -> F:
+        held = 0
+
+        @functools.lru_cache(most)
+        @functools.wraps(function)
+        def cached(*arguments: object, **named: object) -> object:
+            nonlocal held
+            answer = function(*arguments, **named)
+            length = length_of((*arguments, *named.values()))
+            held += length
+            if held > min(most * _EACH, _ALL):
+                cached.cache_clear()
+                held = length
+            return answer
+
+        return cast(F, cached)
+
+    return decorate

@@ -1,0 +1,54 @@
+"""Requests that store nothing leave nothing behind in the server's memory, however long their texts are."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.component.apiserver.running_server import Launcher, RunningServer, pod
+
+PODS = "/api/v1/namespaces/default/pods"
+DRY = PODS + "?dryRun=All"
+ROUNDS = 24
+LENGTH = 500_000
+
+
+def resident(server: RunningServer) -> int:
+    status = Path(f"/proc/{server.process.pid}/status").read_text()
+    return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("RssAnon")) << 10
+
+
+def with_container(**fields):
+    made = pod("p")
+    made["spec"]["containers"][0].update(fields)
+    return made
+
+
+WAYS = {
+    "a stranger's path": lambda server, text: server.anonymous.get(f"/{text}"),
+    "a stranger's namespace": lambda server, text: server.anonymous.get(f"/api/v1/namespaces/{text}/pods"),
+    "a stranger's Accept": lambda server, text: server.anonymous.get(PODS, Accept=f"{text}/b,*/*"),
+    "a resource": lambda server, text: server.admin.get(f"/api/v1/{text}"),
+    "a field selector": lambda server, text: server.admin.get(f"{PODS}?fieldSelector=metadata.name={text}"),
+    "a user agent": lambda server, text: server.admin.request("POST", DRY, pod("p"), {"User-Agent": text}),
+    "a label": lambda server, text: server.admin.post(DRY, pod("p", labels={"a": text})),
+    "an annotation": lambda server, text: server.admin.post(DRY, pod("p", annotations={text: ""})),
+    "a finalizer": lambda server, text: server.admin.post(DRY, pod("p", finalizers=[text])),
+    "an image": lambda server, text: server.admin.post(DRY, with_container(image=text)),
+    "a container": lambda server, text: server.admin.post(DRY, with_container(name=text)),
+    "a variable": lambda server, text: server.admin.post(DRY, with_container(env=[{"name": text}])),
+    "a limit": lambda server, text: server.admin.post(DRY, with_container(resources={"limits": {text: "1"}})),
+}
+
+
+def test_long_texts_of_requests_are_not_remembered(launch: Launcher) -> None:
+    server = launch()
+    account = {"metadata": {"name": "default"}}
+    assert server.admin.post("/api/v1/namespaces/default/serviceaccounts", account).status == 201
+    grown = {}
+    for name, ask in WAYS.items():
+        for number in range(ROUNDS + 2):
+            if number == 2:
+                before = resident(server)
+            assert ask(server, f"n{number}".ljust(LENGTH, "x")).status < 500, name
+        grown[name] = resident(server) - before
+    assert {name: size >> 20 for name, size in grown.items() if size > ROUNDS * LENGTH * 0.75} == {}
