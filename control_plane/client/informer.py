@@ -78,6 +78,10 @@ class Lister:
         """Objects for which the named index function gave ``value``."""
         return list(self._indexes[index].get(value, {}).values())
 
+    def count(self, index: str, value: str) -> int:
+        """How many ``by_index`` would give."""
+        return len(self._indexes[index].get(value, ()))
+
     def add_index(self, name: str, function: IndexFunction) -> None:
         """Adding the same index twice is fine."""
         if name in self._index_functions:

@@ -42,6 +42,8 @@ UNREACHABLE = "node.kubernetes.io/unreachable"
 ZONE = "topology.kubernetes.io/zone"
 REGION = "topology.kubernetes.io/region"
 LEASE_NAMESPACE = "kube-node-lease"
+#: In the place of a zone.
+_ALL = "*"
 
 #: (condition, status) → taint with effect NoSchedule.
 CONDITION_TAINTS = {
@@ -122,6 +124,8 @@ class NodeLifecycleController:
         self._leases = context.informers.informer(LEASES, namespace=LEASE_NAMESPACE)
         self._pods = context.informers.informer(PODS)
         self._pods.add_index("nodeName", index_by_node)
+        self._nodes.add_index("zone", lambda node: [zone_of(node)])
+        self._nodes.add_index("unready", lambda node: [zone_of(node), _ALL] if no_execute_taint(node) else [])
         self._health: dict[str, _Health] = {}
         self._known: set[str] = set()
         self._next_taint: dict[str, float] = {}
@@ -148,7 +152,7 @@ class NodeLifecycleController:
         """Looks at every node's signs of life."""
         nodes = self._nodes.lister.list()
         self._tell_who_came_and_went(nodes)
-        disrupted = is_fully_disrupted(nodes)
+        disrupted = self._is_fully_disrupted()
         if disrupted != self._disrupted:
             self._disrupted = disrupted
             log.info("no node is ready: evictions stop" if disrupted else "evictions may go on")
@@ -267,7 +271,7 @@ class NodeLifecycleController:
         wanted = no_execute_taint(node)
         present = {taint["key"] for taint in taints_of(node) if taint["effect"] == "NoExecute"}
         wait: float | None = None
-        if wanted and is_fully_disrupted(self._nodes.lister.list()):
+        if wanted and self._is_fully_disrupted():
             # Not the nodes are gone then but this controller's view of them: nothing is evicted.
             wanted, wait = "", self._options.node_monitor_period
         elif wanted and wanted not in present:
@@ -288,9 +292,8 @@ class NodeLifecycleController:
     def _wait_for_rate(self, node: Object) -> float | None:
         """None: may be tainted now; else seconds to wait. A zone with most nodes gone is evicted slowly."""
         zone = zone_of(node)
-        members = [item for item in self._nodes.lister.list() if zone_of(item) == zone]
-        unready = sum(no_execute_taint(item) != "" for item in members)
-        rate = eviction_rate(len(members), unready, self._options)
+        count = self._nodes.lister.count
+        rate = eviction_rate(count("zone", zone), count("unready", zone), self._options)
         if rate <= 0:
             return self._options.node_monitor_period
         now = self._clock.monotonic()
@@ -300,11 +303,9 @@ class NodeLifecycleController:
         self._next_taint[zone] = now + 1.0 / rate
         return None
 
-
-def is_fully_disrupted(nodes: Iterable[Object]) -> bool:
-    """No node at all is ready."""
-    found = list(nodes)
-    return bool(found) and all(no_execute_taint(node) for node in found)
+    def _is_fully_disrupted(self) -> bool:
+        """No node at all is ready."""
+        return 0 < self._nodes.lister.count("unready", _ALL) == len(self._nodes.lister)
 
 
 def eviction_rate(members: int, unready: int, options: Options) -> float:

@@ -204,12 +204,6 @@ def test_evictions_slow_down_with_a_zones_health(members: int, unready: int, exp
     assert lifecycle.eviction_rate(members, unready, Options()) == expected
 
 
-def test_without_any_ready_node_the_cluster_is_disrupted() -> None:
-    assert lifecycle.is_fully_disrupted([node(("Ready", "Unknown")), node(("Ready", "False"))])
-    assert not lifecycle.is_fully_disrupted([node(("Ready", "Unknown")), node(("Ready", "True"))])
-    assert not lifecycle.is_fully_disrupted([])
-
-
 def test_kubelets_cache_time_grows_with_the_cluster_and_does_not_swing_at_a_border() -> None:
     step = ttl.step_for(101, 0)
     assert step == 1

@@ -1,0 +1,54 @@
+"""Many nodes are lost at once: at which rate their pods are evicted, and what that costs."""
+
+from __future__ import annotations
+
+from control_plane.api.resources import NODES
+from control_plane.controller_manager.node import lifecycle
+from tests.unit.control_plane.controller_manager.world import World
+
+
+def cluster(**zones: tuple[int, int]) -> World:
+    """By zone: how many nodes it has, and how many of them are lost."""
+    world = World(node_monitor_grace_period=3600.0)
+    for zone, (count, lost) in zones.items():
+        for number in range(count):
+            ready = {"type": "Ready", "status": "Unknown" if number < lost else "True"}
+            metadata = {"name": f"{zone}-{number}", "labels": {lifecycle.ZONE: zone}}
+            world.store(NODES, {"metadata": metadata, "spec": {}, "status": {"conditions": [ready]}})
+    return world
+
+
+def evicted(world: World) -> list[str]:
+    """The zone of each node whose pods have to go."""
+    return sorted(
+        node["metadata"]["labels"][lifecycle.ZONE]
+        for node in world.all(NODES)
+        if any(taint["effect"] == "NoExecute" for taint in lifecycle.taints_of(node))
+    )
+
+
+async def test_each_zone_is_evicted_at_the_rate_of_its_own_health() -> None:
+    world = cluster(well=(10, 4), small=(10, 6), large=(60, 40))
+    async with world.running(lifecycle.NodeLifecycleController):
+        assert evicted(world) == ["large", "well"]
+        for _ in range(25):
+            await world.clock.advance(1)
+        assert evicted(world) == ["large", "well", "well", "well"]
+
+
+async def test_without_any_ready_node_nothing_is_evicted() -> None:
+    world = cluster(a=(2, 2), b=(1, 1))
+    async with world.running(lifecycle.NodeLifecycleController):
+        assert evicted(world) == []
+        back = {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+        await world.patch(NODES, "b-0", back)
+        await world.clock.advance(5)
+        assert evicted(world) == ["a"]
+
+
+async def test_the_work_for_a_lost_node_does_not_grow_with_the_cluster(monkeypatch) -> None:
+    looks = []
+    look = lifecycle.no_execute_taint
+    monkeypatch.setattr(lifecycle, "no_execute_taint", lambda node: looks.append(1) or look(node))
+    async with cluster(a=(200, 100)).running(lifecycle.NodeLifecycleController):
+        assert 200 < len(looks) < 200 * 10
