@@ -74,7 +74,8 @@ async def watch(
             await out.run(out.send([rendering.error(refusal.status)]))
         else:
             deadline = time.monotonic() + seconds
-            pump = _Pump(opened, rendering, out, deadline, asked.allow_bookmarks, counters)
+            phase = request.connection.phase
+            pump = _Pump(opened, rendering, out, deadline, asked.allow_bookmarks, counters, phase)
             try:
                 await out.run(pump.run())
             except asyncio.CancelledError:
@@ -101,7 +102,9 @@ class _Pump:
         deadline: float,
         bookmarks: bool,
         counters: watch_metrics.WatchCounters,
+        phase: float = 0.0,
     ) -> None:
+        self._phase = phase
         self._opened = opened
         self._rendering = rendering
         self._out = out
@@ -118,7 +121,7 @@ class _Pump:
         watch, matches = self._opened.watch, self._opened.matches
         now = time.monotonic()
         last_write = gather = 0.0
-        bookmark_at = self._next_bookmark(now)
+        bookmark_at = next_bookmark(now, self._deadline, self._phase)
         while now < self._deadline:
             until = min(bookmark_at, self._deadline) if self._bookmarks else self._deadline
             if now - last_write < gather:
@@ -140,7 +143,7 @@ class _Pump:
                 last_write, gather = now, min(GATHER * len(frames), GATHER_MOST)
             elif self._bookmarks and now >= bookmark_at:
                 await self._out.send([self._rendering.bookmark(watch.revision, False)])
-                bookmark_at = self._next_bookmark(now)
+                bookmark_at = next_bookmark(now, self._deadline, self._phase)
 
     def farewell(self) -> list[forms.Frame]:
         """A last bookmark, once ``run`` is cancelled. A server that has just been restarted knows no earlier
@@ -174,10 +177,13 @@ class _Pump:
             self._columns = False
         return frames
 
-    def _next_bookmark(self, now: float) -> float:
-        regular = now + BOOKMARK_INTERVAL * (1 + random.random() / 4)
-        last = self._deadline - BOOKMARK_BEFORE_END
-        return min(regular, last) if now < last else regular
+
+def next_bookmark(now: float, deadline: float, phase: float) -> float:
+    """All watches of a connection get theirs at one moment, and so in one write."""
+    soonest = now + BOOKMARK_INTERVAL / 4
+    regular = soonest + (phase * BOOKMARK_INTERVAL - soonest) % BOOKMARK_INTERVAL
+    last = deadline - BOOKMARK_BEFORE_END
+    return min(regular, last) if now < last else regular
 
 
 def _seen_as(event: Event, matches: Callable[[Entry], bool]) -> str | None:

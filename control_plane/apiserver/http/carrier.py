@@ -22,6 +22,8 @@ class Server(Protocol):
     """What a connection needs of the server that accepted it."""
 
     connections: set[Swept]
+    #: In their place, streams of HTTP/2 while they answer without a deadline: a sweep has nothing to see.
+    endless: set[Swept]
     draining: bool
     large_heads: int
     #: Requests that one connection of HTTP/2 may have at once.
@@ -68,6 +70,10 @@ class Carrier(Swept, Protocol):
     certificate: PeerCertificate | None
     remote_address: str
     lost: bool
+
+    @property
+    def phase(self) -> float:
+        """By chance between 0 and 1, the same for all requests of a connection."""
 
     @property
     def paused(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import random
 from collections import deque
 from typing import NoReturn, cast
 
@@ -43,6 +44,7 @@ class HttpConnection(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.certificate: PeerCertificate | None = None
         self.remote_address = ""
+        self.phase = random.random()
         self.lost = False
         self.paused = False
         self.idle_since = server.clock()

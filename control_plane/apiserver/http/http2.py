@@ -61,6 +61,7 @@ class Http2Connection(asyncio.Protocol):
         self.server: Server = first.server
         self.certificate = first.certificate
         self.remote_address = first.remote_address
+        self.phase = first.phase
         self.paused = False
         self.lost = False
         self.head_since = self.server.clock()

@@ -122,6 +122,10 @@ class Http2Stream:
         return self._unsent
 
     @property
+    def phase(self) -> float:
+        return self._connection.phase
+
+    @property
     def paused(self) -> bool:
         return self._unsent > WRITE_HIGH_WATER or self._connection.paused
 
@@ -153,6 +157,9 @@ class Http2Stream:
         carrier.began(request)
         self._connection.head(self.number, _fields(request, status, content_type, headers, ""), end=False)
         request.kept_type = content_type
+        if not request.deadline:
+            self.server.connections.discard(self)
+            self.server.endless.add(self)
         return Http2Body(self, request)
 
     def hijack(self, request: Request, head: bytes) -> NoReturn:
@@ -196,11 +203,20 @@ class Http2Stream:
     def finish(self, request: Request) -> None:
         self.current = None
         self.task = None
+        self._be_swept()
         self.idle_since = self.server.clock()
         if not self.lost:
             self._connection.answered(self, request)
 
+    def _be_swept(self) -> None:
+        """The rest of an answer may never be read."""
+        if self in self.server.endless:
+            self.server.endless.remove(self)
+            if not self.lost:
+                self.server.connections.add(self)
+
     def close(self) -> None:
+        self._be_swept()
         if not self.ending:
             self.abort()
 
@@ -211,6 +227,7 @@ class Http2Stream:
     def gone(self) -> None:
         """The client has given the request up, or the connection is lost."""
         self.lost = True
+        self._be_swept()
         self.pending.clear()
         self.wake()
         request = self.current

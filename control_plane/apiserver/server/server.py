@@ -71,6 +71,7 @@ class HttpServer:
         self._handler = handler
         self.failed = failed
         self.connections: set[http.Swept] = set()
+        self.endless: set[http.Swept] = set()
         self.stream_limit = stream_limit
         self.draining = False
         self.large_heads = 0
@@ -119,9 +120,9 @@ class HttpServer:
             await asyncio.sleep(SWEEP_INTERVAL)
             now = self.clock()
             self._sweep(now)
-            self._most = max(self._most, len(self.connections))
-            if self._most - len(self.connections) >= TRIM_AFTER:
-                self._most = len(self.connections)
+            self._most = max(self._most, self._count())
+            if self._most - self._count() >= TRIM_AFTER:
+                self._most = self._count()
                 _trim()
             if now - refreshed >= REFRESH_INTERVAL:
                 refreshed = now
@@ -131,8 +132,11 @@ class HttpServer:
                 except Exception as error:  # half-written files: the next round reads them again
                     log.error("cannot reload the serving certificate, the old one stays: %s", error)
 
+    def _count(self) -> int:
+        return len(self.connections) + len(self.endless)
+
     def _sweep(self, now: float) -> None:
-        crowded = len(self.connections) > CROWD
+        crowded = self._count() > CROWD
         idle_timeout = CROWDED_IDLE_TIMEOUT if crowded else IDLE_TIMEOUT
         head_timeout = CROWDED_HEADER_TIMEOUT if crowded else HEADER_TIMEOUT
         for connection in list(self.connections):
@@ -190,7 +194,7 @@ class HttpServer:
     async def _end_streams(self, period: float) -> None:
         streams = [
             connection
-            for connection in self.connections
+            for connection in (*self.connections, *self.endless)
             if connection.current is not None and not connection.current.deadline
         ]
         for connection in streams:

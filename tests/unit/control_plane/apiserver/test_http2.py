@@ -135,6 +135,28 @@ async def test_requests_share_a_connection_and_are_answered_each_by_itself() -> 
     assert client.server.connections == {client.ours}
 
 
+async def test_a_stream_without_a_deadline_is_swept_only_once_its_end_is_left_unread() -> None:
+    over = asyncio.Event()
+
+    async def watch(request: http.Request) -> None:
+        answer = request.start(200, "text/plain")
+        await over.wait()
+        answer.put([bytes(100_000)])
+        answer.end()
+
+    client = Client(watch)
+    client.takes = False
+    number = client.ask()
+    await client.settle()
+    assert client.server.connections == {client.ours} and len(client.server.endless) == 1
+    over.set()
+    await client.settle()
+    client.server._sweep(client.server.clock() + server.UNREAD_TIMEOUT + 1)
+    await client.settle()
+    assert number in client.resets
+    assert client.server.connections == {client.ours} and not client.server.endless
+
+
 async def test_bodies_and_answers_larger_than_every_window_pass() -> None:
     client = Client(echo)
     body = random.Random(1).randbytes(1_000_000)
@@ -350,7 +372,7 @@ async def _feed(pieces: list[bytes], cut: int) -> None:
     client.ours.connection_lost(None)
     for _ in range(10):
         await asyncio.sleep(0)
-    assert not client.server.connections
+    assert not client.server.connections and not client.server.endless
     # Nothing is left running for a client that has gone.
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
