@@ -120,7 +120,8 @@ class Scale:
                     await self._churn()
                 with private_server.twin(self.server):
                     await self._idle()
-                    await self._fail_over()
+                    if not self.options.no_fail_over:
+                        await self._fail_over()
                 raise _Over
         except* _Over:
             await self.agents.close()
@@ -322,6 +323,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=60, help="of each measurement")
     parser.add_argument("--program", help="another API server's command, upstream's for instance")
     parser.add_argument("--share", action="store_true", help="three connections a node in the place of five")
+    parser.add_argument("--no-fail-over", action="store_true", help="the first server is not killed")
     options: argparse.Namespace = parser.parse_args()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     if (needed := max(options.nodes) * (3 if options.share else 5) + 500) > most:

@@ -253,18 +253,14 @@ class ApiServer:
         self.checks = self._health_checks()
         self.observed = observation.Documents(values, self.checks, all_workers)
         self._all_workers = all_workers
-        REGISTRY.register(
-            observation.ServerMetrics(
-                self.store,
-                self.registries.catalog,
-                options.FLAG_SET.gates.enabled(values.mapping("feature-gates")),
-                values.strings("disabled-metrics"),
-            )
-        )
         catalog = self.registries.catalog
+        enabled = options.FLAG_SET.gates.enabled(values.mapping("feature-gates"))
+        hidden = values.strings("disabled-metrics")
+        REGISTRY.register(observation.ServerMetrics(self.store, catalog, enabled, hidden))
         request_metrics = RequestMetrics(self.guards.current, catalog.resource)
         catalog.subscribe(request_metrics.forget_gone)
         catalog.subscribe(partial(watch_metrics.forget_gone, catalog.resource))
+        catalog.subscribe(partial(self.backend.forget_gone, catalog.group_versions))
         REGISTRY.register(request_metrics)
         self.connector = connect.Connector(
             kubelet.KubeletSettings(

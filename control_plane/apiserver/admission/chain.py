@@ -8,23 +8,28 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from control_plane.api import memo
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.admission.metrics import METRICS
 from control_plane.apiserver.admission.plugin import Plugin, Target
+
+#: The plug-ins for a group, resource, subresource and operation.
+_Chosen = memo.Memo[tuple[str, str, str, Operation], tuple[Plugin, ...]]
+_MOST_CHOSEN = 4096
 
 
 class Chain:
     def __init__(self, plugins: Sequence[Plugin]) -> None:
         self.plugins = tuple(plugins)
-        self._mutating: dict[tuple[str, str, str, Operation], tuple[Plugin, ...]] = {}
-        self._validating: dict[tuple[str, str, str, Operation], tuple[Plugin, ...]] = {}
+        self._mutating: _Chosen = memo.Memo(_MOST_CHOSEN)
+        self._validating: _Chosen = memo.Memo(_MOST_CHOSEN)
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
         chosen = self._mutating.get(key)
         if chosen is None:
             chosen = tuple(p for p in self.plugins if p.is_mutating(Target(*key[:3]), key[3]))
-            self._mutating[key] = chosen
+            self._mutating.keep(key, chosen)
         began, rejected = time.perf_counter(), True
         try:
             for plugin in chosen:
@@ -44,7 +49,7 @@ class Chain:
         chosen = self._validating.get(key)
         if chosen is None:
             chosen = tuple(p for p in self.plugins if p.is_validating(Target(*key[:3]), key[3]))
-            self._validating[key] = chosen
+            self._validating.keep(key, chosen)
         began, rejected = time.perf_counter(), True
         try:
             for plugin in chosen:

@@ -106,6 +106,8 @@ class Registration:
             self._verified[name] = (self._revision(name), desired is not None)
         for name in self._verified.keys() - names.keys():
             del self._verified[name]
+            if name not in self._at_start:
+                self._synced.discard(name)
 
     def _revision(self, name: str) -> int:
         entry = self._known.store.peek(services.PREFIX, "", name)

@@ -38,8 +38,9 @@ SWEEP_INTERVAL = 1.0
 REFRESH_INTERVAL = 10.0
 #: Requests that a connection of HTTP/2 may have at once.
 STREAM_LIMIT = 100
-#: So many connections fewer are worth a look for memory to give back.
+#: So many connections fewer, or so many seconds in which history ages, are worth a look for free memory.
 TRIM_AFTER = 1000
+TRIM_INTERVAL = 300.0
 #: Seconds that answers under way have when the streams have ended.
 LAST_GRACE = 5.0
 _RETRY_AFTER = (("Retry-After", "5"), ("X-Content-Type-Options", "nosniff"))
@@ -49,7 +50,7 @@ Handler = Callable[[http.Request], Awaitable[http.Response | None]]
 
 
 def _trim() -> None:
-    """Gives memory of closed connections back to the machine, where the C library can (glibc)."""
+    """Gives free memory back to the machine, where the C library can (glibc)."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)
@@ -115,14 +116,14 @@ class HttpServer:
 
     async def maintain(self) -> None:
         """Runs as long as the server: deadlines, idle connections, changed certificates."""
-        refreshed = self.clock()
+        refreshed = trimmed = self.clock()
         while True:
             await asyncio.sleep(SWEEP_INTERVAL)
             now = self.clock()
             self._sweep(now)
             self._most = max(self._most, self._count())
-            if self._most - self._count() >= TRIM_AFTER:
-                self._most = self._count()
+            if self._most - self._count() >= TRIM_AFTER or now - trimmed >= TRIM_INTERVAL:
+                self._most, trimmed = self._count(), now
                 _trim()
             if now - refreshed >= REFRESH_INTERVAL:
                 refreshed = now

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import time
 from bisect import bisect_left
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from prometheus_client.core import (
@@ -98,6 +98,12 @@ class MeteredBackend:
             found.total += seconds
             if failed:
                 found.errors += 1
+
+    def forget_gone(self, served: Callable[[], Iterable[tuple[str, str]]]) -> None:
+        """To be called when other resources are served than before. ``served``: groups and their versions."""
+        groups = {"", *(group for group, _ in served())}
+        for name in [name for name in self._operations if _resource(name[1])[0] not in groups]:
+            del self._operations[name]
 
     async def get(self, key: str) -> tuple[KeyValue | None, int]:
         return await self._timed("get", key, self._inner.get(key))

@@ -56,7 +56,8 @@ def test_names_that_clients_make_up_are_no_labels_and_those_of_gone_kinds_leave(
 
     definition = crds.crd(group="metrics.example.com")
     served = f"{crds.create(admin, definition)}/crontabs"
-    assert admin.get(served).status == 200
+    thing = {"apiVersion": "metrics.example.com/v1", "kind": "CronTab", "metadata": {"name": "a"}}
+    assert admin.post(served.replace("/v1/", "/v1/namespaces/default/"), thing).status == 201
     labels = 'group="metrics.example.com",resource="crontabs"'
     assert labels in admin.get("/metrics").body.decode()
     with admin.open("GET", f"{served}?watch=true") as outlives_its_kind:
@@ -64,7 +65,7 @@ def test_names_that_clients_make_up_are_no_labels_and_those_of_gone_kinds_leave(
         outlives_its_kind.read()
     eventually(lambda: admin.get(served).status == 404)
     lines = admin.get("/metrics").body.decode().splitlines()
-    assert not [line for line in lines if labels in line]
+    assert not [line for line in lines if 'group="metrics.example.com"' in line]
 
 
 def test_health_checks_have_service_level_indicators(apiserver: RunningServer) -> None:
