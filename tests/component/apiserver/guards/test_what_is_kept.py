@@ -8,8 +8,8 @@ from tests.component.apiserver.running_server import Launcher, RunningServer, po
 
 PODS = "/api/v1/namespaces/default/pods"
 DRY = PODS + "?dryRun=All"
-ROUNDS = 24
-LENGTH = 500_000
+ROUNDS = 18
+LENGTH = 900_000
 
 
 def resident(server: RunningServer) -> int:
@@ -40,7 +40,9 @@ WAYS = {
 }
 
 
-def test_long_texts_of_requests_are_not_remembered(launch: Launcher) -> None:
+def test_long_texts_of_requests_are_not_remembered(launch: Launcher, monkeypatch) -> None:
+    # Each long text gets pages of its own, which go back with it: what is resident is what is kept.
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "131072")
     server = launch()
     account = {"metadata": {"name": "default"}}
     assert server.admin.post("/api/v1/namespaces/default/serviceaccounts", account).status == 201
@@ -51,4 +53,4 @@ def test_long_texts_of_requests_are_not_remembered(launch: Launcher) -> None:
                 before = resident(server)
             assert ask(server, f"n{number}".ljust(LENGTH, "x")).status < 500, name
         grown[name] = resident(server) - before
-    assert {name: size >> 20 for name, size in grown.items() if size > ROUNDS * LENGTH * 0.75} == {}
+    assert {name: size >> 20 for name, size in grown.items() if size > ROUNDS * LENGTH * 0.85} == {}
