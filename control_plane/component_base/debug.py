@@ -8,6 +8,7 @@ Source: net/http/pprof, k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import sys
 from collections.abc import Mapping, Sequence
@@ -27,7 +28,7 @@ _NOSNIFF: Final = ("X-Content-Type-Options", "nosniff")
 _PROFILES: Final = {
     "cmdline": "The command line invocation of the current program",
     "goroutine": "Stack traces of all current tasks and threads. debug=2 is the same.",
-    "heap": "A sampling of memory allocations of live objects, where they are traced.",
+    "heap": "A sampling of memory allocations of live objects, where they are traced; gc=1 collects first.",
     "profile": "CPU profile. seconds=30 is its duration, debug=1 asks for collapsed stacks.",
 }
 _DEFAULT_SECONDS: Final = 30.0
@@ -80,6 +81,8 @@ class Debug:
             case "goroutine":
                 return _text(200, profile.tasks())
             case "heap":
+                if (query.get("gc") or ["0"])[0] not in ("", "0"):
+                    gc.collect()
                 return _text(200, await asyncio.to_thread(profile.heap))
         return await self._cpu(query, left)
 

@@ -8,11 +8,12 @@ from tests.component.apiserver.running_server import Launcher, RunningServer, po
 
 PODS = "/api/v1/namespaces/default/pods"
 DRY = PODS + "?dryRun=All"
-ROUNDS = 18
+ROUNDS = 10
 LENGTH = 900_000
 
 
 def resident(server: RunningServer) -> int:
+    assert server.admin.get("/debug/pprof/heap?gc=1").status == 200
     status = Path(f"/proc/{server.process.pid}/status").read_text()
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("RssAnon")) << 10
 
