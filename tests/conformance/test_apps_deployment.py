@@ -131,7 +131,7 @@ def test_scaling_amid_a_rollout_keeps_proportions(namespace: Namespace) -> None:
     eventually(lambda: _wanted(namespace), lambda wanted: wanted == [5, 8], what="8 old pods and 5 new")
 
     def settled(found: Object) -> bool:
-        return bool(found["status"]["availableReplicas"] == 8 and found["status"]["updatedReplicas"] == 5)
+        return (found["status"].get("availableReplicas"), found["status"].get("updatedReplicas")) == (8, 5)
 
     eventually(lambda: namespace.look(deployment), settled, what="8 pods available")
     namespace.api.patch(namespace.at(deployment, "scale"), {"spec": {"replicas": 30}})
