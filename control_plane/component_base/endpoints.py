@@ -3,18 +3,20 @@ selector.
 
 Each instance keeps an EndpointSlice of its own, in which it is ready; every instance marks a slice not
 ready whose Node is not Ready, so that a dead machine leaves the Service as soon as the node controller
-notices.
+notices. An instance may work all the same, as when its kubelet alone is down or has yet to register: it then
+renews a sign of life in its slice, which the others leave alone for as long as that goes on.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 
 import msgspec
 
 from control_plane.api.errors import StatusError, is_already_exists, is_conflict, is_not_found
-from control_plane.api.meta import Object, is_condition_true, labels_of, name_of
+from control_plane.api.meta import Object, annotations_of, format_time, is_condition_true, labels_of, name_of
 from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
@@ -25,7 +27,10 @@ log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-system"
 MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
+ALIVE = "kubeforge.io/alive"
 _RESYNC = 30.0
+#: Seconds between two signs of life, and for how long one counts.
+RENEWAL, _LIFE = 10.0, 40.0
 #: What a busy API server may take, in seconds.
 _WITHDRAWAL = 3.0
 
@@ -79,6 +84,10 @@ class Registration:
         self._client = client
         self._own = wanted_slice(instance)
         self._manager = instance.manager
+        self._node_name = instance.node_name
+        self._clock = clock
+        #: By slice: its sign of life, and since when it is that one here, for machines' clocks differ.
+        self._signs: dict[str, tuple[str, float]] = {}
         self._nodes = informers.informer(NODES, transform=slim_node)
         self._slices = informers.informer(ENDPOINT_SLICES)
         self._controller: Controller[str] = Controller(
@@ -112,11 +121,13 @@ class Registration:
 
     async def reconcile(self, name: str) -> float | None:
         current = self._slices.lister.get(name, NAMESPACE)
+        age = self._age_of_sign(name, current)
         if name == name_of(self._own):
-            await self._register(current)
-            return _RESYNC
+            return await self._register(current, age)
         if current is None or labels_of(current).get(MANAGED_BY) != self._manager:
             return None
+        if age < _LIFE:
+            return _LIFE - age
         endpoint = current["endpoints"][0]
         node = self._nodes.lister.get(str(endpoint.get("nodeName")))
         if node is None:
@@ -126,18 +137,38 @@ class Registration:
             await self._write({**current, "endpoints": [{**endpoint, "conditions": down}]})
         return None
 
-    async def _register(self, current: Object | None) -> None:
-        wanted = self._own
-        if current is None:
-            try:
-                await self._client.create(ENDPOINT_SLICES, wanted)
-            except StatusError as error:
-                if not is_already_exists(error):
-                    raise
-            return
-        same = all(current.get(key) == wanted[key] for key in ("endpoints", "ports"))
-        if not same:
-            await self._write({**current, "endpoints": wanted["endpoints"], "ports": wanted["ports"]})
+    def _age_of_sign(self, name: str, current: Object | None) -> float:
+        """In seconds; infinite where the slice has no sign of life."""
+        sign, now = annotations_of(current or {}).get(ALIVE), self._clock.monotonic()
+        before, since = self._signs.pop(name, (None, now))
+        if sign is None:
+            return math.inf
+        self._signs[name] = sign, since if sign == before else now
+        return now - self._signs[name][1]
+
+    async def _register(self, current: Object | None, age: float) -> float:
+        """Return when to look again."""
+        wanted, node = self._own, self._nodes.lister.get(self._node_name)
+        needs_sign = node is None or not is_condition_true(node, "Ready")
+        same = current is not None and all(current.get(key) == wanted[key] for key in ("endpoints", "ports"))
+        if same and needs_sign and age < RENEWAL:
+            return RENEWAL - age
+        if same and not needs_sign and age == math.inf:
+            return _RESYNC
+        base = current or wanted
+        annotations = {key: value for key, value in annotations_of(base).items() if key != ALIVE}
+        if needs_sign:
+            annotations[ALIVE] = format_time(self._clock.now())
+        body = {**wanted, "metadata": {**base["metadata"], "annotations": annotations}}
+        await (self._create(body) if current is None else self._write(body))
+        return RENEWAL
+
+    async def _create(self, body: Object) -> None:
+        try:
+            await self._client.create(ENDPOINT_SLICES, body)
+        except StatusError as error:
+            if not is_already_exists(error):
+                raise
 
     async def _write(self, body: Object) -> None:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import os
 import signal
@@ -20,14 +21,15 @@ from control_plane.api.resources import ENDPOINT_SLICES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import RealClock
-from control_plane.component_base.endpoints import Instance, Registration, wanted_slice
+from control_plane.component_base.clock import MovableClock, RealClock
+from control_plane.component_base.endpoints import RENEWAL, Instance, Registration, wanted_slice
 from tests import waiting
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import run
 
 _ROOT = Path(__file__).parents[3]
 SLICE = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices/kube-dns-n1"
+PORTS = (("dns", "UDP", 53),)
 eventually = functools.partial(waiting.eventually, passing=(OSError, dns.exception.Timeout))
 
 
@@ -138,3 +140,53 @@ async def test_an_instance_leaves_the_service_even_before_it_has_seen_its_own_sl
         await Registration(client, SharedInformerFactory(client, clock), clock, instance).withdraw()
     found = server.admin.get(SLICE).json["endpoints"][0]
     assert found["conditions"] == {"ready": False, "serving": False, "terminating": True}
+
+
+@pytest.mark.parametrize("has_node", [True, False], ids=["not-ready", "not-there"])
+async def test_an_instance_serves_without_its_kubelet_until_it_dies(launch: Any, has_node: bool) -> None:
+    server: RunningServer = launch()
+    if has_node:
+        node = {"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+        assert server.admin.post("/api/v1/nodes", node).status == 201
+
+    def serves() -> bool:
+        found = server.admin.get(SLICE)
+        return found.status == 200 and found.json["endpoints"][0]["conditions"]["ready"]
+
+    clock = MovableClock()
+    async with Client(load_kubeconfig(str(server.kubeconfig())), "test") as client:
+        informers = SharedInformerFactory(client, clock)
+        own, other = (
+            Registration(client, informers, clock, instance)
+            for instance in (
+                Instance(service="kube-dns", manager="m", node_name=name, address="10.1.1.1", ports=PORTS)
+                for name in ("n1", "n2")
+            )
+        )
+        tasks = [asyncio.create_task(one.run()) for one in (informers, own, other)]
+        try:
+            await asyncio.to_thread(eventually, serves)
+            first = server.admin.get(SLICE).json["metadata"]
+            for _ in range(12):
+                before = server.admin.get(SLICE).json["metadata"]["resourceVersion"]
+                await clock.advance(RENEWAL)
+                await asyncio.to_thread(
+                    eventually,
+                    lambda before=before: (
+                        server.admin.get(SLICE).json["metadata"]["resourceVersion"] != before
+                    ),
+                )
+            last = server.admin.get(SLICE).json["metadata"]
+            # Nobody has taken it out meanwhile, to which every node's proxy would have had to react.
+            assert (last["uid"], last["generation"]) == (first["uid"], first["generation"])
+
+            tasks[1].cancel()
+            for _ in range(1000):
+                if not serves():
+                    break
+                await clock.advance(RENEWAL)
+            assert not serves()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
