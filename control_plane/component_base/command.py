@@ -1,10 +1,14 @@
-"""Running a system command (nft, ip, conntrack) without blocking the loop."""
+"""Running a system command (nft, ip, conntrack) without blocking the loop.
+
+It is started by `subprocess`, which lends the child this process's memory until the program is loaded. The
+event loop's own way copies the tables of all that memory first, which costs more than most commands do.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
+import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
@@ -20,11 +24,9 @@ class CommandError(Exception):
 
 @contextmanager
 def _input(content: bytes | None) -> Iterator[int]:
-    """A descriptor to read ``content`` from: a file in memory, because asyncio's own pipe is a socket, and
-    nftables 1.0.9 (Ubuntu 24.04) reads no rules from one.
-    """
+    """A descriptor to read ``content`` from: a file in memory, which nobody has to feed."""
     if content is None:
-        yield asyncio.subprocess.DEVNULL
+        yield subprocess.DEVNULL
         return
     with open(os.memfd_create("stdin"), "w+b") as file:
         file.write(content)
@@ -46,33 +48,63 @@ async def run(
     """
     try:
         with _input(stdin) as source:
-            process = await asyncio.create_subprocess_exec(
-                *command,
-                stdin=source,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
-                env=environment,
-            )
+            pipe = subprocess.PIPE
+            process = subprocess.Popen(command, stdin=source, stdout=pipe, stderr=pipe, env=environment)  # noqa: ASYNC220
     except OSError as error:
         raise CommandError(command, 127, str(error)) from error
-    if started is not None:
-        started(process.pid)
-    try:
-        async with asyncio.timeout(timeout):
-            out, err = await process.communicate()
-    except TimeoutError:
-        await _end(process)
-        raise CommandError(command, -1, f"no answer within {timeout:g} s") from None
-    except asyncio.CancelledError:
-        await _end(process)
-        raise
+    assert process.stdout is not None and process.stderr is not None
+    with process.stdout, process.stderr:
+        try:
+            if started is not None:
+                started(process.pid)
+            async with asyncio.timeout(timeout):
+                out, err = await _read(process.stdout.fileno(), process.stderr.fileno())
+                await _ended(process)
+        except TimeoutError:
+            raise CommandError(command, -1, f"no answer within {timeout:g} s") from None
+        finally:
+            process.kill()
+            await _ended(process)
     if process.returncode:
         raise CommandError(command, process.returncode, err.decode(errors="replace"))
     return out
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
-    """It may have ended just now, which must not take the place of why we end it."""
-    with contextlib.suppress(ProcessLookupError):
-        process.kill()
-    await process.wait()
+async def _read(*pipes: int) -> list[bytes]:
+    """Each to its end."""
+    parts: dict[int, list[bytes]] = {pipe: [] for pipe in pipes}
+    left = set(pipes)
+    while left:
+        pipe = await _readable(*left)
+        parts[pipe].append(os.read(pipe, 1 << 16))
+        if not parts[pipe][-1]:
+            left.remove(pipe)
+    return [b"".join(one) for one in parts.values()]
+
+
+async def _ended(process: subprocess.Popen[bytes]) -> None:
+    if process.poll() is None:
+        descriptor = os.pidfd_open(process.pid)
+        try:
+            await _readable(descriptor)
+        finally:
+            os.close(descriptor)
+        process.wait()
+
+
+async def _readable(*descriptors: int) -> int:
+    """The first that can be read from."""
+    loop = asyncio.get_running_loop()
+    first: asyncio.Future[int] = loop.create_future()
+
+    def tell(descriptor: int) -> None:
+        if not first.done():
+            first.set_result(descriptor)
+
+    for descriptor in descriptors:
+        loop.add_reader(descriptor, tell, descriptor)
+    try:
+        return await first
+    finally:
+        for descriptor in descriptors:
+            loop.remove_reader(descriptor)

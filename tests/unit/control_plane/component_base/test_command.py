@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 
 import pytest
+import uvloop
 
 from control_plane.component_base import command
 
@@ -24,14 +26,25 @@ def test_failure_tells_the_command_and_what_it_said() -> None:
         asyncio.run(command.run("sleep", "10", timeout=0.05))
 
 
-def test_ending_a_command_that_has_just_ended_is_no_fault() -> None:
-    """Else the fault would take the place of a cancellation, and the task would go on for ever."""
+def test_both_outputs_may_be_longer_than_a_pipe_holds() -> None:
+    script = "head -c 300000 /dev/zero >&2; head -c 300000 /dev/zero; head -c 300000 /dev/zero >&2"
+    assert uvloop.run(command.run("sh", "-c", script)) == bytes(300_000)
+
+
+@pytest.mark.parametrize("words", [("true",), ("sleep", "1000")], ids=["has-ended", "runs"])
+def test_a_cancelled_command_is_gone_and_the_cancellation_goes_on(words: tuple[str, ...]) -> None:
+    processes: list[int] = []
 
     async def work() -> None:
-        process = await asyncio.create_subprocess_exec("true")
-        await process.wait()
-        with pytest.raises(ProcessLookupError):
-            process.kill()
-        await command._end(process)
+        def cancel(process: int) -> None:
+            processes.append(process)
+            if words == ("true",):
+                os.waitid(os.P_PID, process, os.WEXITED | os.WNOWAIT)
+            task.cancel()
 
-    asyncio.run(work())
+        task = asyncio.create_task(command.run(*words, started=cancel))
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    uvloop.run(work())
+    assert not os.path.exists(f"/proc/{processes[0]}")
