@@ -88,10 +88,10 @@ plugin=$($as cat /etc/kubeforge/network-plugin 2>/dev/null)
 [ -z "$plugin" ] && $as test -e $units/kube-network.service && plugin=kubeforge
 [ -n "$plugin" ] && echo "network_plugin=$plugin"
 $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
-  pid=$(printf %s "$users" | sed -n 's/.*pid=\([0-9]*\).*/\1/p')
-  name=$(printf %s "$users" | sed -n 's/.*(("\([^"]*\)".*/\1/p')
-  unit=
-  [ -n "$pid" ] && unit=$($as cat "/proc/$pid/cgroup" 2>/dev/null | grep -o '[^/]*\.service' | tail -n 1)
+  pid= name= unit=
+  case $users in *pid=*) pid=${users##*pid=}; pid=${pid%%[!0-9]*} ;; esac
+  case $users in *'(("'*) name=${users#*'(("'}; name=${name%%'"'*} ;; esac
+  [ -n "$pid" ] && for unit in $($as grep -o '[^/]*\.service' "/proc/$pid/cgroup" 2>/dev/null); do :; done
   # One that ended meanwhile listens no more.
   [ -n "$pid" ] && [ ! -e "/proc/$pid" ] && continue
   echo "port=${local##*:} ${unit:--} ${name:--}"

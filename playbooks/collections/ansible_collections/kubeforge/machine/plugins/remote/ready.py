@@ -38,7 +38,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 def wait(params: dict[str, Any]) -> None:
     """Raises: Failure with the last journal lines of those that are not up."""
     deadline = time.monotonic() + params["timeout"]
-    first = {name: systemd.show(name) for name in params["names"]}
+    first = systemd.show_all(params["names"])
     states = first
     while waiting := [name for name in states if states[name].get("ActiveState") != "active"]:
         if time.monotonic() > deadline or any(hopeless(first[name], states[name]) for name in waiting):
@@ -49,4 +49,4 @@ def wait(params: dict[str, Any]) -> None:
             ]
             raise Failure("not up: " + "\n".join(reports))
         time.sleep(POLL)
-        states = {name: systemd.show(name) for name in waiting}
+        states = systemd.show_all(waiting)

@@ -25,13 +25,26 @@ LINKS = "/etc/systemd/system/*.wants"
 
 def show(name: str) -> dict[str, str]:
     """Return the unit's properties; an unknown unit has LoadState `not-found`."""
+    return show_all([name])[name]
+
+
+def show_all(names: list[str]) -> dict[str, dict[str, str]]:
+    """Return the properties of each unit, by one call."""
+    if not names:
+        return {}
     done = subprocess.run(
-        ["systemctl", "show", f"--property={','.join(PROPERTIES)}", name],
+        ["systemctl", "show", f"--property={','.join(PROPERTIES)}", *names],
         capture_output=True,
         text=True,
         check=False,
     )
-    found = dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
+    blocks = dict(zip(names, done.stdout.split("\n\n"), strict=False))
+    return {name: properties(name, blocks.get(name, "")) for name in names}
+
+
+def properties(name: str, text: str) -> dict[str, str]:
+    """Return what `systemctl show` said of one unit."""
+    found = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     if found.get("UnitFileState") in ("enabled", "disabled"):
         # systemd says this from memory, and we enable and disable without having it read its files again.
         file = name if name.endswith(".timer") else f"{name}.service"
