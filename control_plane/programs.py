@@ -6,12 +6,14 @@ An operator's installation has them there too, without the libraries that machin
 from __future__ import annotations
 
 import functools
+import gc
 import importlib
 import sys
 from typing import Any
 
 
 def _run(program: str, package: str) -> Any:
+    gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
     try:
         module = importlib.import_module(f"control_plane.{package}.__main__")
     except ModuleNotFoundError as error:
@@ -21,6 +23,8 @@ def _run(program: str, package: str) -> Any:
             f"Error: {program} runs on a cluster's machines, where `kubeforge up` installs it; here it lacks "
             f"{error.name}, which comes with the extra `node`: pip install '.[node]' in KubeForge's clone"
         )
+    finally:
+        gc.enable()
     return module.main()
 
 

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 import typer
@@ -16,6 +17,7 @@ from kubeforge.cli import dev, outcome
 
 def main() -> None:
     """Entry point of the program."""
+    gc.set_threshold(20_000, 20, 100)  # most of what a verb makes are modules, which stay
     arguments = sys.argv[1:]
     sys.exit(outcome.run(_app(arguments), arguments))
 
