@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import getpass
+import grp
+import os
 import threading
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -24,10 +27,10 @@ def state(tmp_path: Path) -> Iterator[states.ClusterState]:
     ansible.forget_connections(cluster)
 
 
-def play(folder: Path, *tasks: Mapping[str, object]) -> str:
+def play(folder: Path, *tasks: Mapping[str, object], **more: str) -> str:
     path = folder / "play.yml"
     path.write_text(
-        yaml.safe_dump([{"name": "P", "hosts": "all", "gather_facts": False, "tasks": list(tasks)}])
+        yaml.safe_dump([{"name": "P", "hosts": "all", "gather_facts": False, "tasks": list(tasks), **more}])
     )
     return str(path)
 
@@ -109,3 +112,22 @@ def test_an_interrupt_ends_ansible_and_its_children(tmp_path: Path, state: state
             continue
     assert processes == []
     assert threading.active_count() == before
+
+
+def test_our_steps_wait_side_by_side_and_each_machine_gets_its_own_values(
+    tmp_path: Path, state: states.ClusterState
+) -> None:
+    """They run in threads, beside others in forks; m1 goes on only when m2 has done its next step."""
+    pipe = tmp_path / "m1"
+    os.mkfifo(pipe)
+    file = {"dest": "{{ folder }}/{{ inventory_hostname }}", "content": "of {{ inventory_hostname }}"}
+    file |= {"owner": getpass.getuser(), "group": grp.getgrgid(os.getgid()).gr_name}
+    write = {"name": "Write", "kubeforge.machine.files": {"files": [file]}, "register": "wrote"}
+    free = {"name": "Free", "ansible.builtin.shell": f"echo >{pipe}", "when": "inventory_hostname == 'm2'"}
+    own = {
+        "name": "Own",
+        "ansible.builtin.assert": {"that": "wrote.written == [folder ~ '/' ~ inventory_hostname]"},
+    }
+    done = ansible.run(play(tmp_path, write, free, own, strategy="free"), state, 2, lambda event: None)
+    assert done.code == 0, done.log.read_text()
+    assert [(tmp_path / name).read_text() for name in ("m1", "m2")] == ["of m1", "of m2"]

@@ -14,12 +14,10 @@ about a megabyte.
 
 from __future__ import annotations
 
-import compileall
 import fcntl
 import hashlib
 import json
 import os
-import py_compile
 import re
 import shutil
 import subprocess
@@ -33,6 +31,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from ansible.errors import AnsibleActionFail
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
 FORM = "2"
@@ -92,13 +91,8 @@ def byte_compile(tree: Path, place: str, python: str) -> bool:
     """Compile the tree where this Python makes the machines' bytecode; paths in tracebacks are the
     machines'.
     """
-    if f"{sys.version_info.major}.{sys.version_info.minor}" == python:
-        mode = py_compile.PycInvalidationMode.UNCHECKED_HASH
-        compileall.compile_dir(
-            str(tree), quiet=2, stripdir=str(tree), prependdir=place, invalidation_mode=mode, workers=0
-        )
-        return True
-    interpreter = shutil.which(f"python{python}")
+    is_ours = f"{sys.version_info.major}.{sys.version_info.minor}" == python
+    interpreter = sys.executable if is_ours else shutil.which(f"python{python}")
     if interpreter is None:
         return False
     options = ["-q", "-q", "-s", str(tree), "-p", place, "--invalidation-mode", "unchecked-hash", "-j", "0"]
@@ -139,7 +133,7 @@ def pack(tree: Path, target: Path) -> None:
 
 
 def make(part: Part, checksums: dict[str, str], python: str, venv: str, *, own: bool) -> Path:
-    """Return the part's archive, made now if it is not in the cache; forks for other machines wait for it."""
+    """Return the part's archive, made now if it is not in the cache; other machines wait for it."""
     folder = cache_folder()
     folder.mkdir(parents=True, exist_ok=True)
     target = folder / f"{part.digest}.tar.gz"
@@ -186,7 +180,8 @@ class ActionModule(RemoteAction):
         folder = self._make_tmp_path()
         try:
             for name in result["lacks"]:
-                archive = make(parts[name], checksums, python, f"{root}/venv", own=name == "services")
+                with threads.waiting():
+                    archive = make(parts[name], checksums, python, f"{root}/venv", own=name == "services")
                 params[f"{name}_archive"] = self._connection._shell.join_path(folder, archive.name)
                 self._transfer_file(str(archive), params[f"{name}_archive"])
             return self.remote(params, variables)

@@ -1,9 +1,9 @@
 """preload: does once what every task needs.
 
-Ansible runs each task of each machine in a fork of its own, and loads the filter and test plugins only
-there: every fork anew.  Loaded before the first fork, they cost a run without changes a third less CPU.
-Every fork also compiles the templates that it uses, with all they refer to, a third of its own CPU; here
-Jinja's cache on disk keeps them from run to run.
+Ansible runs each task of each machine in a fork of its own; the collection's tasks get a thread instead
+(`plugin_utils/threads.py`).  For the others, filter and test plugins are loaded before the first fork, not in
+each.  Every task also compiles the templates that it uses, with all they refer to, a third of its CPU; here
+they are kept in memory, and by Jinja's cache on disk from run to run.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import jinja2
 from ansible._internal._templating import _jinja_bits
 from ansible.plugins.callback import CallbackBase
 from ansible.plugins.loader import connection_loader, filter_loader, shell_loader, test_loader
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
 
 DOCUMENTATION = """
 name: preload
@@ -32,6 +33,7 @@ def keep_templates(folder: Path) -> None:
     """Let Ansible take compiled templates from `folder`, which only its user may write to."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     cache = jinja2.FileSystemBytecodeCache(str(folder))
+    known: dict[str, Any] = {}
     compile_template = _jinja_bits.AnsibleEnvironment.compile
 
     def compile(environment: Any, source: Any, *arguments: Any, **options: Any) -> Any:
@@ -41,11 +43,13 @@ def keep_templates(folder: Path) -> None:
         settings = [getattr(environment, name) for name in _jinja_bits._TEMPLATE_OVERRIDE_FIELD_NAMES]
         escapes = bool(context and context.escape_backslashes)
         name = f"{ansible.__version__} {jinja2.__version__} {escapes} {settings} {source}"
-        bucket = cache.get_bucket(environment, name, None, source)
-        if bucket.code is None:
-            bucket.code = compile_template(environment, source)
-            cache.set_bucket(bucket)
-        return bucket.code
+        if name not in known:
+            bucket = cache.get_bucket(environment, name, None, source)
+            if bucket.code is None:
+                bucket.code = compile_template(environment, source)
+                cache.set_bucket(bucket)
+            known[name] = bucket.code
+        return known[name]
 
     _jinja_bits.AnsibleEnvironment.compile = compile
 
@@ -67,3 +71,5 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         keep_templates(Path(base) / "kubeforge" / "templates")
         # The forks' collector shall not touch, and so copy, the memory that they share with this process.
         gc.freeze()
+        gc.set_threshold(20_000, 20, 100)
+        threads.use()

@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 
 from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
-from ansible_collections.kubeforge.machine.plugins.plugin_utils import resident
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import resident, threads
 
 PROGRAMS = Path(__file__).parents[1] / "remote"
 MARK = "kubeforge-result:"
@@ -87,6 +87,7 @@ class RemoteAction(ActionBase):
 
     def run(self, tmp: Any = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
+        threads.wait_in(self._connection)
         result.update(self.act(self.arguments(), task_vars or {}))
         return result
 

@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
+
 BROKER: list[str] = []
 """The broker's socket, once the callback `resident` has started it: known to all forks of the playbook."""
 
@@ -37,7 +39,7 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
     # Ansible marks the output of each escalated command with a word of its own.
     key = re.sub(r"BECOME-SUCCESS-\w+", "", "\0".join(argv))
     try:
-        with socket.socket(socket.AF_UNIX) as client:
+        with threads.waiting(), socket.socket(socket.AF_UNIX) as client:
             client.connect(BROKER[0])
             client.sendall(json.dumps({"key": key, "argv": argv}).encode() + b"\n" + request + b"\n")
             with client.makefile("rb") as file:
@@ -61,4 +63,4 @@ def preferred(connection: Any) -> Iterator[None]:
     try:
         yield
     finally:
-        del connection.exec_command
+        connection.exec_command = ordinary
