@@ -153,6 +153,9 @@ async def test_an_instance_serves_without_its_kubelet_until_it_dies(launch: Any,
         found = server.admin.get(SLICE)
         return found.status == 200 and found.json["endpoints"][0]["conditions"]["ready"]
 
+    def version() -> str:
+        return str(server.admin.get(SLICE).json["metadata"]["resourceVersion"])
+
     clock = MovableClock()
     async with Client(load_kubeconfig(str(server.kubeconfig())), "test") as client:
         informers = SharedInformerFactory(client, clock)
@@ -168,14 +171,9 @@ async def test_an_instance_serves_without_its_kubelet_until_it_dies(launch: Any,
             await asyncio.to_thread(eventually, serves)
             first = server.admin.get(SLICE).json["metadata"]
             for _ in range(12):
-                before = server.admin.get(SLICE).json["metadata"]["resourceVersion"]
+                before = version()
                 await clock.advance(RENEWAL)
-                await asyncio.to_thread(
-                    eventually,
-                    lambda before=before: (
-                        server.admin.get(SLICE).json["metadata"]["resourceVersion"] != before
-                    ),
-                )
+                await asyncio.to_thread(eventually, lambda before=before: version() != before)
             last = server.admin.get(SLICE).json["metadata"]
             # Nobody has taken it out meanwhile, to which every node's proxy would have had to react.
             assert (last["uid"], last["generation"]) == (first["uid"], first["generation"])

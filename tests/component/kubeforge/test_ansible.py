@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kubeforge import resources
 from kubeforge import state as states
 from kubeforge.converge import ansible, events
 from kubeforge.plan import model
@@ -124,10 +125,9 @@ def test_our_steps_wait_side_by_side_and_each_machine_gets_its_own_values(
     file |= {"owner": getpass.getuser(), "group": grp.getgrgid(os.getgid()).gr_name}
     write = {"name": "Write", "kubeforge.machine.files": {"files": [file]}, "register": "wrote"}
     free = {"name": "Free", "ansible.builtin.shell": f"echo >{pipe}", "when": "inventory_hostname == 'm2'"}
-    own = {
-        "name": "Own",
-        "ansible.builtin.assert": {"that": "wrote.written == [folder ~ '/' ~ inventory_hostname]"},
-    }
+    is_own = "wrote.written == [folder ~ '/' ~ inventory_hostname]"
+    own = {"name": "Own", "ansible.builtin.assert": {"that": is_own}}
+    (tmp_path / "collections").symlink_to(resources.path("playbooks") / "collections")
     done = ansible.run(play(tmp_path, write, free, own, strategy="free"), state, 2, lambda event: None)
     assert done.code == 0, done.log.read_text()
     assert [(tmp_path / name).read_text() for name in ("m1", "m2")] == ["of m1", "of m2"]
