@@ -42,17 +42,17 @@ _SHARED_ORDER = (
     "test_replacement",
 )
 # With clusters of their own. The upgrade begins when the shared one is up, as the older release does not come
-# up on a busy computer, and is over before keys are replaced there: side by side each takes twice as long.
+# up on a busy computer.
 _OWN_ORDER = (
     "test_single_machine",
     "test_upgrade",
     "test_membership",
-    "test_cloud",
-    "test_backup",
     "test_own_machines",
+    "test_cloud",
+    "test_watch",
+    "test_backup",
     "test_tuned_machines",
     "test_encryption",
-    "test_watch",
     "test_command_line",
 )
 

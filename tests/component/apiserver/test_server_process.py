@@ -142,7 +142,7 @@ def test_a_bad_certificate_is_answered_with_401(
 def test_a_good_certificate_is_believed_in_every_tls_version(
     apiserver: RunningServer, version: ssl.TLSVersion
 ) -> None:
-    admin = apiserver.admin
+    admin = apiserver.new_admin()
     admin.context.minimum_version = admin.context.maximum_version = version
     assert admin.get("/api/v1/nodes").status == 200
 
