@@ -227,7 +227,9 @@ class RunningServer:
 
     @functools.cached_property
     def admin(self) -> Client:
-        return Client(self.port, self.new_admin().context, keeps=True)
+        """Of several workers each shall be asked, so that connections are not kept there."""
+        is_one = not any(flag.startswith("--workers=") for flag in self.flags)
+        return Client(self.port, self.new_admin().context, keeps=is_one)
 
     def new_admin(self) -> Client:
         """For tests of connections: it makes one for each request, and its context is its own."""
