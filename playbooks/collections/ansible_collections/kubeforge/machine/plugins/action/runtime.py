@@ -96,7 +96,8 @@ def byte_compile(tree: Path, place: str, python: str) -> bool:
     if interpreter is None:
         return False
     options = ["-q", "-q", "-s", str(tree), "-p", place, "--invalidation-mode", "unchecked-hash", "-j", "0"]
-    subprocess.run([interpreter, "-m", "compileall", *options, str(tree)], check=False, capture_output=True)
+    command = [interpreter, "-I", "-m", "compileall", *options, str(tree)]
+    subprocess.run(command, check=False, capture_output=True)
     return True
 
 
