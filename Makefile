@@ -84,7 +84,7 @@ test-unit: $(STAMP)
 	$(BIN)/pytest -q -n $(JOBS) tests/unit
 
 test-component: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/kubectl-1.27 .cache/bin/kubectl-1.37 .cache/bin/client-go-checks .cache/bin/pulumi
-	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup --no-loadscope-reorder tests/component tests/integration
+	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup tests/component tests/integration
 
 test-roles: $(STAMP) $(APT_STAMP)
 	bash scripts/molecule.sh
