@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 import shutil
 import subprocess
 import tempfile
+import zlib
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import releases
@@ -17,21 +19,30 @@ def has_bytecode(folder: str) -> bool:
     return any("__pycache__" in directories for _, directories, _ in os.walk(folder))
 
 
+def extract(archive: str, folder: str) -> str:
+    """Return what went wrong, if anything. Each is twice as fast as the other's: Python's gzip, and tar."""
+    with tempfile.TemporaryFile("w+", dir=folder) as errors:
+        command = ["tar", "--extract", "--file=-", f"--directory={folder}"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=errors, bufsize=0) as tar:
+            try:
+                with gzip.open(archive) as content:
+                    shutil.copyfileobj(content, tar.stdin)
+            except BrokenPipeError:
+                pass  # tar tells why
+            except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+                return str(error)
+        errors.seek(0)
+        return (errors.read().strip() or f"tar ended with code {tar.returncode}") if tar.returncode else ""
+
+
 def unpack(archive: str, target: str, python: str) -> None:
     """Unpack an archive; the folder gets its name when it is whole."""
     parent = os.path.dirname(target)
     os.makedirs(parent, mode=0o755, exist_ok=True)
     partial = tempfile.mkdtemp(dir=parent, prefix=".partial-")
     try:
-        # Half the CPU time of Python's tarfile.
-        done = subprocess.run(
-            ["tar", "--extract", "--gzip", f"--file={archive}", f"--directory={partial}"],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode:
-            raise Failure(f"the services cannot be unpacked in {parent}: {done.stderr.strip()[-400:]}")
+        if complaint := extract(archive, partial):
+            raise Failure(f"the services cannot be unpacked in {parent}: {complaint[-400:]}")
         if not has_bytecode(partial):
             options = [
                 "-q",
