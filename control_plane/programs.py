@@ -24,6 +24,7 @@ def _run(program: str, package: str) -> Any:
             f"{error.name}, which comes with the extra `node`: pip install '.[node]' in KubeForge's clone"
         )
     finally:
+        gc.freeze()
         gc.enable()
     return module.main()
 

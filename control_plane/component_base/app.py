@@ -9,6 +9,7 @@ upstream's does.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import gc
 import logging
@@ -80,6 +81,8 @@ async def start_extended(clock: Clock) -> AsyncIterator[None]:
 
 def run(serve: Serve) -> int:
     """Runs a component until it stops; returns its exit code. Prints one line for expected failures."""
+    # Looking for garbage in a process that ends takes a quarter of a second, which a restart waits for.
+    atexit.register(gc.freeze)
     try:
         uvloop.run(_supervise(serve))
     except UsageError as error:

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import sys
 
@@ -18,6 +19,7 @@ from kubeforge.cli import dev, outcome
 def main() -> None:
     """Entry point of the program."""
     gc.set_threshold(20_000, 20, 100)  # most of what a verb makes are modules, which stay
+    atexit.register(gc.freeze)  # nor need garbage be looked for in a process that ends
     arguments = sys.argv[1:]
     sys.exit(outcome.run(_app(arguments), arguments))
 
