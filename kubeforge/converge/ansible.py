@@ -13,6 +13,7 @@ import io
 import os
 import signal
 import subprocess
+import sys
 import sysconfig
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
@@ -28,6 +29,7 @@ from kubeforge.converge import events
 OnEvent = Callable[[events.Event], None]
 GRACE = 10.0
 """Seconds that an interrupted ansible-playbook gets to end by itself."""
+_QUICK_START = str(Path(__file__).with_name("quick_start.py"))
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,8 +129,9 @@ def run(
         log_path.chmod(0o600)
         log.write(f"# {' '.join(command)}\n")
         try:
+            program.stat()
             process = subprocess.Popen(
-                command,
+                [sys.executable, "-P", _QUICK_START, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

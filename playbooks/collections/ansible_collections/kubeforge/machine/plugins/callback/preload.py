@@ -72,4 +72,5 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         # The forks' collector shall not touch, and so copy, the memory that they share with this process.
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)
+        gc.enable()
         threads.use()

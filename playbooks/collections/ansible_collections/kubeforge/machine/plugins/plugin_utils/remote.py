@@ -36,6 +36,7 @@ START = ";".join(
 PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
 FRAME = """
 import json, traceback
+compiled = vars(sys.modules["__main__"]).setdefault("compiled", {})  # by earlier requests to this process
 def load(name, source):
     parts = name.split(".")
     for end in range(1, len(parts)):
@@ -43,7 +44,9 @@ def load(name, source):
     module = type(sys)(name)
     sys.modules[name] = module
     setattr(sys.modules[".".join(parts[:-1])], parts[-1], module)
-    exec(compile(source, name, "exec"), module.__dict__)
+    if source not in compiled:
+        compiled[source] = compile(source, name, "exec")
+    exec(compiled[source], module.__dict__)
     return module
 request = json.loads(REQUEST)
 modules = [load(name, source) for name, source in request["programs"]]
