@@ -7,6 +7,7 @@ Loads Pulumi: import it where a stack is opened.
 from __future__ import annotations
 
 import contextlib
+import datetime
 import functools
 import json
 import os
@@ -98,6 +99,10 @@ class Stack(automation.Stack):
         if _MASKED in text:
             return super().outputs()
         return {name: automation.OutputValue(value, secret=False) for name, value in json.loads(text).items()}
+
+    def info(self, show_secrets: bool = True) -> automation.UpdateSummary:
+        """Empty: the SDK asks for it after each run, and we know what was done by the events."""
+        return automation.UpdateSummary("", datetime.datetime.now(datetime.UTC), "", {}, {}, "")
 
     def export_sealed(self) -> automation.Deployment:
         """As `export_stack`, but secrets stay encrypted."""

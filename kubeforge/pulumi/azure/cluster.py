@@ -17,6 +17,7 @@ token to give away.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -28,6 +29,8 @@ from kubeforge.config.providers import azure as known
 from kubeforge.pulumi.azure import access, balancer, tables, virtual_machines
 from kubeforge.pulumi.azure.network import Network
 from kubeforge.pulumi.azure.site import Site
+
+_DATED = re.compile(r"^azure-native:\w+/v\d{8}")
 
 
 def cluster_tag(name: str) -> str:
@@ -45,6 +48,15 @@ def check(settings: cloud.CloudSettings) -> None:
     for image in (settings.image, *(pool.image for pool in settings.pools)):
         if image:
             known.image(image)
+
+
+def _without_dated_aliases(args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult:
+    """The SDK gives a resource an alias for each dated version of Azure's API, up to a hundred. No stack of
+    ours has such types, and working them out is most of the program's time."""
+    args.opts.aliases = [
+        alias for alias in args.opts.aliases or () if not _DATED.search(str(getattr(alias, "type_", "")))
+    ]
+    return pulumi.ResourceTransformationResult(args.props, args.opts)
 
 
 class AzureCluster(pulumi.ComponentResource):
@@ -130,7 +142,9 @@ class AzureCluster(pulumi.ComponentResource):
         self.register_outputs({"cluster": self.outputs})
 
     def _below(self, **more: Any) -> pulumi.ResourceOptions:
-        return pulumi.ResourceOptions(parent=self, provider=self._provider, **more)
+        return pulumi.ResourceOptions(
+            parent=self, provider=self._provider, transformations=[_without_dated_aliases], **more
+        )
 
     def _outputs(
         self, planned: tuple[layout.Planned, ...], api: pulumi.Input[Any]
