@@ -67,7 +67,8 @@ def render(folder: Path, values: Mapping[str, Any]) -> list[Object]:
     for path in sorted(folder.glob("*.yaml.j2")):
         text = environment.get_template(path.name).render(values)
         labels = {ADDON_LABEL: _ADDONS[path.name]} if path.name in _ADDONS else {}
-        objects += [_labelled(document, labels) for document in yaml.safe_load_all(text) if document]
+        documents = yaml.load_all(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        objects += [_labelled(document, labels) for document in documents if document]
     return objects
 
 

@@ -43,4 +43,6 @@ def render(
         "preferences": {},
         "users": [{"name": user, "user": credentials}],
     }
-    return yaml.safe_dump(document, sort_keys=False, width=4096)
+    return yaml.dump(
+        document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False, width=4096
+    )
