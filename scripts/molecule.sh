@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the Molecule scenarios of the roles named, two at a time; each has machines of its own. Without names: all
-# roles, those of `tests/molecule/together` on one machine, which saves most of the time.
+# roles, those that a scenario of `tests/molecule` has on the same machines, which saves most of the time.
 # Usage: molecule.sh [ROLE...]      JOBS=2 by default; logs in .cache/molecule/
 set -uo pipefail
 cd "$(dirname "$0")/.."
@@ -11,11 +11,10 @@ export PATH=$top/.venv/bin:$PATH ANSIBLE_FORCE_COLOR=0 PY_COLORS=0
 if [ $# -gt 0 ]; then
   folders=("${@/#/roles/}")
 else
-  together=tests/molecule/together
   mapfile -t folders < <(
-    echo "$together"
+    printf '%s\n' tests/molecule/{together,bare,several}
     find roles -path '*/molecule/default/molecule.yml' | cut -d/ -f1,2 | sort |
-      grep -vxFf <(grep -o 'roles/[a-z_]*' "$together/molecule/default/verify.yml")
+      grep -vxFf <(grep -ho 'roles/[a-z_]*' tests/molecule/*/molecule/default/verify.yml)
   )
 fi
 

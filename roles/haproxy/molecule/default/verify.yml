@@ -33,6 +33,7 @@
     - name: Stop one
       ansible.builtin.systemd_service: {name: readyz, state: stopped}
       delegate_to: h2
+      when: inventory_hostname == ansible_play_hosts[0]
 
     - name: Ask again until only the other answers
       ansible.builtin.shell: for i in 1 2 3 4 5 6; do {{ ask }} && echo; done

@@ -1,0 +1,8 @@
+---
+- name: Converge
+  hosts: cluster
+  gather_facts: false
+  roles:
+    - base
+    - cni
+    - containerd

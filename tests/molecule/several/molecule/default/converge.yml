@@ -1,0 +1,5 @@
+---
+- name: Datastore
+  ansible.builtin.import_playbook: ../../../../../roles/etcd/molecule/default/converge.yml
+- name: Load balancers
+  ansible.builtin.import_playbook: ../../../../../roles/keepalived/molecule/default/converge.yml
