@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import http.client
 import ipaddress
 import json
 import os
+import select
 import shutil
 import signal
 import ssl
 import subprocess
 import sys
 import time
+import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -118,9 +121,20 @@ class Answer:
 
 
 class Client:
-    """Blocking requests of one identity, over a new connection each."""
+    """Blocking requests of one identity, over a new connection each; but one that `keeps` them uses them
+    again, as a handshake costs ten times what a request does."""
 
-    def __init__(self, port: int, context: ssl.SSLContext, headers: dict[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        port: int,
+        context: ssl.SSLContext,
+        headers: dict[str, str] | None = None,
+        *,
+        keeps: bool = False,
+    ) -> None:
+        self._keeps = keeps
+        self._idle: list[http.client.HTTPSConnection] = []
+        weakref.finalize(self, _close_all, self._idle)
         self.port = port
         self.context = context
         self.headers = headers or {}
@@ -130,21 +144,54 @@ class Client:
         self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None
     ) -> Iterator[http.client.HTTPResponse]:
         """The answer with its body still to be read (watches); the connection ends with the block."""
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=self.context, timeout=20)
-        sent = {**self.headers, **(headers or {})}
-        if isinstance(body, (dict, list)):
-            body = json.dumps(body).encode()
-            sent.setdefault("Content-Type", "application/json")
-        with contextlib.closing(connection):
-            connection.request(method, path, body=body, headers=sent)
-            with contextlib.closing(connection.getresponse()) as response:
-                yield response
+        with (
+            contextlib.closing(self._connect()) as connection,
+            contextlib.closing(self._ask(connection, method, path, body, headers)) as response,
+        ):
+            yield response
 
     def request(
         self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None
     ) -> Answer:
-        with self.open(method, path, body, headers) as response:
-            return Answer(response.status, response.headers, response.read())
+        with contextlib.ExitStack() as ending:
+            connection = self._kept() or self._connect()
+            ending.callback(connection.close)
+            with contextlib.closing(self._ask(connection, method, path, body, headers)) as response:
+                answer = Answer(response.status, response.headers, response.read())
+            if self._keeps and answer.status >= 200 and not response.will_close:
+                ending.pop_all()
+                self._idle.append(connection)
+            return answer
+
+    def _connect(self) -> http.client.HTTPSConnection:
+        return http.client.HTTPSConnection("127.0.0.1", self.port, context=self.context, timeout=20)
+
+    def _kept(self) -> http.client.HTTPSConnection | None:
+        """One that the server has not closed meanwhile."""
+        with contextlib.suppress(IndexError):  # another thread was faster
+            while self._idle:
+                connection = self._idle.pop()
+                news = select.poll()
+                news.register(connection.sock, select.POLLIN)
+                if not news.poll(0):
+                    return connection
+                connection.close()
+        return None
+
+    def _ask(
+        self,
+        connection: http.client.HTTPSConnection,
+        method: str,
+        path: str,
+        body: Any,
+        headers: dict[str, str] | None,
+    ) -> http.client.HTTPResponse:
+        sent = {**self.headers, **(headers or {})}
+        if isinstance(body, (dict, list)):
+            body = json.dumps(body).encode()
+            sent.setdefault("Content-Type", "application/json")
+        connection.request(method, path, body=body, headers=sent)
+        return connection.getresponse()
 
     def get(self, path: str, **headers: str) -> Answer:
         return self.request("GET", path, headers=headers)
@@ -178,8 +225,14 @@ class RunningServer:
         context.load_cert_chain(*self.authority.issue(name, groups))
         return Client(self.port, context)
 
-    @property
+    @functools.cached_property
     def admin(self) -> Client:
+        """Of several workers each shall be asked, so that connections are not kept there."""
+        is_one = not any(flag.startswith("--workers=") for flag in self.flags)
+        return Client(self.port, self.new_admin().context, keeps=is_one)
+
+    def new_admin(self) -> Client:
+        """For tests of connections: it makes one for each request, and its context is its own."""
         return self.user("kubernetes-admin", "system:masters")
 
     @property
@@ -242,6 +295,11 @@ class RunningServer:
         return (self.folder / f"apiserver-{self.port}.log").read_text()
 
 
+def _close_all(connections: list[http.client.HTTPSConnection]) -> None:
+    while connections:
+        connections.pop().close()
+
+
 def find_kubectl() -> str | None:
     own = _ROOT / ".cache" / "bin" / "kubectl"
     return str(own) if own.exists() else shutil.which("kubectl")
@@ -254,7 +312,7 @@ class Launcher:
         self.folder = folder
         self.authority = Authority(folder)
         self.servers: list[RunningServer] = []
-        self.program = [sys.executable, "-m", "control_plane.apiserver"]
+        self.program = [str(Path(sys.executable).with_name("kube-apiserver"))]
         key = ec.generate_private_key(ec.SECP256R1())
         write_key(folder / "sa.key", key)
         public = key.public_key().public_bytes(_PEM, serialization.PublicFormat.SubjectPublicKeyInfo)

@@ -142,7 +142,7 @@ def test_a_bad_certificate_is_answered_with_401(
 def test_a_good_certificate_is_believed_in_every_tls_version(
     apiserver: RunningServer, version: ssl.TLSVersion
 ) -> None:
-    admin = apiserver.admin
+    admin = apiserver.new_admin()
     admin.context.minimum_version = admin.context.maximum_version = version
     assert admin.get("/api/v1/nodes").status == 200
 
@@ -193,7 +193,7 @@ def test_more_requests_than_allowed_are_turned_away(launch: Launcher) -> None:
     server = launch(
         enable_priority_and_fairness="false", max_mutating_requests_inflight="1", request_timeout="8s"
     )
-    admin = server.admin
+    admin = server.new_admin()
     assert admin.post("/api/v1/namespaces", {"metadata": {"name": "a"}}).status == 201
     role = {"metadata": {"name": "w"}, "rules": [{"apiGroups": [""], "resources": ["*"], "verbs": ["*"]}]}
     admin.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role)
@@ -236,7 +236,7 @@ def test_a_stopping_server_says_so_first_and_finishes_what_it_has(launch: Launch
     seen = []
     while True:
         try:
-            seen.append((server.admin.get("/readyz").status, server.admin.get("/livez").status))
+            seen.append((server.new_admin().get("/readyz").status, server.new_admin().get("/livez").status))
         except (OSError, http.client.HTTPException):
             break
     assert (500, 200) in seen
@@ -245,7 +245,7 @@ def test_a_stopping_server_says_so_first_and_finishes_what_it_has(launch: Launch
 
 def test_a_client_that_sits_on_an_idle_connection_does_not_hold_up_the_stop(launch: Launcher) -> None:
     server = launch()
-    admin = server.admin
+    admin = server.new_admin()
     idle = http.client.HTTPSConnection("127.0.0.1", server.port, context=admin.context, timeout=20)
     with contextlib.closing(idle):
         idle.request("GET", "/livez")
@@ -257,7 +257,7 @@ def test_a_client_that_sits_on_an_idle_connection_does_not_hold_up_the_stop(laun
 
 def test_a_server_that_advertises_loopback_gets_ready(launch: Launcher) -> None:
     server = launch(advertise_address="127.0.0.1")
-    answer = server.admin.get("/api/v1/componentstatuses")
+    answer = server.new_admin().get("/api/v1/componentstatuses")
     health = {item["metadata"]["name"]: item["conditions"][0]["status"] for item in answer.json["items"]}
     assert health["etcd-0"] == "True" and set(health) == {"controller-manager", "scheduler", "etcd-0"}
     assert "ComponentStatus is deprecated" in answer.headers["Warning"]
@@ -280,7 +280,7 @@ def test_workers_share_one_port_over_etcd(launch: Launcher, etcd: Etcd) -> None:
         etcd_keyfile=etcd.pki.keyfile,
         workers="2",
     )
-    admin = server.admin
+    admin = server.new_admin()
     # Each request may meet the other worker, and must find there what was written here.
     for number in range(20):
         name = f"n{number}"
@@ -297,10 +297,10 @@ def test_workers_share_one_port_over_etcd(launch: Launcher, etcd: Etcd) -> None:
 
 
 def test_it_tells_how_it_was_started(apiserver: RunningServer) -> None:
-    assert {"/flagz", "/statusz"} <= set(apiserver.admin.get("/").json["paths"])
-    assert "Paths" in apiserver.admin.get("/statusz").body.decode()
+    assert {"/flagz", "/statusz"} <= set(apiserver.new_admin().get("/").json["paths"])
+    assert "Paths" in apiserver.new_admin().get("/statusz").body.decode()
     accept = "application/json;v=v1beta1;g=config.k8s.io;as=Flagz"
-    flags = apiserver.admin.get("/flagz", Accept=accept).json["flags"]
+    flags = apiserver.new_admin().get("/flagz", Accept=accept).json["flags"]
     assert flags["authorization-mode"] == "[Node,RBAC]"
     assert flags["service-cluster-ip-range"] == "[10.96.0.0/12]"
     assert apiserver.user("somebody").get("/flagz").status == 403
@@ -323,17 +323,17 @@ def test_the_server_waits_for_its_store_and_outlives_its_absence(
         request_timeout="20s",
     )
     with pytest.raises(OSError):
-        server.admin.get("/readyz")
+        server.new_admin().get("/readyz")
     for other in others:
         other.signal(signal.SIGCONT)
     wait_ready(server)
     for other in others:
         other.signal(signal.SIGSTOP)
-    answer = server.admin.post("/api/v1/namespaces", {"metadata": {"name": "a"}})
+    answer = server.new_admin().post("/api/v1/namespaces", {"metadata": {"name": "a"}})
     assert (answer.status, answer.json["reason"]) == (500, "ServerTimeout")
     assert answer.headers["Retry-After"] == "2"
-    assert server.admin.get("/readyz").status == 500
+    assert server.new_admin().get("/readyz").status == 500
     for other in others:
         other.signal(signal.SIGCONT)
     wait_ready(server)
-    assert server.admin.post("/api/v1/namespaces", {"metadata": {"name": "b"}}).status == 201
+    assert server.new_admin().post("/api/v1/namespaces", {"metadata": {"name": "b"}}).status == 201

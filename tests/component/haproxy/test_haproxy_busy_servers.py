@@ -42,7 +42,9 @@ class Balanced:
         }
         self.servers = [start(wait=False, bind_address=address, **shared) for address in _ADDRESSES]
         own = free_port()
-        self.client: Client = RunningServer(start.authority, start.folder, own, self.servers[0].process).admin
+        self.client: Client = RunningServer(
+            start.authority, start.folder, own, self.servers[0].process
+        ).new_admin()
         text = jinja2.Template(_TEMPLATE.read_text(), trim_blocks=True).render(
             haproxy_maxconn=200,
             haproxy_bind_address="127.0.0.1",

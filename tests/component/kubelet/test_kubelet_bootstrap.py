@@ -113,7 +113,7 @@ def test_a_node_joins_by_token_and_serves_with_a_signed_certificate(joining: Nod
     request = sign(joining, "kubernetes.io/kubelet-serving")
     names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(name) for name in names.get_values_for_type(x509.IPAddress)] == ["127.0.0.1"]
-    client = joining.server.admin
+    client = joining.server.new_admin()
     client.port = joining.config["port"]
 
     def served() -> bool:

@@ -229,15 +229,11 @@ def test_dashboards_find_what_they_ask_for(node: Node) -> None:
     limits = {"cpu": "200m", "memory": "32Mi"}
     node.create("watched", {"containers": [{"name": "c", "command": SLEEP, "resources": {"limits": limits}}]})
     pod = node.wait_ready("watched")
-    admin = node.server.admin
-    own = admin.port
-    try:
-        admin.port = node.config["port"]
-        text = admin.get("/metrics/cadvisor").body.decode()
-        own_text = admin.get("/metrics").body.decode()
-        summary = json.loads(admin.get("/stats/summary").body)
-    finally:
-        admin.port = own
+    admin = node.server.new_admin()
+    admin.port = node.config["port"]
+    text = admin.get("/metrics/cadvisor").body.decode()
+    own_text = admin.get("/metrics").body.decode()
+    summary = json.loads(admin.get("/stats/summary").body)
     lines = [line for line in text.splitlines() if 'namespace="default",pod="watched"' in line]
     found = {line.partition("{")[0]: line for line in lines}
     assert f'image="{images.BUSYBOX}"' in found["container_cpu_usage_seconds_total"]
@@ -332,7 +328,7 @@ def test_nothing_is_left_of_pods_that_are_gone(node: Node) -> None:
 
 def test_the_server_asks_who_calls_and_what_he_may(node: Node) -> None:
     port = node.config["port"]
-    admin = node.server.admin
+    admin = node.server.new_admin()
     stranger, anonymous = node.server.user("stranger"), node.server.anonymous
     for client in (admin, stranger, anonymous):
         client.port = port

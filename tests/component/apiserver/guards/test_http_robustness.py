@@ -17,7 +17,7 @@ _HOST = b"Host: a\r\n"
 
 @contextlib.contextmanager
 def connected(server: RunningServer, *, admin: bool = True) -> Iterator[ssl.SSLSocket]:
-    client = server.admin if admin else server.anonymous
+    client = server.new_admin() if admin else server.anonymous
     with (
         socket.create_connection(("127.0.0.1", server.port), 10) as plain,
         client.context.wrap_socket(plain, server_hostname="localhost") as secure,
@@ -107,7 +107,9 @@ def test_oversized_headers_are_refused(apiserver: RunningServer, headers: bytes)
 
 def test_an_oversized_body_is_refused_with_413(apiserver: RunningServer) -> None:
     body = b'{"metadata":{"name":"' + b"x" * (3 * 1024 * 1024) + b'"}}'
-    answer = apiserver.admin.request("POST", "/api/v1/namespaces", body, {"Content-Type": "application/json"})
+    answer = apiserver.new_admin().request(
+        "POST", "/api/v1/namespaces", body, {"Content-Type": "application/json"}
+    )
     assert answer.status == 413
     assert answer.json["reason"] == "RequestEntityTooLarge"
     assert answer.json["message"] == "Request entity too large: limit is 3145728"
@@ -138,7 +140,7 @@ def test_a_flood_of_pipelined_requests_costs_its_connection_alone(apiserver: Run
     with connected(apiserver) as connection, contextlib.suppress(ConnectionError, ssl.SSLError):
         connection.sendall(b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n" * 20_000)
         until_closed(connection)
-    assert apiserver.admin.get("/readyz").status == 200
+    assert apiserver.new_admin().get("/readyz").status == 200
 
 
 def test_silent_connections_do_not_keep_others_out(apiserver: RunningServer) -> None:
@@ -148,14 +150,14 @@ def test_silent_connections_do_not_keep_others_out(apiserver: RunningServer) -> 
         for _ in range(20):
             half = stack.enter_context(connected(apiserver, admin=False))
             half.sendall(b"GET /version HTTP/1.1\r\nHost: a\r\nX-Slow: ")
-        assert apiserver.admin.get("/readyz").status == 200
+        assert apiserver.new_admin().get("/readyz").status == 200
 
 
 def test_handshakes_that_fail_do_not_harm_the_server(apiserver: RunningServer) -> None:
     for payload in (b"\x16\x03\x01\x00\x05hello", b"\x16" * 4096, b"\x00" * 100, b"\x16\x03\x01"):
         with socket.create_connection(("127.0.0.1", apiserver.port), 10) as plain:
             plain.sendall(payload)
-    assert apiserver.admin.get("/readyz").status == 200
+    assert apiserver.new_admin().get("/readyz").status == 200
 
 
 @pytest.mark.parametrize(

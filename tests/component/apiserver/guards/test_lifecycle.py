@@ -19,7 +19,7 @@ from tests.component.apiserver.running_server import Authority, Launcher, Runnin
 
 def _hold(server: RunningServer, seen: list[Any], release: threading.Event) -> threading.Thread:
     """A creation whose body comes only when it is told to."""
-    context = server.admin.context
+    context = server.new_admin().context
     body = json.dumps({"metadata": {"name": "late"}}).encode()
     begun = threading.Event()
 
@@ -45,7 +45,7 @@ def _hold(server: RunningServer, seen: list[Any], release: threading.Event) -> t
 def _until_in_flight(server: RunningServer) -> None:
     deadline = time.monotonic() + 60
     wanted = 'apiserver_current_inflight_requests{request_kind="mutating"} 1.0'
-    while wanted not in server.admin.get("/metrics").body.decode():
+    while wanted not in server.new_admin().get("/metrics").body.decode():
         assert time.monotonic() < deadline
 
 
@@ -57,16 +57,16 @@ def test_new_requests_are_sent_elsewhere_while_running_ones_end(launch: Launcher
     _until_in_flight(server)
     server.process.send_signal(signal.SIGTERM)
     deadline = time.monotonic() + 60
-    while server.admin.get("/readyz").status == 200:
+    while server.new_admin().get("/readyz").status == 200:
         assert time.monotonic() < deadline
     # Not ready, but still serving everything during the delay.
-    assert server.admin.get("/version").status == 200
-    while (answer := server.admin.get("/version")).status == 200:
+    assert server.new_admin().get("/version").status == 200
+    while (answer := server.new_admin().get("/version")).status == 200:
         assert time.monotonic() < deadline
     assert (answer.status, answer.headers["Retry-After"]) == (429, "5")
     assert answer.headers["Connection"] == "close"
     assert answer.body == b"The apiserver is shutting down, please try again later.\n"
-    assert server.admin.get("/livez").status == 200
+    assert server.new_admin().get("/livez").status == 200
     release.set()
     thread.join(20)
     assert seen == [(201, "close")]
@@ -79,7 +79,9 @@ def test_watches_end_in_good_order(launch: Launcher, grace: str) -> None:
     ended: list[bytes] = []
 
     def watch() -> None:
-        with server.admin.open("GET", "/api/v1/namespaces?watch=1&allowWatchBookmarks=true") as response:
+        with server.new_admin().open(
+            "GET", "/api/v1/namespaces?watch=1&allowWatchBookmarks=true"
+        ) as response:
             ready.release()
             ended.append(response.read())
 
@@ -168,7 +170,7 @@ def test_browsers_of_allowed_origins_may_call(launch: Launcher) -> None:
     assert preflight.headers["Access-Control-Allow-Origin"] == "https://console.example.com"
     assert "PATCH" in preflight.headers["Access-Control-Allow-Methods"]
     assert preflight.headers["Strict-Transport-Security"] == "max-age=31536000; includeSubDomains"
-    stranger = server.admin.get("/version", Origin="https://console.example.com.evil.org")
+    stranger = server.new_admin().get("/version", Origin="https://console.example.com.evil.org")
     assert stranger.status == 200 and "Access-Control-Allow-Origin" not in stranger.headers
 
 
@@ -199,7 +201,7 @@ def test_flags_that_cannot_be_honoured_are_refused_by_name(
 
 def test_group_versions_and_resources_can_be_switched_off(launch: Launcher) -> None:
     server = launch(runtime_config="autoscaling/v1=false,apps/v1/daemonsets=false,api/beta=false")
-    admin = server.admin
+    admin = server.new_admin()
     assert admin.get("/apis/autoscaling/v1").status == 404
     assert admin.get("/apis/autoscaling/v2/horizontalpodautoscalers").status == 200
     assert admin.get("/apis/apps/v1/daemonsets").status == 404
@@ -211,7 +213,7 @@ def test_group_versions_and_resources_can_be_switched_off(launch: Launcher) -> N
 
 def test_beta_versions_can_be_switched_on(launch: Launcher) -> None:
     server = launch(runtime_config="resource.k8s.io/v1beta2=true,certificates.k8s.io/v1beta1=true")
-    admin = server.admin
+    admin = server.new_admin()
     path = "/apis/resource.k8s.io/v1beta2/deviceclasses"
     made = admin.post(path, {"metadata": {"name": "gpu"}, "spec": {}})
     assert (made.status, made.json["apiVersion"]) == (201, "resource.k8s.io/v1beta2"), made.body
@@ -242,9 +244,9 @@ def test_beta_versions_can_be_switched_on(launch: Launcher) -> None:
 
 def test_links_name_the_external_host(launch: Launcher) -> None:
     server = launch(external_hostname="api.example.com")
-    found = server.admin.get("/.well-known/openid-configuration").json
+    found = server.new_admin().get("/.well-known/openid-configuration").json
     assert found["jwks_uri"] == f"https://api.example.com:{server.port}/openid/v1/jwks"
-    (told,) = server.admin.get("/api").json["serverAddressByClientCIDRs"]
+    (told,) = server.new_admin().get("/api").json["serverAddressByClientCIDRs"]
     assert told == {"clientCIDR": "0.0.0.0/0", "serverAddress": f"api.example.com:{server.port}"}
 
 
@@ -252,7 +254,7 @@ def test_privileged_containers_need_the_flag(launch: Launcher) -> None:
     server = launch(allow_privileged="false", disable_admission_plugins="ServiceAccount")
     wanted = pod("p")
     wanted["spec"]["containers"][0]["securityContext"] = {"privileged": True}
-    answer = server.admin.post("/api/v1/namespaces/default/pods", wanted)
+    answer = server.new_admin().post("/api/v1/namespaces/default/pods", wanted)
     assert answer.status == 422
     where = "spec.containers[0].securityContext.privileged"
     assert f"{where}: Forbidden: disallowed by cluster policy" in answer.json["message"]
