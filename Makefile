@@ -16,7 +16,7 @@ export PATH := $(CURDIR)/.cache/bin:$(PATH)
 # Container images like to set this; each process, and tests start thousands, would then compile all it imports anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv up down status plan lock test test-unit test-component test-roles test-e2e test-conformance test-upstream test-emulated test-operators test-gateway test-flannel test-cloud lint format clean
+.PHONY: help venv up down status plan lock test test-unit test-component test-roles test-e2e test-conformance test-upstream test-emulated test-operators test-gateway test-flannel test-cloud lint lint-quick lint-ansible format clean
 
 help:  ## what can be done
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -63,15 +63,20 @@ status: $(STAMP)  ## machines, nodes and services of the local cluster
 plan: $(STAMP)  ## what `make up` would change
 	$(BIN)/kubeforge plan -i inventories/local.yml
 
-lint: $(STAMP)  ## ruff, mypy, import-linter, ansible-lint, yamllint, codespell
+lint: lint-quick lint-ansible  ## ruff, mypy, import-linter, yamllint, codespell, ansible-lint
+
+lint-quick: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy control_plane kubeforge
 	$(BIN)/lint-imports
-	PATH=$(CURDIR)/$(BIN):$(PATH) ANSIBLE_ROLES_PATH=$(CURDIR)/roles ANSIBLE_COLLECTIONS_PATH=$(CURDIR)/playbooks/collections \
-		$(BIN)/ansible-lint --offline -q
 	$(BIN)/yamllint -s playbooks roles inventories tests .config
 	$(BIN)/codespell control_plane kubeforge playbooks roles templates inventories benchmarks tests docs scripts README.md CONTRIBUTING.md
+
+# It starts Ansible a hundred times, in processor time that nothing else wants.
+lint-ansible: $(STAMP)
+	PATH=$(CURDIR)/$(BIN):$(PATH) ANSIBLE_ROLES_PATH=$(CURDIR)/roles ANSIBLE_COLLECTIONS_PATH=$(CURDIR)/playbooks/collections \
+		nice -n 19 $(BIN)/ansible-lint --offline -q
 
 lock: $(STAMP)  ## pins every package with its hashes anew, in requirements/
 	$(BIN)/python -m scripts.lock
@@ -81,10 +86,10 @@ format: $(STAMP)  ## rewrites the code in the house style
 	$(BIN)/ruff format .
 
 test-unit: $(STAMP)
-	$(BIN)/pytest -q -n $(JOBS) tests/unit
+	$(BIN)/pytest -q -n auto --maxprocesses=$(JOBS) tests/unit
 
 test-component: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/kubectl-1.27 .cache/bin/kubectl-1.37 .cache/bin/client-go-checks .cache/bin/pulumi
-	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup tests/component tests/integration
+	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup --no-loadscope-reorder tests/component tests/integration
 
 test-roles: $(STAMP) $(APT_STAMP)
 	bash scripts/molecule.sh
@@ -124,9 +129,9 @@ test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; cos
 # Two parts at a time, as most wait now and then; but clusters have the computer for themselves. With the tests marked
 # `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
 test:  ## lint, unit, component, role and end-to-end tests but the longest, against the real things
-	@$(MAKE) --no-print-directory --jobs=2 lint test-unit
+	@$(MAKE) --no-print-directory --jobs=2 lint-quick test-unit
 	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles
-	@$(MAKE) --no-print-directory test-e2e E2E='not long'
+	@$(MAKE) --no-print-directory --jobs=2 test-e2e lint-ansible E2E='not long'
 
 clean:  ## what `make` made here, but not the cluster: see `make down`
 	rm -rf $(VENV) .cache/.apt .mypy_cache .ruff_cache .pytest_cache

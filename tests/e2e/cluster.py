@@ -100,6 +100,8 @@ ON_THIS_DISK: Object = {
 }
 """What `provider: local` sets for kubelets, for its machines when others use them: how full this computer's
 disk is says nothing of them."""
+CHEAP_LOGINS: Object = {"ansible_ssh_common_args": "-o KexAlgorithms=curve25519-sha256"}
+"""Variables of an inventory. Debian 12's own choice costs each of a run's hundreds of logins 0.1 s of CPU."""
 
 
 class Cluster:
@@ -252,6 +254,7 @@ def copy_of(inventory: str, *, name: str, network: str) -> Object:
     text = (REPOSITORY / "inventories" / inventory).read_text()
     shipped = yaml.safe_load(text)["all"]["vars"]["kubeforge"]["local"]["network"]
     content: Object = yaml.safe_load(text.replace(_prefix(shipped), _prefix(network)))
+    content["all"]["vars"] |= CHEAP_LOGINS
     settings = content["all"]["vars"]["kubeforge"]
     settings["name"] = name
     for key in ("release", "image"):

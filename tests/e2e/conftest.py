@@ -2,7 +2,7 @@
 
 Modules with a cluster of their own run beside it, in another process (`pytest -n 2 --dist loadgroup
 --no-loadscope-reorder`); whoever is done first takes the next of them. So the order of modules is part of the
-design: the shared cluster's begin, where what breaks machines comes last; then those that take longest.
+design: the shared cluster's begin, where what breaks machines comes last; short ones end the run.
 """
 
 from __future__ import annotations
@@ -32,24 +32,25 @@ _SHARED_ORDER = (
     "test_kubectl",
     "test_python_client",
     "test_isolation",
-    "test_keys",
     "test_backup",
     "test_load_balancers",
     "test_node_storage",
     "test_csi_volumes",
     "test_partition",
     "test_power_off",
+    "test_keys",
     "test_replacement",
 )
 # With clusters of their own. The upgrade begins when the shared one is up, as the older release does not come
-# up on a busy computer.
+# up on a busy computer, and is over when keys are replaced: both have users all the time, so that together
+# they would not only take twice as long, but also cost twice as much. Beside the keys are those that wait.
 _OWN_ORDER = (
     "test_single_machine",
     "test_upgrade",
-    "test_membership",
-    "test_own_machines",
-    "test_cloud",
     "test_watch",
+    "test_own_machines",
+    "test_membership",
+    "test_cloud",
     "test_backup",
     "test_tuned_machines",
     "test_encryption",

@@ -20,6 +20,8 @@ from tests.registry import Registry
 EXAMPLE = REPOSITORY / "examples/shop.yaml"
 HOST = "shop.example.com"
 IMAGE = "shop/pages"
+LOAD = 20
+"""Pages a second at most: each starts a shell, and the example scales from 5 ms of CPU a second on."""
 
 
 @pytest.fixture
@@ -73,12 +75,11 @@ def test_an_application_with_all_that_people_have_runs_as_it_is_applied(
     over = threading.Event()
 
     def load() -> None:
-        while not over.is_set():
+        while not over.wait(1 / LOAD):
             page()
 
-    threads = [threading.Thread(target=load) for _ in range(3)]
-    for thread in threads:
-        thread.start()
+    thread = threading.Thread(target=load)
+    thread.start()
     try:
         cluster.wait("pod/shop-store-0", condition="condition=Ready", namespace=namespace)
         order = ("exec", "shop-store-0", "--", "sh", "-c", "echo 12 apples >>/data/orders")
@@ -88,6 +89,5 @@ def test_an_application_with_all_that_people_have_runs_as_it_is_applied(
         eventually(scaled, seconds=240, what="more pods under load")
     finally:
         over.set()
-        for thread in threads:
-            thread.join(20)
+        thread.join(20)
     cluster.kubectl("-n", namespace, "rollout", "status", "deployment/shop", "--timeout=60s", seconds=70)

@@ -15,6 +15,7 @@ import yaml
 
 from kubeforge.provision import interface, provider_for
 from tests.e2e.cluster import (
+    CHEAP_LOGINS,
     ON_THIS_DISK,
     Cluster,
     Object,
@@ -97,6 +98,7 @@ class Machines:
             "ansible_ssh_private_key_file": str(self.key),
             "kubeforge": own,
             "kubelet": ON_THIS_DISK,
+            **CHEAP_LOGINS,
         }
         return {"all": {"vars": variables, "children": children}}
 

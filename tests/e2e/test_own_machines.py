@@ -47,7 +47,7 @@ printf '%s\\n' 'Package: containerd.io' 'Version: 1.7.0-1' "Architecture: $(dpkg
   'Maintainer: nobody <nobody@example.com>' 'Description: both in one package' 'Depends: libc6, libseccomp2' \
   'Provides: containerd, runc' 'Conflicts: containerd, runc' 'Replaces: containerd, runc' >tree/DEBIAN/control
 echo /etc/containerd/config.toml >tree/DEBIAN/conffiles
-dpkg-deb --build tree containerd.io.deb >/dev/null
+dpkg-deb --build -Znone tree containerd.io.deb >/dev/null
 apt-get install -y -qq ./containerd.io.deb >/dev/null
 systemctl enable --now containerd
 """

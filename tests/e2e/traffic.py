@@ -21,6 +21,8 @@ from control_plane.client import config, rest
 
 PACE = 4
 """Writes a second of one writer: so few that the rate holds while answers take a quarter of a second."""
+TOGETHER = 13
+"""Writers that write at the same instant. etcd then commits for several at once, at a fraction of the CPU."""
 BLOCK = 50
 """Writes that go into one ConfigMap: each is a key of its own, so that each can be missed."""
 DEADLINE = 5.0
@@ -67,19 +69,20 @@ class Traffic:
 
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for number in range(math.ceil(self._writes / PACE)):
-                group.create_task(self._write(f"writer-{number}"), name=f"writer-{number}")
-                await asyncio.sleep(1 / self._writes)  # so that they take turns
+            writers, now = math.ceil(self._writes / PACE), time.perf_counter()
+            turns = math.ceil(writers / TOGETHER)
+            for number in range(writers):
+                first = now + number % turns / turns / PACE
+                group.create_task(self._write(f"writer-{number}", first), name=f"writer-{number}")
             group.create_task(self._ask_all(), name="questions")
         async with rest.Client(config.load_kubeconfig(str(self._kubeconfig)), "traffic") as client:
             maps = (await client.list(resources.CONFIG_MAPS, self._namespace)).items
         stored = {(one["metadata"]["name"], key) for one in maps for key in one.get("data") or ()}
         self.lost = self._acknowledged - stored
 
-    async def _write(self, name: str) -> None:
+    async def _write(self, name: str, due: float) -> None:
         async with rest.Client(config.load_kubeconfig(str(self._kubeconfig)), "traffic") as client:
             read = self._kubeconfig.stat().st_mtime_ns
-            due = time.perf_counter()
             for number in itertools.count():
                 if self._stop.is_set():
                     return
@@ -104,7 +107,9 @@ class Traffic:
                     self.refused[type(error.__cause__).__name__] += 1
                 except errors.StatusError as error:
                     self.refused[f"{error.code} {error.reason}"] += 1
-                due = max(due + 1 / PACE, time.perf_counter() - 2)  # what is missed for longer stays so
+                due += 1 / PACE
+                while due < time.perf_counter() - 2:  # what is missed for longer stays so
+                    due += 1 / PACE
                 await asyncio.sleep(due - time.perf_counter())
 
     async def _create(self, client: rest.Client, name: str) -> None:
