@@ -42,8 +42,6 @@ def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 #: Tests of one folder that share a machine; else a file shares its servers.
 _TOGETHER = ("tests/component/kubelet",)
-#: Few tests that take long: begun late, they would keep one process busy when all others are done.
-_FIRST = ("tests/component/kubelet/", "tests/component/kubeforge/cloud/", "tests/component/kubeforge/")
 #: They have groups of their own.
 _GROUPED = "tests/e2e/"
 
@@ -56,4 +54,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
         if not file.startswith(_GROUPED):
             item.add_marker(pytest.mark.xdist_group(group))
     yield
-    items.sort(key=lambda item: [not item.nodeid.startswith(folder) for folder in _FIRST])

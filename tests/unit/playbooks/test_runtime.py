@@ -1,0 +1,43 @@
+"""The services' archives on a machine: a tree is there whole, or not at all."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import random
+
+import pytest
+from ansible_collections.kubeforge.machine.plugins.action.runtime import pack
+from ansible_collections.kubeforge.machine.plugins.remote import runtime
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+CONTENT = random.Random(1).randbytes(300_000)
+
+
+@pytest.fixture
+def archive(tmp_path):
+    (tmp_path / "tree/__pycache__").mkdir(parents=True)
+    (tmp_path / "tree/module.py").write_bytes(CONTENT)
+    pack(tmp_path / "tree", tmp_path / "tree.tar.gz")
+    return tmp_path / "tree.tar.gz"
+
+
+def test_an_archive_becomes_a_tree(archive, tmp_path):
+    runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
+    assert sorted(os.listdir(tmp_path / "services/a")) == ["__pycache__", "module.py"]
+    assert (tmp_path / "services/a/module.py").read_bytes() == CONTENT
+
+
+@pytest.mark.parametrize(
+    ("spoil", "cause"),
+    [
+        pytest.param(lambda whole: whole[:-1000], "ended before", id="cut-off"),
+        pytest.param(lambda whole: whole[:-8] + bytes(8), "CRC check failed", id="another-checksum"),
+        pytest.param(lambda whole: gzip.compress(CONTENT), "tar: ", id="no-tar"),
+    ],
+)
+def test_a_damaged_archive_is_named_and_leaves_nothing(archive, tmp_path, spoil, cause):
+    archive.write_bytes(spoil(archive.read_bytes()))
+    with pytest.raises(Failure, match=f"the services cannot be unpacked in .*{cause}"):
+        runtime.unpack(str(archive), str(tmp_path / "services/a"), "3.11")
+    assert os.listdir(tmp_path / "services") == []
