@@ -73,10 +73,10 @@ lint-quick: $(STAMP)
 	$(BIN)/yamllint -s playbooks roles inventories tests .config
 	$(BIN)/codespell control_plane kubeforge playbooks roles templates inventories benchmarks tests docs scripts README.md CONTRIBUTING.md
 
-# It starts Ansible a hundred times, in processor time that nothing else wants.
+# It starts Ansible a hundred times.
 lint-ansible: $(STAMP)
 	PATH=$(CURDIR)/$(BIN):$(PATH) ANSIBLE_ROLES_PATH=$(CURDIR)/roles ANSIBLE_COLLECTIONS_PATH=$(CURDIR)/playbooks/collections \
-		nice -n 19 $(BIN)/ansible-lint --offline -q
+		$(SPARE_TIME) $(BIN)/ansible-lint --offline -q
 
 lock: $(STAMP)  ## pins every package with its hashes anew, in requirements/
 	$(BIN)/python -m scripts.lock
@@ -89,7 +89,7 @@ test-unit: $(STAMP)
 	$(BIN)/pytest -q -n auto --maxprocesses=$(JOBS) tests/unit
 
 test-component: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/kubectl-1.27 .cache/bin/kubectl-1.37 .cache/bin/client-go-checks .cache/bin/pulumi
-	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup --no-loadscope-reorder tests/component tests/integration
+	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup tests/component tests/integration
 
 test-roles: $(STAMP) $(APT_STAMP)
 	bash scripts/molecule.sh
@@ -126,12 +126,12 @@ test-flannel: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## a cluster with flanne
 test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; costs money
 	CLOUD=$(CLOUD) $(BIN)/pytest -q tests/cloud
 
-# Two parts at a time, as most wait now and then; but clusters have the computer for themselves. With the tests marked
-# `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
+# Two parts at a time, as most wait now and then; but beside clusters only what takes the time that they leave. With the
+# tests marked `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
 test:  ## lint, unit, component, role and end-to-end tests but the longest, against the real things
 	@$(MAKE) --no-print-directory --jobs=2 lint-quick test-unit
 	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles
-	@$(MAKE) --no-print-directory --jobs=2 test-e2e lint-ansible E2E='not long'
+	@$(MAKE) --no-print-directory --jobs=2 test-e2e lint-ansible E2E='not long' SPARE_TIME='bash scripts/spare-time.sh'
 
 clean:  ## what `make` made here, but not the cluster: see `make down`
 	rm -rf $(VENV) .cache/.apt .mypy_cache .ruff_cache .pytest_cache

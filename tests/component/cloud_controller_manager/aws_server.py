@@ -5,6 +5,8 @@ Takes `moto.server`'s arguments.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import threading
 from typing import Any
 
@@ -20,5 +22,8 @@ class OneAtATime(server.DomainDispatcherApplication):
 
 
 if __name__ == "__main__":
+    # Nearly all that it makes are tables which stay.
+    gc.set_threshold(100_000, 20, 100)
+    atexit.register(gc.freeze)
     server.DomainDispatcherApplication = OneAtATime
     server.main()

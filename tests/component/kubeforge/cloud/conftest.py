@@ -11,6 +11,7 @@ import os
 import shutil
 import signal
 import tempfile
+import types
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -99,7 +100,8 @@ def engine(
 
 def _clean_up() -> None:
     """End what the Automation API leaves: programs whose engine was cut off, and its threads' loops."""
-    for one in gc.get_objects():
+    kinds = {types.CoroutineType, asyncio.SelectorEventLoop}
+    for one in [one for one in gc.get_objects() if type(one) in kinds]:
         if inspect.iscoroutine(one) and "pulumi" in one.cr_code.co_filename and not one.cr_running:
             with contextlib.suppress(Exception):
                 one.close()
