@@ -73,10 +73,10 @@ lint-quick: $(STAMP)
 	$(BIN)/yamllint -s playbooks roles inventories tests .config
 	$(BIN)/codespell control_plane kubeforge playbooks roles templates inventories benchmarks tests docs scripts README.md CONTRIBUTING.md
 
-# It starts Ansible a hundred times.
+# Apart, as it starts Ansible a hundred times: `make test` does all else meanwhile.
 lint-ansible: $(STAMP)
 	PATH=$(CURDIR)/$(BIN):$(PATH) ANSIBLE_ROLES_PATH=$(CURDIR)/roles ANSIBLE_COLLECTIONS_PATH=$(CURDIR)/playbooks/collections \
-		$(SPARE_TIME) $(BIN)/ansible-lint --offline -q
+		$(BIN)/ansible-lint --offline -q
 
 lock: $(STAMP)  ## pins every package with its hashes anew, in requirements/
 	$(BIN)/python -m scripts.lock
@@ -126,12 +126,12 @@ test-flannel: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## a cluster with flanne
 test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; costs money
 	CLOUD=$(CLOUD) $(BIN)/pytest -q tests/cloud
 
-# Two parts at a time, as most wait now and then; but beside clusters only what takes the time that they leave. With the
-# tests marked `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
+# Two parts at a time, as most wait now and then; but clusters have the computer for themselves. With the tests marked
+# `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
 test:  ## lint, unit, component, role and end-to-end tests but the longest, against the real things
-	@$(MAKE) --no-print-directory --jobs=2 lint-quick test-unit
+	@$(MAKE) --no-print-directory --jobs=2 lint-ansible lint-quick test-unit
 	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles
-	@$(MAKE) --no-print-directory --jobs=2 test-e2e lint-ansible E2E='not long' SPARE_TIME='bash scripts/spare-time.sh'
+	@$(MAKE) --no-print-directory test-e2e E2E='not long'
 
 clean:  ## what `make` made here, but not the cluster: see `make down`
 	rm -rf $(VENV) .cache/.apt .mypy_cache .ruff_cache .pytest_cache

@@ -1,4 +1,4 @@
-"""Runs ansible-playbook, the first argument, in this process: it starts in two thirds of the time.
+"""Runs ansible-playbook, the first argument, in this process: it starts a quarter sooner.
 
 The callback `kubeforge.machine.preload` switches the collector on again once the playbook is read.
 """

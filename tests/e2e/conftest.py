@@ -43,13 +43,13 @@ _SHARED_ORDER = (
 )
 # With clusters of their own. The upgrade begins when the shared one is up, as the older release does not come
 # up on a busy computer, and is over when keys are replaced: both have users all the time, so that together
-# they would not only take twice as long, but also cost twice as much.
+# they would not only take twice as long, but also cost twice as much. Beside the keys are those that wait.
 _OWN_ORDER = (
     "test_single_machine",
     "test_upgrade",
-    "test_membership",
-    "test_own_machines",
     "test_watch",
+    "test_own_machines",
+    "test_membership",
     "test_cloud",
     "test_backup",
     "test_tuned_machines",
