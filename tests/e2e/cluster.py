@@ -101,7 +101,7 @@ ON_THIS_DISK: Object = {
 """What `provider: local` sets for kubelets, for its machines when others use them: how full this computer's
 disk is says nothing of them."""
 CHEAP_LOGINS: Object = {"ansible_ssh_common_args": "-o KexAlgorithms=curve25519-sha256"}
-"""Variables of an inventory. Debian 12's own choice costs each of a run's hundreds of logins 0.1 s of CPU."""
+"""Variables of an inventory. A run has hundreds of logins, and Debian 12's own choice is slow to compute."""
 
 
 class Cluster:
