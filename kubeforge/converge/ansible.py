@@ -16,6 +16,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TextIO
@@ -29,6 +30,8 @@ from kubeforge.converge import events
 OnEvent = Callable[[events.Event], None]
 GRACE = 10.0
 """Seconds that an interrupted ansible-playbook gets to end by itself."""
+_DYING = 3.0
+"""Seconds to wait for the killed: they count until they are reaped, which a container's init may never do."""
 _QUICK_START = str(Path(__file__).with_name("quick_start.py"))
 
 
@@ -187,11 +190,22 @@ def _log(log: TextIO, event: events.Event) -> None:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGKILL):
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, number)
-        try:
+    """Return when none of its group is left, which may outlive it: the next run may begin at once."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        _signal_group(process, number)
+        with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(GRACE)
-            return
-        except subprocess.TimeoutExpired:
-            continue
+            break
+    deadline = time.monotonic() + _DYING
+    while _signal_group(process, signal.SIGKILL) and time.monotonic() < deadline:
+        time.sleep(0.01)
+        process.poll()
+
+
+def _signal_group(process: subprocess.Popen[bytes], number: int) -> bool:
+    """Return whether anybody was there."""
+    try:
+        os.killpg(process.pid, number)
+    except (ProcessLookupError, PermissionError):  # the latter is macOS's word for a group of the dead
+        return False
+    return True

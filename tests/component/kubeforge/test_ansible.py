@@ -93,13 +93,21 @@ def test_a_failing_step_is_told_with_its_machine_and_output(
     assert "failed      m2: Break" in done.log.read_text()
 
 
-def test_an_interrupt_ends_ansible_and_its_children(tmp_path: Path, state: states.ClusterState) -> None:
-    pipe = tmp_path / "pipe"
-    hang = {"name": "Hang", "ansible.builtin.shell": f"mkfifo {pipe}.$$; exec cat {pipe}.$$"}
+@pytest.mark.parametrize("under_way", [False, True])
+def test_an_interrupt_ends_ansible_and_its_children(
+    tmp_path: Path, state: states.ClusterState, under_way: bool
+) -> None:
+    """At the moment that a worker is forked, and when its step is under way and deaf to signals."""
+    pipe, begun = tmp_path / "pipe", tmp_path / "begun"
+    os.mkfifo(begun)
+    script = f"trap '' INT TERM; mkfifo {pipe}.$$; echo >{begun}; exec cat {pipe}.$$"
+    hang = {"name": "Hang", "ansible.builtin.shell": script}
     processes: list[int] = []
 
     def stop(event: events.Event) -> None:
         if event.event == "start" and event.task == "Hang":
+            if under_way:
+                begun.read_text()
             raise KeyboardInterrupt
 
     before = threading.active_count()
