@@ -237,6 +237,7 @@ class Informer:
                 field_selector=self._field_selector,
                 limit=_PAGE,
                 continue_token=continue_token,
+                beside_watches=True,
             )
             for item in page.items:
                 obj = self._transform(item)

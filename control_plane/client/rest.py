@@ -13,8 +13,8 @@ import asyncio
 import contextlib
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Any, Final, Literal, Protocol, TypeVar
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Literal, Protocol
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -22,7 +22,11 @@ import msgspec
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
-from control_plane.client import streams
+from control_plane.client import answers, streams
+from control_plane.client.answers import ObjectList as ObjectList
+from control_plane.client.answers import Unavailable as Unavailable
+from control_plane.client.answers import WatchEvent as WatchEvent
+from control_plane.client.answers import error_of as error_of
 from control_plane.client.config import ClientConfig
 from control_plane.http11.client import Connection, Dial, Pool
 
@@ -46,43 +50,12 @@ WATCH_SILENCE = 150.0
 #: What may stand in a request target as it is (RFC 3986), with what is encoded already.
 _TARGET = "/:@!$&'()*+,;=~%?"
 
-T = TypeVar("T")
 Parameters = Mapping[str, str]
 Observer = Callable[[str, str, str, float | None], None]
 """(host, method, status or ``<error>``, seconds). No seconds: it failed, or was a watch."""
 
 observers: list[Observer] = []
 """Told of every answer: the metrics of components, which an operator's command does without."""
-
-
-class Unavailable(Exception):
-    """The API server could not be reached or broke off. Whether a write took effect is unknown."""
-
-
-class ObjectList(msgspec.Struct, frozen=True):
-    """Items of a list; apiVersion and kind are filled in on each."""
-
-    items: list[Object]
-    resource_version: str
-    continue_token: str = ""
-
-
-class WatchEvent(msgspec.Struct, frozen=True):
-    """``type``: ADDED, MODIFIED, DELETED, BOOKMARK (ERROR is raised as StatusError)."""
-
-    type: str
-    object: Object
-
-
-class _List(msgspec.Struct, frozen=True):
-    #: Must be there: what is no list, taken for an empty one, would be the end of all that is.
-    items: list[Object] | None
-    metadata: Object | None = None
-
-
-_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
-_LIST: Final = msgspec.json.Decoder(_List)
-_EVENT: Final = msgspec.json.Decoder(WatchEvent)
 
 
 class TokenSource(Protocol):
@@ -164,14 +137,23 @@ class Client:
         async with contextlib.AsyncExitStack() as stack:
             async with asyncio.timeout(_REQUEST_TIMEOUT):
                 target, headers = self._target(path, params), self._headers(None, await self._token())
-                watches = self._open_streams()
-                answer = await watches.get(target, headers) if watches is not None else None
-                if answer is not None:
-                    stack.callback(answer.cancel)
-                    carried: Connection | streams.Answer = answer
-                else:
-                    carried = await stack.enter_async_context(self._open().exchange("GET", target, headers))
-            yield carried
+                answer = await stack.enter_async_context(self._beside_watches(target, headers))
+            yield answer
+
+    @contextlib.asynccontextmanager
+    async def _beside_watches(
+        self, target: str, headers: Sequence[tuple[str, str]]
+    ) -> AsyncIterator[Connection | streams.Answer]:
+        watches = self._open_streams()
+        answer = await watches.get(target, headers) if watches is not None else None
+        if answer is None:
+            async with self._open().exchange("GET", target, headers) as connection:
+                yield connection
+            return
+        try:
+            yield answer
+        finally:
+            answer.cancel()
 
     def with_tokens(self, tokens: TokenSource, user_agent: str) -> Client:
         """A client of the same server under another identity. All that are made here share one connection
@@ -227,8 +209,9 @@ class Client:
         body: bytes | None = None,
         content_type: str | None = None,
         timeout: float | None = None,
+        beside_watches: bool = False,
     ) -> bytes:
-        """One request; the body of a 2xx answer.
+        """One request; the body of a 2xx answer. ``beside_watches``: a GET goes over their connection.
 
         Raises:
             StatusError: the server answered with an error.
@@ -240,12 +223,14 @@ class Client:
                 token = await self._token()
                 headers = self._headers(content_type, token)
                 started = time.perf_counter()
-                async with (
-                    asyncio.timeout(timeout or _REQUEST_TIMEOUT),
-                    self._open().exchange(method, target, headers, body) as answer,
-                ):
+                exchange = (
+                    self._beside_watches(target, headers)
+                    if beside_watches
+                    else self._open().exchange(method, target, headers, body)
+                )
+                async with asyncio.timeout(timeout or _REQUEST_TIMEOUT), exchange as answer:
                     data = await answer.body()
-                    status, retry_after = answer.status, answer.headers.get("Retry-After", "")
+                    status, retry_after = answer.status, answer.retry_after
             except OSError as error:
                 self._told(method, "<error>")
                 raise Unavailable(f"{method} {path}: {type(error).__name__}: {error}") from error
@@ -275,7 +260,7 @@ class Client:
             body=None if body is None else self._encode(body),
             content_type=None if body is None else content_type,
         )
-        return _decoded(_OBJECT, data, f"{method} {path}")
+        return answers.decoded(answers.OBJECT, data, f"{method} {path}")
 
     async def get(
         self, resource: GroupVersionResource, name: str, namespace: str = "", *, subresource: str = ""
@@ -292,6 +277,7 @@ class Client:
         resource_version: str | None = None,
         limit: int = 0,
         continue_token: str = "",
+        beside_watches: bool = False,
     ) -> ObjectList:
         params: dict[str, str] = {}
         if label_selector:
@@ -305,7 +291,8 @@ class Client:
         if continue_token:
             params["continue"] = continue_token
         path = resource.path(namespace)
-        answer = _decoded(_LIST, await self.raw("GET", path, params=params), f"GET {path}")
+        data = await self.raw("GET", path, params=params, beside_watches=beside_watches)
+        answer = answers.decoded(answers.LIST, data, f"GET {path}")
         items, meta = answer.items or [], answer.metadata or {}
         for item in items:
             item.setdefault("apiVersion", resource.api_version)
@@ -442,7 +429,7 @@ class Client:
                     for line in lines:
                         if not line:
                             continue
-                        event = _EVENT.decode(line)
+                        event = answers.EVENT.decode(line)
                         if event.type == "ERROR":
                             raise StatusError.from_status(500, event.object)
                         yield event
@@ -480,20 +467,3 @@ class _TokenClient(Client):
     def _rejected(self, token: str) -> bool:
         self._tokens.reject(token)
         return True
-
-
-def _decoded(decoder: msgspec.json.Decoder[T], data: bytes, request: str) -> T:
-    try:
-        return decoder.decode(data)
-    except msgspec.DecodeError as error:
-        raise Unavailable(f"{request}: this is no answer of an API server: {error}") from error
-
-
-def error_of(code: int, data: bytes) -> StatusError:
-    """The StatusError in an answer's body, or one made of its text."""
-    with contextlib.suppress(msgspec.DecodeError):
-        status = msgspec.json.decode(data)
-        if isinstance(status, dict) and status.get("kind") == "Status":
-            return StatusError.from_status(code, status)
-    text = data.decode(errors="replace").strip() or f"the server responded with the status code {code}"
-    return StatusError(code, "", text[:2000])

@@ -1,8 +1,8 @@
 """Watches as streams of one HTTP/2 connection, where HTTP/1.1 needs a connection for each.
 
 A node's components watch a dozen things and one more for each Secret in use: at thousands of nodes, their
-handshakes are what a server that takes over has no time for. Requests that are answered at once stay on
-HTTP/1.1, which costs less for each.
+handshakes are what a server that takes over has no time for. The lists that watches begin with go the same
+way, as all of them come at once. Other requests stay on HTTP/1.1, which costs less for each.
 
 Source: RFC 9113, section 8.1.
 """
@@ -18,15 +18,19 @@ from control_plane.http11.client import LONGEST_HANDSHAKE, ConnectionBroken, Poo
 from control_plane.rpc import connection, frames, hpack
 from control_plane.rpc.status import RpcError
 
+#: Seconds in which a server that is asked whether it lives must say anything. As client-go's.
+PING_TIMEOUT = 15.0
+
 
 class Answer(connection.Call):
     """What comes for one GET. ``status`` is 0 until the head is there."""
 
-    __slots__ = ("_chunks", "_error", "_over", "_size", "_waiter", "status")
+    __slots__ = ("_chunks", "_error", "_over", "_size", "_waiter", "retry_after", "status")
 
     def __init__(self) -> None:
         super().__init__()
         self.status = 0
+        self.retry_after = ""
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._over = False
@@ -37,8 +41,8 @@ class Answer(connection.Call):
     def full(self) -> bool:
         return self._size > connection.WINDOW
 
-    def begun(self, status: int) -> None:
-        self.status = status
+    def begun(self, status: int, retry_after: str) -> None:
+        self.status, self.retry_after = status, retry_after
         self._wake()
 
     def message(self, data: bytes) -> None:
@@ -96,6 +100,7 @@ class _Connection(connection.Connection):
         super().__init__(gone)
         self.offered = True
         self._greeted = asyncio.Event()
+        self._doubt: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         tls = transport.get_extra_info("ssl_object")
@@ -108,6 +113,24 @@ class _Connection(connection.Connection):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self._greeted.set()
+        self._heard()
+
+    def data_received(self, data: bytes) -> None:
+        self._heard()
+        super().data_received(data)
+
+    def cancel(self, call: connection.Call) -> None:
+        """It may be given up for its silence, and the next one would wait on the same dead connection: a
+        load balancer keeps that open."""
+        super().cancel(call)
+        if self._doubt is None and self.usable:
+            self._write(frames.frame(frames.PING, 0, 0, bytes(8)))
+            self._doubt = self._loop.call_later(PING_TIMEOUT, self.abort)
+
+    def _heard(self) -> None:
+        if self._doubt is not None:
+            self._doubt.cancel()
+            self._doubt = None
 
     def _on_settings(self, payload: bytes) -> None:
         super()._on_settings(payload)
@@ -147,9 +170,10 @@ class _Connection(connection.Connection):
         stream = self._streams.get(number)
         if stream is None:
             return
-        status = dict(headers).get(":status", "")
+        fields = dict(headers)
+        status = fields.get(":status", "")
         if status.isdigit() and int(status) >= 200 and isinstance(stream.call, Answer):
-            stream.call.begun(int(status))
+            stream.call.begun(int(status), fields.get("retry-after", ""))
         if flags & frames.END_STREAM:
             self._end(number, None)
 

@@ -157,6 +157,10 @@ class Connection(asyncio.Protocol):
         assert self.transport is not None
         self.transport.write(head + body if body else head)
 
+    @property
+    def retry_after(self) -> str:
+        return self.headers.get("Retry-After", "")
+
     async def wait_head(self) -> None:
         while not self._head_read:
             await self._event()

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from control_plane.api import errors
 from control_plane.api.resources import CONFIG_MAPS, NAMESPACES, PODS, GroupVersionResource
-from control_plane.client import config, rest
+from control_plane.client import config, informer, rest, streams
 from tests.component.apiserver.running_server import RunningServer
 
 
@@ -77,3 +79,72 @@ async def test_a_refusal_is_told_and_a_dead_server_seen(launched: Callable[..., 
             await anext(watch)
         with pytest.raises(rest.Unavailable):
             await anext(client.watch(PODS, resource_version="0"))
+
+
+@contextlib.asynccontextmanager
+async def following(*informers: informer.Informer) -> AsyncIterator[None]:
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+        tasks = [group.create_task(one.run()) for one in informers]
+        for one in informers:
+            await one.wait_for_sync()
+        yield
+        for task in tasks:
+            task.cancel()
+
+
+async def test_informers_that_begin_together_list_and_watch_over_one_connection(
+    launched: Callable[..., RunningServer],
+) -> None:
+    server = launched()
+    large = {"metadata": {"name": "large"}, "data": {"a": "x" * 900_000}}
+    assert server.admin.post("/api/v1/namespaces/default/configmaps", large).status == 201
+    before = connections(server)
+    async with rest.Client(config.load_kubeconfig(str(server.kubeconfig()))) as client:
+        informers = [informer.Informer(client, CONFIG_MAPS, namespace="default") for _ in range(30)]
+        async with following(*informers):
+            assert connections(server) <= before + 1
+            assert all(one.lister.get("large", "default")["data"] == large["data"] for one in informers)
+
+
+class Balancer:
+    """Passes connections on; after `forget` it keeps those that it has open, and passes nothing of them."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._age = 0
+
+    def forget(self) -> None:
+        self._age += 1
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        age = self._age
+        answers, requests = await asyncio.open_connection("127.0.0.1", self._port)
+
+        async def carry(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+            with contextlib.closing(sink), contextlib.suppress(OSError):
+                while data := await source.read(1 << 16):
+                    if age == self._age:
+                        sink.write(data)
+
+        await asyncio.gather(carry(reader, requests), carry(answers, writer))
+
+
+async def test_a_connection_that_a_balancer_holds_for_a_dead_server_is_left(
+    launched: Callable[..., RunningServer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = launched()
+    balancer = Balancer(int(server.url.rsplit(":", 1)[1]))
+    monkeypatch.setattr(rest, "WATCH_SILENCE", 0.2)
+    monkeypatch.setattr(streams, "PING_TIMEOUT", 0.5)
+    async with await asyncio.start_server(balancer.serve, "127.0.0.1", 0) as listener:
+        address = f"https://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        settings = msgspec.structs.replace(config.load_kubeconfig(str(server.kubeconfig())), server=address)
+        async with rest.Client(settings) as client:
+            maps = informer.Informer(client, CONFIG_MAPS, field_selector="metadata.name=new")
+            seen = asyncio.Event()
+            maps.on_change(lambda _: seen.set())
+            async with following(maps):
+                await anext(client.watch(NAMESPACES, resource_version="0"))
+                balancer.forget()
+                server.admin.post("/api/v1/namespaces/default/configmaps", {"metadata": {"name": "new"}})
+                await seen.wait()
