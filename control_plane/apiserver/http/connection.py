@@ -22,6 +22,7 @@ from control_plane.apiserver.http.messages import (
     Pairs,
     Response,
 )
+from control_plane.apiserver.http.outlet import Outlet
 from control_plane.apiserver.http.request import Request
 from control_plane.apiserver.http.streams import RawStream, Stream
 from control_plane.apiserver.http.usual import UsualHead
@@ -42,6 +43,7 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: carrier.Server) -> None:
         self.server = server
         self.transport: asyncio.Transport | None = None
+        self._outlet: Outlet | None = None
         self.certificate: PeerCertificate | None = None
         self.remote_address = ""
         self.phase = random.random()
@@ -73,7 +75,6 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's TLS transport has the methods, but is no subclass.
         self.transport = cast(asyncio.Transport, transport)
-        self.transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
         peer = transport.get_extra_info("peername")
         if peer:
             self.remote_address = str(peer[0])
@@ -83,6 +84,7 @@ class HttpConnection(asyncio.Protocol):
             if ssl_object.selected_alpn_protocol() == "h2":
                 http2.take_over(self, self.transport)
                 return
+        self._outlet = Outlet(self.transport)
         self.server.connections.add(self)
 
     def data_received(self, data: bytes) -> None:
@@ -149,17 +151,20 @@ class HttpConnection(asyncio.Protocol):
             self._incoming.wake()
         # These hold the connection in turn: without a cut the memory of its TLS would wait for a collection
         # of the oldest generation, which is rare.
-        self.transport = None
+        self.transport = self._outlet = None
         self._parser = self._raw = None
 
     def eof_received(self) -> bool:
         return False
 
     def pause_writing(self) -> None:
-        self.paused = True
+        if self._outlet is not None:
+            self._outlet.stop()
 
     def resume_writing(self) -> None:
-        self.paused = False
+        self.paused = self._outlet is not None and self._outlet.go_on()
+        if self.paused:
+            return
         waiters, self._drain_waiters = self._drain_waiters, []
         for waiter in waiters:
             if not waiter.done():
@@ -312,8 +317,9 @@ class HttpConnection(asyncio.Protocol):
             self.write(head)
         elif size < WRITE_HIGH_WATER:
             self.write(b"".join((head, *parts)))
-        elif self.transport is not None:
-            self.transport.writelines([head, *parts])
+        else:
+            for part in (head, *parts):
+                self.write(part)
 
     def start_stream(self, request: Request, status: int, content_type: str, headers: Pairs) -> Stream:
         if request.status:
@@ -344,8 +350,8 @@ class HttpConnection(asyncio.Protocol):
         self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def write(self, data: bytes) -> None:
-        if self.transport is not None and not self.lost:
-            self.transport.write(data)
+        if self._outlet is not None:
+            self.paused = self._outlet.write(data)
 
     async def drain(self) -> None:
         if self.lost:
@@ -359,7 +365,7 @@ class HttpConnection(asyncio.Protocol):
     @property
     def unsent(self) -> int:
         """Bytes of answers that the client has not taken yet."""
-        return self.transport.get_write_buffer_size() if self.transport is not None else 0
+        return self._outlet.unsent if self._outlet is not None else 0
 
     def pause_reading(self) -> None:
         if self._reading and self.transport is not None:
@@ -380,8 +386,8 @@ class HttpConnection(asyncio.Protocol):
 
     def close(self) -> None:
         self._closing = True
-        if self.transport is not None and not self.lost:
-            self.transport.close()
+        if self._outlet is not None:
+            self._outlet.close()
 
     def abort(self) -> None:
         self._closing = True

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from control_plane.apiserver.http.carrier import Server
 from control_plane.apiserver.http.http2_stream import OF_A_CONNECTION, Http2Stream
 from control_plane.apiserver.http.messages import HEADER_LINES_LIMIT, READ_AHEAD, Pairs
+from control_plane.apiserver.http.outlet import PIECE, Outlet
 from control_plane.apiserver.http.request import Request
 from control_plane.rpc import frames, hpack
 
@@ -66,6 +67,7 @@ class Http2Connection(asyncio.Protocol):
         self.lost = False
         self.head_since = self.server.clock()
         self._transport = transport
+        self._outlet = Outlet(transport)
         self._idle_since = self.head_since
         self._streams: dict[int, Http2Stream] = {}
         self._blocked: dict[int, Http2Stream] = {}
@@ -80,6 +82,7 @@ class Http2Connection(asyncio.Protocol):
         #: Stream, flags and block of a head that goes on in further frames.
         self._head: tuple[int, int, bytes] | None = None
         self._out: list[bytes | memoryview] = []
+        self._out_size = 0
         self._owed = 0
         self._unread = 0
         self._window = frames.DEFAULT_WINDOW
@@ -109,7 +112,7 @@ class Http2Connection(asyncio.Protocol):
 
     @property
     def unsent(self) -> int:
-        return 0 if self.lost else self._transport.get_write_buffer_size()
+        return 0 if self.lost else self._outlet.unsent
 
     def close(self) -> None:
         """No stream begins any more; those that are open end first."""
@@ -119,7 +122,7 @@ class Http2Connection(asyncio.Protocol):
             self._go_away(frames.NO_ERROR)
         if not self._streams:
             self._flush()
-            self._transport.close()
+            self._outlet.close()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -132,11 +135,13 @@ class Http2Connection(asyncio.Protocol):
     # -- transport
 
     def pause_writing(self) -> None:
-        self.paused = True
+        self._outlet.stop()
 
     def resume_writing(self) -> None:
-        self.paused = False
         self._unread = 0
+        was_paused, self.paused = self.paused, self._outlet.go_on()
+        if self.paused or not was_paused:
+            return
         self._pump()
         for stream in list(self._streams.values()):
             stream.wake()
@@ -150,21 +155,24 @@ class Http2Connection(asyncio.Protocol):
             self.server.connections.discard(stream)
             stream.gone()
 
-    def write(self, data: bytes) -> None:
-        if not self._out:
-            asyncio.get_running_loop().call_soon(self._flush)
+    def write(self, data: bytes | memoryview) -> None:
         self._out.append(data)
+        self._out_size += len(data)
+        if self._out_size >= PIECE:
+            self._flush()
+        elif len(self._out) == 1:
+            asyncio.get_running_loop().call_soon(self._flush)
 
     def _demanded(self) -> None:
         """A frame of the client's needs an answer: one that never reads would fill the memory with them."""
-        self._unread += self.paused
+        self._unread += self._outlet.stopped
         if self._unread > UNREAD_LIMIT:
             raise Broken(frames.ENHANCE_YOUR_CALM, "answers are not read")
 
     def _flush(self) -> None:
-        out, self._out = self._out, []
+        out, self._out, self._out_size = self._out, [], 0
         if out and not self.lost:
-            self._transport.write(b"".join(out))
+            self.paused = self._outlet.write(b"".join(out))
 
     # -- answers
 
@@ -212,7 +220,7 @@ class Http2Connection(asyncio.Protocol):
                     stream.pending[0] = data[size:]
                 last = stream.ending and not stream.pending
                 self.write(frames.head(frames.DATA, frames.END_STREAM if last else 0, number, size))
-                self._out.append(data[:size])
+                self.write(data[:size])
                 stream.sent(size)
                 if not stream.pending:
                     self._blocked.pop(number, None)
@@ -220,8 +228,6 @@ class Http2Connection(asyncio.Protocol):
                         self._over(stream)
             if not moved:
                 return
-            if len(self._out) > 64:
-                self._flush()
 
     def answered(self, stream: Http2Stream, request: Request) -> None:
         """The handler has ended, though its answer may still wait for the client."""
@@ -291,7 +297,7 @@ class Http2Connection(asyncio.Protocol):
         self._received = b""
         self._go_away(code, reason)
         self._flush()
-        self._transport.close()
+        self._outlet.close()
 
     def _frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         if self._head is not None and (kind != frames.CONTINUATION or number != self._head[0]):

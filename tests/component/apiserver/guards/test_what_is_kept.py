@@ -1,9 +1,11 @@
-"""Requests that store nothing leave nothing behind in the server's memory, however long their texts are."""
+"""Requests that store nothing leave nothing in the server's memory, however long they or answers are."""
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
+from control_plane.client import config, rest
 from tests.component.apiserver.running_server import Launcher, RunningServer, pod
 
 PODS = "/api/v1/namespaces/default/pods"
@@ -55,3 +57,21 @@ def test_long_texts_of_requests_are_not_remembered(launch: Launcher, monkeypatch
             assert ask(server, f"n{number}".ljust(LENGTH, "x")).status < 500, name
         grown[name] = resident(server) - before
     assert {name: size >> 20 for name, size in grown.items() if size > ROUNDS * LENGTH * 0.85} == {}
+
+
+async def test_a_connection_does_not_keep_the_size_of_its_longest_answer(launch: Launcher, monkeypatch):
+    monkeypatch.setenv("MALLOC_MMAP_THRESHOLD_", "131072")
+    server = launch()
+    maps = "/api/v1/namespaces/default/configmaps"
+    for number in range(3):
+        large = {"metadata": {"name": f"c{number}"}, "data": {"a": "x" * LENGTH}}
+        assert server.admin.post(maps, large).status == 201
+    settings = config.load_kubeconfig(str(server.kubeconfig()))
+    async with contextlib.AsyncExitStack() as stack:
+        for number in range(ROUNDS + 1):
+            if number == 1:
+                before = resident(server)
+            client = await stack.enter_async_context(rest.Client(settings))
+            for over_http2 in (False, True):
+                assert len(await client.raw("GET", maps, beside_watches=over_http2)) > 3 * LENGTH
+        assert resident(server) - before < ROUNDS * LENGTH / 2
