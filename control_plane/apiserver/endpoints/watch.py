@@ -137,10 +137,12 @@ class _Pump:
                 return
             now = time.monotonic()
             frames = self._frames(events, matches)
+            del events  # the next may be an hour away
             if frames:
                 await self._out.send(frames)
                 self._counters.sent(len(frames))
                 last_write, gather = now, min(GATHER * len(frames), GATHER_MOST)
+                del frames
             elif self._bookmarks and now >= bookmark_at:
                 await self._out.send([self._rendering.bookmark(watch.revision, False)])
                 bookmark_at = next_bookmark(now, self._deadline, self._phase)
@@ -162,6 +164,7 @@ class _Pump:
             await self._out.send(frames)
             self._counters.initial(len(frames))
             self._counters.sent(len(frames))
+        initial.clear()  # objects as they were then, which the cache lets go of when they change
         if self._opened.send_initial_bookmark:
             await self._out.send([self._rendering.bookmark(self._opened.initial_revision, True)])
 

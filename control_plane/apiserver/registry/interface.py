@@ -71,7 +71,9 @@ class ListResult(msgspec.Struct, frozen=True):
 
 class OpenWatch(msgspec.Struct, frozen=True):
     """``initial`` entries are sent first as ADDED (synthetic); with ``send_initial_bookmark`` a bookmark
-    annotated ``k8s.io/initial-events-end`` follows; then ``watch``. ``matches`` filters entries."""
+    annotated ``k8s.io/initial-events-end`` follows; then ``watch``. ``matches`` filters entries.
+
+    Who has sent ``initial`` empties it."""
 
     initial: list[Entry]
     initial_revision: int

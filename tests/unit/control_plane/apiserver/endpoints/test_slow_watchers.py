@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import weakref
 from collections.abc import Sequence
 
 import pytest
@@ -53,10 +54,10 @@ class Output:
     def end(self, last: Sequence[forms.Frame] = ()) -> None: ...
 
 
-def pump(fanout: storage_watch.Fanout, out: Output) -> asyncio.Task[None]:
+def pump(fanout: storage_watch.Fanout, out: Output, initial: Sequence[Entry] = ()) -> asyncio.Task[None]:
     resource = scheme.lookup("", "v1", "configmaps")
     assert resource is not None
-    opened = OpenWatch([], 0, False, fanout.open("", [], 0, lambda: 0), None)
+    opened = OpenWatch(list(initial), 0, False, fanout.open("", [], 0, lambda: 0), None)
     info = RequestInfo(is_resource_request=True, path="", verb="watch", version="v1", resource="configmaps")
     counters = watch_metrics.WatchCounters(info)
     rendering = forms.Rendering(KIND, resource, negotiation.PLAIN)
@@ -91,6 +92,24 @@ async def test_a_slow_watcher_is_cut_off_and_the_others_see_everything() -> None
     quick_pump.cancel()
     with pytest.raises(asyncio.CancelledError):
         await quick_pump
+
+
+async def test_a_watch_keeps_no_object_that_it_has_sent() -> None:
+    """It lasts an hour, and they may be all pods as they were when it began."""
+    fanout, out = storage_watch.Fanout(), Output()
+    out.reading.set()
+    events = changes(1, 2)
+    for event in events:
+        event.entry.labels["mark"] = asyncio.Event()
+    marks = [weakref.ref(event.entry.labels["mark"]) for event in events]
+    running = pump(fanout, out, [events[0].entry])
+    fanout.publish(events[1:])
+    del events, event
+    await out.until(2)
+    assert [mark() for mark in marks] == [None, None]
+    running.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await running
 
 
 def test_what_a_slow_client_raises_ends_its_connection_quietly() -> None:
