@@ -9,13 +9,13 @@ Source: k8s.io/kubelet/config/v1beta1/types.go, kubernetes pkg/kubelet/apis/conf
 
 from __future__ import annotations
 
-import difflib
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal
 
 import msgspec
 
+from control_plane.api import spelling
 from control_plane.component_base.duration import parse_duration
 from control_plane.component_base.feature_gates import Gates
 
@@ -320,8 +320,8 @@ def read(document: Mapping[str, Any]) -> KubeletConfiguration:
     known = [*FIELDS, *_DEFAULT_ONLY]
     for key in cleaned:
         if key not in known:
-            near = difflib.get_close_matches(str(key), known, n=1)
-            hint = f" (did you mean {near[0]}?)" if near else ""
+            near = spelling.nearest(str(key), known)
+            hint = f" (did you mean {near}?)" if near else ""
             raise ValueError(f"unknown field {key!r}{hint}")
     if "nodeStatusUpdateFrequency" in cleaned:
         cleaned.setdefault("nodeStatusReportFrequency", cleaned["nodeStatusUpdateFrequency"])

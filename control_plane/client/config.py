@@ -9,11 +9,12 @@ import base64
 import binascii
 import os
 import ssl
-import tempfile
 from typing import Any
 
 import msgspec
 import yaml
+
+from control_plane import tls_chain
 
 
 class ConfigError(Exception):
@@ -55,7 +56,7 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
             if self.certificate_file:
                 context.load_cert_chain(self.certificate_file, self.key_file or None)
             elif self.certificate:
-                _load_from_memory(context, self.certificate, self.key)
+                tls_chain.load(context, self.certificate + b"\n" + self.key)
         except (OSError, ssl.SSLError, ValueError) as error:
             raise ConfigError(f"cannot use the TLS files for {self.server}: {error}") from error
         return context
@@ -65,17 +66,6 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
             with open(self.token_file, encoding="utf-8") as file:
                 return file.read().strip()
         return self.token
-
-
-def _load_from_memory(context: ssl.SSLContext, certificate: bytes, key: bytes) -> None:
-    """``ssl`` reads chains from files only: a private one, gone at once."""
-    descriptor, path = tempfile.mkstemp(prefix="client-")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(certificate + b"\n" + key)
-        context.load_cert_chain(path)
-    finally:
-        os.unlink(path)
 
 
 def load_kubeconfig(path: str, context: str = "") -> ClientConfig:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import difflib
 import ipaddress
 
+from control_plane.api import spelling
 from control_plane.cloud_controller_manager.context import Options
 from control_plane.cloud_controller_manager.providers import NAMES
 from control_plane.command_lines import common
@@ -83,8 +83,8 @@ def selected(values: Values) -> tuple[str, ...]:
             continue
         name = ALIASES.get(text.removeprefix("-"), text.removeprefix("-"))
         if name not in CONTROLLERS:
-            close = difflib.get_close_matches(name, (*ALIASES, *CONTROLLERS), 1)
-            hint = f"; did you mean {close[0]}?" if close else ""
+            close = spelling.nearest(name, (*ALIASES, *CONTROLLERS))
+            hint = f"; did you mean {close}?" if close else ""
             raise UsageError(f'--controllers: "{name}" is not in the list of known controllers{hint}')
         chosen[name] = not text.startswith("-")
     return tuple(name for name in CONTROLLERS if chosen.get(name, everything))

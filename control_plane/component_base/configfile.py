@@ -6,14 +6,13 @@ whose value it cannot honour. Source: k8s.io/component-base/codec, KEP-1198.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Sequence
 from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from control_plane.api import yamltext
+from control_plane.api import spelling, yamltext
 from control_plane.component_base.flags import UsageError, read_file
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -76,8 +75,8 @@ def _explain(text: str, kind: type[msgspec.Struct]) -> str:
     if found is None:
         return text.replace("`$.", "`")
     key, path = found[1], found[2] or ""
-    near = difflib.get_close_matches(key, _names(kind), n=1)
-    hint = f" (did you mean {near[0]!r}?)" if near else ""
+    near = spelling.nearest(key, _names(kind))
+    hint = f" (did you mean {near!r}?)" if near else ""
     return f"unknown field {f'{path}.{key}' if path else key!r}{hint}"
 
 

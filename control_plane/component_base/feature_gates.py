@@ -9,11 +9,12 @@ k8s.io/component-base/logs/api/v1/kube_features.go.
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
+
+from control_plane.api import spelling
 
 
 def _names(text: str) -> frozenset[str]:
@@ -142,8 +143,8 @@ class Gates(msgspec.Struct, frozen=True, kw_only=True):
                 continue
             reason = "it does not have the feature"
             if gate not in OFF | self.lacks:
-                near = difflib.get_close_matches(gate, ON | OFF, n=1)
-                reason = "there is no such feature" + (f" (did you mean {near[0]}?)" if near else "")
+                near = spelling.nearest(gate, ON | OFF)
+                reason = "there is no such feature" + (f" (did you mean {near}?)" if near else "")
             if self.needed is None or gate in self.needed:
                 raise ValueError(f"{gate}={value} is not supported by KubeForge: {reason}")
             yield f"{gate}={value} has no effect: {reason}"

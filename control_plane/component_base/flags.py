@@ -10,7 +10,6 @@ Source: k8s.io/component-base/cli/flag, github.com/spf13/pflag.
 from __future__ import annotations
 
 import contextlib
-import difflib
 import socket
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,6 +17,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from control_plane.api import spelling
 from control_plane.component_base.duration import format_duration, parse_duration
 from control_plane.component_base.feature_gates import Gates
 
@@ -253,8 +253,8 @@ class FlagSet:
             return self._short[name]
         if name in self.flags:
             return name
-        near = difflib.get_close_matches(name, self.flags, n=1)
-        hint = f" (did you mean --{near[0]}?)" if near else ""
+        near = spelling.nearest(name, self.flags)
+        hint = f" (did you mean --{near}?)" if near else ""
         raise UsageError(f"{self.command}: unknown flag: --{name}{hint}")
 
     def _convert(self, flag: Flag, value: str) -> Any:

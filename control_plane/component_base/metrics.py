@@ -5,45 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import yaml
-from prometheus_client import (
-    CONTENT_TYPE_LATEST,
-    REGISTRY,
-    CollectorRegistry,
-    disable_created_metrics,
-    generate_latest,
-)
-from prometheus_client.core import Metric
+from prometheus_client.core import REGISTRY, Metric
+from prometheus_client.metrics import disable_created_metrics
 from prometheus_client.samples import Sample
 
+from control_plane.component_base import exposition
 from control_plane.component_base.flags import UsageError, Values, read_file
 
-CONTENT_TYPE = CONTENT_TYPE_LATEST
+CONTENT_TYPE = exposition.CONTENT_TYPE
 _UNEXPECTED = "unexpected"
 
 # A series beside each counter and histogram that upstream's components do not have.
 disable_created_metrics()  # type: ignore[no-untyped-call]
 
 
-def render(registry: CollectorRegistry = REGISTRY) -> bytes:
+def render() -> bytes:
     """The whole registry in the text exposition format."""
-    return generate_latest(registry)
+    return render_families(REGISTRY.collect())
 
 
 def render_families(found: Iterable[Metric]) -> bytes:
     """The same of metrics that were collected already."""
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Collected(found))
-    return render(registry)
-
-
-class _Collected:
-    """A collector of what is there already."""
-
-    def __init__(self, found: Iterable[Metric]) -> None:
-        self._found = found
-
-    def collect(self) -> Iterable[Metric]:
-        return self._found
+    return exposition.text(found)
 
 
 class Shown:

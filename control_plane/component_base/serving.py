@@ -13,14 +13,13 @@ from __future__ import annotations
 import asyncio
 import datetime
 import ipaddress
-import os
 import socket
 import ssl
-import tempfile
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from prometheus_client.core import Metric
 
+from control_plane import tls_chain
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.client import metrics as client_metrics
@@ -76,13 +75,9 @@ def self_signed(host: str) -> tuple[bytes, bytes]:
 
 def self_signed_context(host: str) -> ssl.SSLContext:
     """A server context with such a certificate, which is kept nowhere."""
-    descriptor, path = tempfile.mkstemp(prefix="serving-")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(b"".join(self_signed(host)))
-        return _server_context(path, None)
-    finally:
-        os.unlink(path)
+    context = _server_context()
+    tls_chain.load(context, b"".join(self_signed(host)))
+    return context
 
 
 #: Go's names of the versions that may be the lowest.
@@ -93,12 +88,11 @@ TLS_VERSIONS = {
 }
 
 
-def _server_context(certificate: str, key: str | None) -> ssl.SSLContext:
+def _server_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(ciphers.openssl_ciphers(ciphers.GCM_SUITES))
     context.num_tickets = 0
-    context.load_cert_chain(certificate, key)
     return context
 
 
@@ -111,11 +105,11 @@ def tls_context(
         UsageError: a file cannot be used.
     """
     try:
-        context = (
-            _server_context(certificate, key)
-            if certificate
-            else self_signed_context(host or socket.gethostname())
-        )
+        if certificate:
+            context = _server_context()
+            context.load_cert_chain(certificate, key)
+        else:
+            context = self_signed_context(host or socket.gethostname())
         for authority in (client_ca, front_proxy_ca):
             if authority:
                 context.load_verify_locations(authority)

@@ -13,10 +13,11 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+import msgspec
 import yaml
 
 from control_plane import GIT_VERSION
-from control_plane.api import codec, errors
+from control_plane.api import errors
 
 PATHS = ("/flagz", "/statusz")
 #: What anybody may read of a component.
@@ -26,7 +27,7 @@ _GROUP = "config.k8s.io"
 #: Versions of the objects, and whether they are deprecated.
 _VERSIONS = {"v1beta1": False, "v1alpha1": True}
 _TEXT = "text/plain; charset=utf-8"
-_NOT_ACCEPTABLE = codec.encode(
+_NOT_ACCEPTABLE = msgspec.json.encode(
     errors.not_acceptable(("application/json", "application/yaml", "text/plain")).status
 )
 #: On purpose not always the same: nobody is to parse the text.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 import binascii
 import functools
-import os
 import ssl
 
+from control_plane import tls_chain
 from control_plane.api.meta import Object
 
 
@@ -71,10 +71,8 @@ def _checked(certificate: bytes, key: bytes) -> bytes:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     # OpenSSL has the last word, as in HAProxy: it refuses pairs that do not match, and weak keys.
-    with open(os.memfd_create("pair"), "wb", buffering=0) as file:
-        file.write(pem)
-        try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-        except ssl.SSLError as error:
-            raise Unusable(f"certificate and key cannot be used: {error.reason or error}") from error
+    try:
+        tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pem)
+    except ssl.SSLError as error:
+        raise Unusable(f"certificate and key cannot be used: {error.reason or error}") from error
     return pem

@@ -8,13 +8,13 @@ Source: k8s.io/apiserver/pkg/admission/config.go.
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from control_plane.api import spelling
 from control_plane.api.meta import Object
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError, read_file
@@ -69,8 +69,8 @@ def load(path: str, known: Collection[str]) -> Mapping[str, Object]:
     result: dict[str, Object] = {}
     for plugin in listed.plugins:
         if plugin.name not in known:
-            close = difflib.get_close_matches(plugin.name, known, 1)
-            hint = f"; did you mean {close[0]}?" if close else ""
+            close = spelling.nearest(plugin.name, known)
+            hint = f"; did you mean {close}?" if close else ""
             raise UsageError(f'{path}: admission plugin "{plugin.name}" is unknown{hint}')
         if plugin.name in result:
             raise UsageError(f'{path}: admission plugin "{plugin.name}" is configured twice')

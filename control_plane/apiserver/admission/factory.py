@@ -5,12 +5,11 @@ Source: kubernetes/pkg/kubeapiserver/options/plugins.go (order and defaults).
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Callable, Mapping
 
 import msgspec
 
-from control_plane.api import scheme
+from control_plane.api import scheme, spelling
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import chain, configuration, manifests, matching, objects, plugin
 from control_plane.apiserver.admission.plugins import (
@@ -219,8 +218,8 @@ def chosen_plugins(options: AdmissionOptions) -> list[str]:
     ):
         for name in names:
             if name not in known:
-                close = difflib.get_close_matches(name, known, 1)
-                hint = f"; did you mean {close[0]}?" if close else ""
+                close = spelling.nearest(name, known)
+                hint = f"; did you mean {close}?" if close else ""
                 raise ValueError(f'{flag} plugin "{name}" is unknown{hint}')
             if flag.startswith("enable") and name in UNSUPPORTED:
                 raise ValueError(f'{flag} plugin "{name}" is not supported by this release')

@@ -23,7 +23,6 @@ from __future__ import annotations
 import ctypes
 import functools
 import logging
-import os
 import ssl
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -34,6 +33,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+from control_plane import tls_chain
 
 log = logging.getLogger(__name__)
 
@@ -167,11 +168,8 @@ def _stranger() -> tuple[str, bytes]:
 def _shown(certificate: str, key: bytes, *, leave_to_us: bool) -> bytes | None:
     """The certificate that a server sees of a client with this one; None when the handshake fails."""
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    with open(os.memfd_create("self-test"), "wb", buffering=0) as pair:  # ssl reads keys from files only
-        pair.write(key + certificate.encode())
-        path = f"/proc/self/fd/{pair.fileno()}"
-        server.load_cert_chain(path)
-        client.load_cert_chain(path)
+    for context in (server, client):
+        tls_chain.load(context, key + certificate.encode())
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     server.verify_mode = ssl.CERT_OPTIONAL
     if leave_to_us:

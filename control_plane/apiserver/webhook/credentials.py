@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import base64
 import binascii
-import os
 import ssl
-import tempfile
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import yaml
 
+from control_plane import tls_chain
 from control_plane.api.meta import Object
 
 
@@ -71,29 +70,11 @@ def tls_context(
 
 
 def _load_pair(context: ssl.SSLContext, credentials: Credentials) -> None:
-    """OpenSSL reads the pair from a file only. Raises ValueError."""
-    pem = credentials.certificate + b"\n" + credentials.key
+    """Raises ValueError."""
     try:
-        try:
-            _from_memory(context, pem)
-        except (FileNotFoundError, PermissionError):
-            # Without /proc, or with it closed to this process.
-            with tempfile.NamedTemporaryFile() as file:
-                file.write(pem)
-                file.flush()
-                context.load_cert_chain(file.name)
+        tls_chain.load(context, credentials.certificate + b"\n" + credentials.key)
     except ssl.SSLError as error:
         raise ValueError(f"tls: failed to find or load the client certificate and key: {error}") from error
-
-
-def _from_memory(context: ssl.SSLContext, pem: bytes) -> None:
-    """Through a file that has no name and that only this process sees."""
-    descriptor = os.memfd_create("client-certificate")
-    try:
-        os.write(descriptor, pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
 
 
 class KubeConfig:

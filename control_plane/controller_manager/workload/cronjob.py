@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import logging
 from datetime import UTC, datetime, timedelta, tzinfo
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
@@ -97,6 +96,8 @@ def zone_of(cron_job: Object) -> tzinfo:
     name = cron_job["spec"].get("timeZone")
     if not name:
         return UTC
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # only now: it takes 0.8 MiB
+
     try:
         return ZoneInfo(str(name))
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:

@@ -6,7 +6,6 @@ Source: github.com/robfig/cron/v3 parser.go (ParseStandard).
 from __future__ import annotations
 
 import re
-import zoneinfo
 
 from control_plane.apiserver.registry.validation import common
 
@@ -94,6 +93,8 @@ def time_zone_problem(zone: str) -> str:
         return "timeZone must be nil or non-empty string"
     if zone.lower() == "local":
         return "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
+    import zoneinfo  # only now: it takes 0.8 MiB
+
     try:
         zoneinfo.ZoneInfo(zone)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):

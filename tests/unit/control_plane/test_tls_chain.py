@@ -1,0 +1,26 @@
+"""Keys that are in memory stay there."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import tempfile
+
+import pytest
+
+from control_plane import tls_chain
+from control_plane.component_base import serving
+
+
+@pytest.mark.parametrize("has_memory_files", [True, False])
+def test_a_pair_is_loaded_a_wrong_one_refused_and_no_file_left(tmp_path, monkeypatch, has_memory_files):
+    if has_memory_files:
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "nowhere"))
+    else:
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+        monkeypatch.delattr(os, "memfd_create")
+    (certificate, key), (_, other) = serving.self_signed("a"), serving.self_signed("b")
+    tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate + key)
+    with pytest.raises(ssl.SSLError, match="KEY_VALUES_MISMATCH"):
+        tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate + other)
+    assert list(tmp_path.iterdir()) == []
