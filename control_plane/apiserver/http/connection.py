@@ -84,7 +84,7 @@ class HttpConnection(asyncio.Protocol):
             if ssl_object.selected_alpn_protocol() == "h2":
                 http2.take_over(self, self.transport)
                 return
-        self._outlet = Outlet(self.transport)
+        self._outlet = Outlet(self.transport, self.server)
         self.server.connections.add(self)
 
     def data_received(self, data: bytes) -> None:

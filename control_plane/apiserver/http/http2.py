@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from control_plane.apiserver.http.carrier import Server
 from control_plane.apiserver.http.http2_stream import OF_A_CONNECTION, Http2Stream
 from control_plane.apiserver.http.messages import HEADER_LINES_LIMIT, READ_AHEAD, Pairs
-from control_plane.apiserver.http.outlet import PIECE, Outlet
+from control_plane.apiserver.http.outlet import LARGEST_PIECE, Outlet
 from control_plane.apiserver.http.request import Request
 from control_plane.rpc import frames, hpack
 
@@ -67,7 +67,7 @@ class Http2Connection(asyncio.Protocol):
         self.lost = False
         self.head_since = self.server.clock()
         self._transport = transport
-        self._outlet = Outlet(transport)
+        self._outlet = Outlet(transport, self.server)
         self._idle_since = self.head_since
         self._streams: dict[int, Http2Stream] = {}
         self._blocked: dict[int, Http2Stream] = {}
@@ -158,7 +158,7 @@ class Http2Connection(asyncio.Protocol):
     def write(self, data: bytes | memoryview) -> None:
         self._out.append(data)
         self._out_size += len(data)
-        if self._out_size >= PIECE:
+        if self._out_size >= LARGEST_PIECE:
             self._flush()
         elif len(self._out) == 1:
             asyncio.get_running_loop().call_soon(self._flush)

@@ -1,36 +1,44 @@
-"""What a connection writes, handed to TLS in small pieces and no faster than the socket takes them.
+"""What a connection writes, handed to TLS in pieces and no faster than the socket takes them.
 
 OpenSSL's buffer grows to the most that it was ever given at once, and stays so as long as the connection:
-a client that has listed once and watches ever after would cost the size of that list.
+a client that has listed once and watches ever after would cost the size of that list. Small pieces take more
+CPU, so that they are the smaller the more clients there are.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from typing import TYPE_CHECKING
 
 from control_plane.apiserver.http.messages import WRITE_HIGH_WATER
 
-#: Two records of TLS. With one, a list takes a quarter more CPU.
-PIECE = 1 << 15
+if TYPE_CHECKING:
+    from control_plane.apiserver.http.carrier import Server
+
+#: Bytes: a piece is one client's share of ``_FOR_ALL``, within these bounds.
+SMALLEST_PIECE = 1 << 15
+LARGEST_PIECE = 1 << 18
+_FOR_ALL = 1 << 24
 _LOW_WATER = WRITE_HIGH_WATER // 4
 
 
 class Outlet:
     """The protocol passes ``pause_writing`` on to ``stop``, and ``resume_writing`` to ``go_on``."""
 
-    __slots__ = ("_full", "_piece", "_size", "_transport", "_waiting", "stopped")
+    __slots__ = ("_full", "_server", "_size", "_transport", "_waiting", "stopped")
 
-    def __init__(self, transport: asyncio.Transport) -> None:
-        # A client within this process takes one piece in each turn of the loop.
-        self._piece = WRITE_HIGH_WATER if transport.get_extra_info("ssl_object") is None else PIECE
-        transport.set_write_buffer_limits(high=self._piece // 2)
+    def __init__(self, transport: asyncio.Transport, server: Server) -> None:
+        # A client within this process has no TLS, and takes what there is once in each turn of the loop.
+        has_tls = transport.get_extra_info("ssl_object") is not None
+        transport.set_write_buffer_limits(high=SMALLEST_PIECE // 2 if has_tls else WRITE_HIGH_WATER)
         self._transport = transport
+        self._server = server
         self._waiting: deque[bytes | memoryview] | None = None
         self._size = 0
+        self._full = False
         #: The socket takes no more.
         self.stopped = False
-        self._full = False
 
     @property
     def unsent(self) -> int:
@@ -39,7 +47,7 @@ class Outlet:
     def write(self, data: bytes) -> bool:
         """Takes all of it; True: so much waits that the writer should."""
         if self._waiting is None:
-            if len(data) <= self._piece and not self.stopped:
+            if not self.stopped and (len(data) <= SMALLEST_PIECE or len(data) <= self._piece_size()):
                 self._transport.write(data)
                 return False
             self._waiting = deque()
@@ -62,6 +70,10 @@ class Outlet:
             self._transport.write(b"".join(waiting))
         self._transport.close()
 
+    def _piece_size(self) -> int:
+        clients = len(self._server.connections) + len(self._server.endless)
+        return max(SMALLEST_PIECE, min(_FOR_ALL // (clients + 1), LARGEST_PIECE))
+
     def _pass_on(self) -> bool:
         while self._waiting and not self.stopped:
             self._transport.write(self._next_piece(self._waiting))
@@ -71,7 +83,7 @@ class Outlet:
         return self._full
 
     def _next_piece(self, waiting: deque[bytes | memoryview]) -> bytes | memoryview:
-        parts, room = [], self._piece
+        parts, room = [], self._piece_size()
         while waiting and room:
             part = waiting.popleft()
             if len(part) > room:
@@ -80,5 +92,5 @@ class Outlet:
                 part = whole[:room]
             parts.append(part)
             room -= len(part)
-        self._size -= self._piece - room
+            self._size -= len(part)
         return parts[0] if len(parts) == 1 else b"".join(parts)
