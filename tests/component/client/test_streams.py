@@ -19,8 +19,9 @@ from tests.component.apiserver.running_server import RunningServer
 def connections(server: RunningServer) -> int:
     """Established ones at the server's end."""
     port = f":{int(server.url.rsplit(':', 1)[1]):04X}"
-    lines = Path("/proc/net/tcp").read_text().splitlines()[1:]
-    return sum(line.split()[1].endswith(port) and line.split()[3] == "01" for line in lines)
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    # While others connect, the kernel may tell of one twice.
+    return len({row[2] for row in rows if row[1].endswith(port) and row[3] == "01"})
 
 
 async def begin(client: rest.Client, count: int) -> list[AsyncIterator[rest.WatchEvent]]:
@@ -118,7 +119,6 @@ class Balancer:
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         age = self._age
-        answers, requests = await asyncio.open_connection("127.0.0.1", self._port)
 
         async def carry(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
             with contextlib.closing(sink), contextlib.suppress(OSError):
@@ -126,7 +126,10 @@ class Balancer:
                     if age == self._age:
                         sink.write(data)
 
-        await asyncio.gather(carry(reader, requests), carry(answers, writer))
+        with contextlib.closing(writer):
+            answers, requests = await asyncio.open_connection("127.0.0.1", self._port)
+            with contextlib.closing(requests):
+                await asyncio.gather(carry(reader, requests), carry(answers, writer))
 
 
 async def test_a_connection_that_a_balancer_holds_for_a_dead_server_is_left(
@@ -135,6 +138,7 @@ async def test_a_connection_that_a_balancer_holds_for_a_dead_server_is_left(
     server = launched()
     balancer = Balancer(int(server.url.rsplit(":", 1)[1]))
     monkeypatch.setattr(rest, "WATCH_SILENCE", 0.2)
+    monkeypatch.setattr(rest, "_REQUEST_TIMEOUT", 2.0)
     monkeypatch.setattr(streams, "PING_TIMEOUT", 0.5)
     async with await asyncio.start_server(balancer.serve, "127.0.0.1", 0) as listener:
         address = f"https://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
@@ -144,7 +148,6 @@ async def test_a_connection_that_a_balancer_holds_for_a_dead_server_is_left(
             seen = asyncio.Event()
             maps.on_change(lambda _: seen.set())
             async with following(maps):
-                await anext(client.watch(NAMESPACES, resource_version="0"))
                 balancer.forget()
                 server.admin.post("/api/v1/namespaces/default/configmaps", {"metadata": {"name": "new"}})
                 await seen.wait()
