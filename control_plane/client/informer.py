@@ -303,11 +303,14 @@ def _is_newer(version: str, than: str) -> bool:
 
 class SharedInformerFactory:
     """Hands out one informer per resource and runs them all. Informers asked for while running start at
-    once.
+    once. ``made`` is told of each.
     """
 
-    def __init__(self, client: Client, clock: Clock | None = None) -> None:
+    def __init__(
+        self, client: Client, clock: Clock | None = None, made: Callable[[Informer], None] | None = None
+    ) -> None:
         self._client = client
+        self._made = made
         self._clock: Clock = clock or RealClock()
         self._informers: dict[tuple[GroupVersionResource, str, str, str], Informer] = {}
         self._group: asyncio.TaskGroup | None = None
@@ -336,6 +339,8 @@ class SharedInformerFactory:
                 clock=self._clock,
                 skip_routine=skip_routine,
             )
+            if self._made is not None:
+                self._made(found)
             if self._group is not None:
                 self._start(found)
         return found

@@ -1,15 +1,16 @@
-"""What every component tells of its work queues, its requests and its lease.
+"""What every component tells of its work queues, its requests, its informers and its lease.
 
-Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientgo/leaderelection).
+Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientgo).
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from prometheus_client import Counter, Gauge, Histogram
 
+from control_plane.client.informer import Informer
 from control_plane.component_base.clock import Clock
 
 REQUESTS: Final = Counter(
@@ -28,6 +29,11 @@ IS_LEADER: Final = Gauge(
     "Gauge of if the reporting system is master of the relevant lease, 0 indicates backup, 1 indicates "
     "master. 'name' is the string used to identify the lease.",
     ["name"],
+)
+_STORE_VERSION: Final = Gauge(
+    "informer_store_resource_version",
+    "The 15 least significant digits of the resource version of the store.",
+    ["name", "group", "version", "resource"],
 )
 
 _BUCKETS: Final = tuple(10.0**exponent for exponent in range(-8, 2))
@@ -63,6 +69,22 @@ def request(host: str, method: str, code: str, seconds: float | None) -> None:
     REQUESTS.labels(code, host, method).inc()
     if seconds is not None:
         REQUEST_SECONDS.labels(host, method).observe(seconds)
+
+
+def informers_of(component: str) -> Callable[[Informer], None]:
+    """For a factory's ``made``: how far each of its informers has come is told under this name."""
+
+    def made(informer: Informer) -> None:
+        what = informer.resource
+        gauge = _STORE_VERSION.labels(component, what.group, what.version, what.resource)
+        gauge.set_function(lambda: _digits(informer.resource_version))
+
+    return made
+
+
+def _digits(version: str) -> int:
+    """As many as a float holds."""
+    return int(version[-15:]) if version.isdecimal() else 0
 
 
 class QueueMetrics:

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from control_plane import GIT_VERSION
+from control_plane.client import metrics
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.component_base import app, leading, logs
@@ -51,7 +52,7 @@ async def run_controllers(
     """
     clock = clock or RealClock()
     shared = informers is not None
-    informers = informers or SharedInformerFactory(client, clock)
+    informers = informers or SharedInformerFactory(client, clock, metrics.informers_of(NAME))
     context = ControllerContext(client, informers, clock, options)
     clients: dict[str, Client] = {}
 

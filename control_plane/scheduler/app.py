@@ -7,6 +7,7 @@ import contextlib
 import logging
 from pathlib import Path
 
+from control_plane.client import metrics
 from control_plane.client.config import ConfigError
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
@@ -86,7 +87,7 @@ async def schedule(
 
     extenders = Extenders(settings.extenders)
     clock = clock or RealClock()
-    informers = SharedInformerFactory(client, clock)
+    informers = SharedInformerFactory(client, clock, metrics.informers_of(NAME))
     recorders = {name: EventRecorder(client, name) for name in list(settings.profiles)[1:]}
     scheduler = Scheduler(
         client,

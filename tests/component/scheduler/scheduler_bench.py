@@ -9,17 +9,18 @@ from pathlib import Path
 from typing import Any
 
 from tests.component.live_apiserver import RunningServer
+from tests.component.scheduler.patient_admin import PODS, PatientAdmin
 from tests.ports import free_port
 from tests.waiting import eventually
 
 _ROOT = Path(__file__).parents[3]
-PODS = "/api/v1/namespaces/default/pods"
 
 
 class Bench:
     def __init__(self, server: RunningServer, folder: Path) -> None:
         self.server, self.folder = server, folder
-        self.admin = server.admin
+        self._schedulers: dict[subprocess.Popen[bytes], int] = {}
+        self.admin = PatientAdmin(server, self._ports_of_schedulers)
         self.processes: list[subprocess.Popen[bytes]] = []
         self.ports: dict[str, int] = {}
         account = "/api/v1/namespaces/default/serviceaccounts"
@@ -34,7 +35,12 @@ class Bench:
             assert self.admin.post("/apis/scheduling.k8s.io/v1/priorityclasses", body).status in (201, 409)
 
     def start(self, *flags: str) -> subprocess.Popen[bytes]:
-        return self._start("scheduler", *flags)
+        process = self._start("scheduler", *flags)
+        self._schedulers[process] = self.ports["scheduler"]
+        return process
+
+    def _ports_of_schedulers(self) -> list[int]:
+        return [port for process, port in self._schedulers.items() if process.poll() is None]
 
     def start_controllers(self, *names: str) -> None:
         """Each with the rights that it has in a cluster."""

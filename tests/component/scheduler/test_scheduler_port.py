@@ -42,4 +42,9 @@ def test_configuration_and_figures_of_pods_are_for_those_who_may_read_them(bench
 
     text = eventually(figures)
     assert 'pod="p"' in text and 'resource="cpu",scheduler="default-scheduler",unit="cores"} 0.25' in text
+    nodes = 'informer_store_resource_version{group="",name="kube-scheduler",resource="nodes",version="v1"}'
+    (line,) = (line for line in str(ask(bench, "/metrics", *admin)).splitlines() if line.startswith(nodes))
+    assert float(line.split()[-1]) >= int(
+        bench.admin.get("/api/v1/nodes/n1").json["metadata"]["resourceVersion"]
+    )
     assert "[+]leaderElection ok" in str(ask(bench, "/healthz?verbose"))

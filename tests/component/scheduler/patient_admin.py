@@ -1,0 +1,58 @@
+"""An administrator who makes a pod only when the scheduler has seen all else that he wrote.
+
+Each kind comes over a watch of its own, so that a pod may overtake the nodes that were made for it.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+import urllib.request
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from tests.component.apiserver.running_server import Answer, RunningServer
+from tests.waiting import eventually
+
+PODS = "/api/v1/namespaces/default/pods"
+_SEEN = re.compile(r'^informer_store_resource_version\{.*resource="(\w+)".*\} (\S+)$', re.MULTILINE)
+
+
+class PatientAdmin:
+    """``ports`` tells those of the schedulers that live."""
+
+    def __init__(self, server: RunningServer, ports: Callable[[], list[int]]) -> None:
+        self._admin, self._ports = server.admin, ports
+        self.get, self.request = self._admin.get, self._admin.request
+        #: By resource, the version of the last write.
+        self._written: dict[str, int] = {}
+        self._tls = ssl._create_unverified_context()
+        self._tls.load_cert_chain(*server.authority.issue("bench", ("system:masters",)))
+
+    def post(self, path: str, body: Any) -> Answer:
+        if path == PODS and self._written and (ports := self._ports()):
+            eventually(
+                lambda: any(self._covers(self._seen(port)) for port in ports),
+                f"the scheduler has seen {self._written}",
+                passing=(OSError,),
+            )
+            self._written.clear()
+        return self._noted(path, self._admin.post(path, body))
+
+    def merge_patch(self, path: str, body: Any) -> Answer:
+        return self._noted(path, self._admin.merge_patch(path, body))
+
+    def _noted(self, path: str, answer: Answer) -> Answer:
+        resource = re.sub(r"^/(api|apis/[^/]+)/[^/]+/(namespaces/[^/]+/)?", "", path).partition("/")[0]
+        if answer.status < 300 and resource != "pods":
+            self._written[resource] = int(answer.json["metadata"]["resourceVersion"])
+        return answer
+
+    def _seen(self, port: int) -> dict[str, float]:
+        address = f"https://127.0.0.1:{port}/metrics"
+        with urllib.request.urlopen(address, timeout=60, context=self._tls) as answer:
+            return {resource: float(version) for resource, version in _SEEN.findall(answer.read().decode())}
+
+    def _covers(self, seen: Mapping[str, float]) -> bool:
+        """One that stands by follows nothing, and none follows every kind."""
+        return bool(seen) and all(seen.get(name, last) >= last for name, last in self._written.items())
