@@ -14,6 +14,7 @@ from tests.ports import free_port
 from tests.waiting import eventually
 
 _ROOT = Path(__file__).parents[3]
+_EVENTS = "/api/v1/namespaces/default/events"
 
 
 class Bench:
@@ -23,6 +24,7 @@ class Bench:
         self.admin = PatientAdmin(server, self._ports_of_schedulers)
         self.processes: list[subprocess.Popen[bytes]] = []
         self.ports: dict[str, int] = {}
+        self._emptied_at = 0
         account = "/api/v1/namespaces/default/serviceaccounts"
         assert self.admin.post(account, {"metadata": {"name": "default"}}).status in (201, 409)
         for name, value, policy in (
@@ -80,7 +82,13 @@ class Bench:
         self.admin.request("DELETE", f"{PODS}?gracePeriodSeconds=0")
         eventually(lambda: not self.admin.get(PODS).json["items"])
         self.admin.request("DELETE", "/api/v1/nodes")
-        self.admin.request("DELETE", "/api/v1/namespaces/default/events")
+        self.admin.request("DELETE", _EVENTS)
+        self._emptied_at = int(self.admin.get(PODS).json["metadata"]["resourceVersion"])
+
+    def events(self) -> list[Any]:
+        """Of this test's objects: those of the last test's may be written after it has ended."""
+        found = self.admin.get(_EVENTS).json["items"]
+        return [one for one in found if int(one["involvedObject"]["resourceVersion"]) > self._emptied_at]
 
     def node(self, name: str, *, taints: Any = None, labels: Any = None, **allocatable: str) -> None:
         resources = {"cpu": "4", "memory": "8Gi", "pods": "110", **allocatable}

@@ -24,7 +24,7 @@ def test_a_pod_is_bound_with_condition_and_event(bench: Bench) -> None:
     bench.pod("p")
     assert bench.where("p") == "n1"
     eventually(lambda: bench.condition("p")["status"] == "True")
-    events = eventually(lambda: bench.admin.get("/api/v1/namespaces/default/events").json["items"])
+    events = eventually(bench.events)
     assert [(item["reason"], item["message"]) for item in events] == [
         ("Scheduled", "Successfully assigned default/p to n1")
     ]
@@ -36,13 +36,13 @@ def test_a_pod_that_fits_nowhere_tells_why_for_every_node(bench: Bench) -> None:
     bench.node("tainted", taints=[{"key": "k", "value": "v", "effect": "NoSchedule"}])
     bench.node("other", labels={"pool": "other"})
     bench.server.kubectl("cordon", "other")
+    bench.admin.merge_patch("/api/v1/nodes/other", {})  # so that the pod waits for kubectl's change too
     bench.pod("p", cpu="3")
     assert bench.message("p") == (
         "0/3 nodes are available: 1 Insufficient cpu, 1 node(s) had untolerated taint(s), "
         f"1 node(s) were unschedulable. preemption: 0/3 nodes are available: 3 {NOT_HELPFUL}."
     )
-    shown = eventually(lambda: bench.server.kubectl("events", "--for", "pod/p"))
-    assert "FailedScheduling" in shown
+    eventually(lambda: "FailedScheduling" in bench.server.kubectl("events", "--for", "pod/p"))
 
 
 @pytest.mark.parametrize(
@@ -205,8 +205,7 @@ def test_a_pod_of_higher_priority_takes_the_place_of_a_lower_one(bench: Bench) -
         item["metadata"]["name"]: item["spec"]["nodeName"] for item in bench.admin.get(PODS).json["items"]
     }
     assert len(left) == 2 and left["high"] == node
-    reasons = {item["reason"] for item in bench.admin.get("/api/v1/namespaces/default/events").json["items"]}
-    assert "Preempted" in reasons
+    eventually(lambda: "Preempted" in {item["reason"] for item in bench.events()})
 
 
 def test_pods_of_other_schedulers_are_left_alone_but_counted(bench: Bench) -> None:
@@ -302,8 +301,7 @@ profiles:
     assert bench.where("apart") in ("n1", "n3")
 
     def speakers() -> dict[str, str]:
-        events = bench.admin.get("/api/v1/namespaces/default/events").json["items"]
-        return {item["involvedObject"]["name"]: item["source"]["component"] for item in events}
+        return {item["involvedObject"]["name"]: item["source"]["component"] for item in bench.events()}
 
-    eventually(lambda: len(speakers()) == 3)
+    eventually(lambda: len(speakers()) >= 3)
     assert speakers() == {"first": "default-scheduler", "close": "packed", "apart": "default-scheduler"}
