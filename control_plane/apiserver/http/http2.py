@@ -9,13 +9,13 @@ Source: RFC 9113; limits as k8s.io/apiserver/pkg/server/secure_serving.go and ne
 from __future__ import annotations
 
 import asyncio
-import re
 import struct
 from typing import TYPE_CHECKING
 
 from control_plane.apiserver.http.carrier import Server
-from control_plane.apiserver.http.http2_stream import OF_A_CONNECTION, Http2Stream
-from control_plane.apiserver.http.messages import HEADER_LINES_LIMIT, READ_AHEAD, Pairs
+from control_plane.apiserver.http.http2_head import read_fields, read_head
+from control_plane.apiserver.http.http2_stream import Http2Stream
+from control_plane.apiserver.http.messages import READ_AHEAD, Pairs
 from control_plane.apiserver.http.outlet import LARGEST_PIECE, Outlet
 from control_plane.apiserver.http.request import Request
 from control_plane.rpc import frames, hpack
@@ -30,10 +30,6 @@ HEAD_LIMIT = 1 << 18
 RUNNING_FACTOR = 4
 #: Answers to a client's frames (PING, SETTINGS, streams refused) while it reads nothing.
 UNREAD_LIMIT = 1000
-_PSEUDO = {":method", ":scheme", ":authority", ":path"}
-_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9a-z]+")
-_VALUE = re.compile(r"[^\0\r\n]*")
-_TARGET = re.compile(r"/[!-~\x80-\xff]*")
 _STREAM = (1 << 31) - 1
 
 
@@ -461,44 +457,3 @@ class Http2Connection(asyncio.Protocol):
         self.write(frames.frame(frames.SETTINGS, frames.ACK, 0))
         if self._blocked:
             self._pump()
-
-
-def read_head(headers: hpack.Headers) -> tuple[str, str, str | None, hpack.Headers] | None:
-    """Method, target, authority and the other headers; None: it is malformed (RFC 9113, 8.3.1)."""
-    regular = 0
-    while regular < len(headers) and headers[regular][0].startswith(":"):
-        regular += 1
-    pseudo = dict(headers[:regular])
-    method, target, authority = pseudo.get(":method", ""), pseudo.get(":path", ""), pseudo.get(":authority")
-    if (
-        len(pseudo) != regular
-        or len(headers) > HEADER_LINES_LIMIT
-        or not pseudo.keys() <= _PSEUDO
-        or ":scheme" not in pseudo
-        or not method.isalpha()
-        or not _TARGET.fullmatch(target)
-        or not _VALUE.fullmatch(authority or "")
-    ):
-        return None
-    return method, target, authority, headers[regular:]
-
-
-def read_fields(headers: hpack.Headers) -> tuple[dict[str, str], dict[str, list[str]]] | None:
-    """By name, and those that came more than once; None: one is malformed (RFC 9113, 8.2.1 and 8.2.2)."""
-    fields: dict[str, str] = {}
-    repeated: dict[str, list[str]] = {}
-    for name, value in headers:
-        if (
-            not _NAME.fullmatch(name)
-            or not _VALUE.fullmatch(value)
-            or name in OF_A_CONNECTION
-            or (name == "te" and value != "trailers")
-        ):
-            return None
-        value = value.strip(" \t")
-        if name in fields:
-            repeated.setdefault(name, [fields[name]]).append(value)
-            fields[name] += ("; " if name == "cookie" else ", ") + value
-        else:
-            fields[name] = value
-    return fields, repeated

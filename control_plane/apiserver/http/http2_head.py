@@ -1,0 +1,55 @@
+"""The head of a request of HTTP/2: what it says, and whether it is well formed."""
+
+from __future__ import annotations
+
+import re
+
+from control_plane.apiserver.http.http2_stream import OF_A_CONNECTION
+from control_plane.apiserver.http.messages import HEADER_LINES_LIMIT
+from control_plane.rpc import hpack
+
+_PSEUDO = {":method", ":scheme", ":authority", ":path"}
+_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9a-z]+")
+_VALUE = re.compile(r"[^\0\r\n]*")
+_TARGET = re.compile(r"/[!-~\x80-\xff]*")
+
+
+def read_head(headers: hpack.Headers) -> tuple[str, str, str | None, hpack.Headers] | None:
+    """Method, target, authority and the other headers; None: it is malformed (RFC 9113, 8.3.1)."""
+    regular = 0
+    while regular < len(headers) and headers[regular][0].startswith(":"):
+        regular += 1
+    pseudo = dict(headers[:regular])
+    method, target, authority = pseudo.get(":method", ""), pseudo.get(":path", ""), pseudo.get(":authority")
+    if (
+        len(pseudo) != regular
+        or len(headers) > HEADER_LINES_LIMIT
+        or not pseudo.keys() <= _PSEUDO
+        or ":scheme" not in pseudo
+        or not method.isalpha()
+        or not _TARGET.fullmatch(target)
+        or not _VALUE.fullmatch(authority or "")
+    ):
+        return None
+    return method, target, authority, headers[regular:]
+
+
+def read_fields(headers: hpack.Headers) -> tuple[dict[str, str], dict[str, list[str]]] | None:
+    """By name, and those that came more than once; None: one is malformed (RFC 9113, 8.2.1 and 8.2.2)."""
+    fields: dict[str, str] = {}
+    repeated: dict[str, list[str]] = {}
+    for name, value in headers:
+        if (
+            not _NAME.fullmatch(name)
+            or not _VALUE.fullmatch(value)
+            or name in OF_A_CONNECTION
+            or (name == "te" and value != "trailers")
+        ):
+            return None
+        value = value.strip(" \t")
+        if name in fields:
+            repeated.setdefault(name, [fields[name]]).append(value)
+            fields[name] += ("; " if name == "cookie" else ", ") + value
+        else:
+            fields[name] = value
+    return fields, repeated
