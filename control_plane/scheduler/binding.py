@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.client.rest import Unavailable
@@ -205,9 +205,11 @@ class Binder:
         except (StatusError, Unavailable) as failure:
             log.warning("pod %s/%s: %s", info.namespace, info.name, failure)
 
-    async def reject(self, item: Queued, decision: Decision, moves: int) -> None:
+    async def reject(
+        self, item: Queued, decision: Decision, moves: int, evicted: Awaitable[bool] | None = None
+    ) -> None:
         """A pod that goes nowhere: its victims are told to go, people are told why, and it waits for a change
-        (or, after an error, for its next try)."""
+        (or, after an error, for its next try). ``evicted``: whether all its gang's victims were told."""
         info = item.info
         plugins = decision.result.plugins if decision.result is not None else _AFTER_NODE_ADDED
         if decision.reason == SCHEDULER_ERROR:
@@ -220,6 +222,8 @@ class Binder:
                 await self._devices.make_room(info, self.table, args)
             if decision.preempted is not None:
                 await self._preempt(info, decision.preempted)
+            if evicted is not None and not await evicted:
+                plugins = frozenset()
         except (StatusError, Unavailable) as error:
             log.warning("pod %s/%s: victims were not told to go: %s", info.namespace, info.name, error)
             plugins = frozenset()

@@ -83,8 +83,8 @@ class GangPlacer:
             chosen = await self._make_room(gang, items)
         ALGORITHM.observe(time.perf_counter() - first.tried)
         group.create_task(self._tell_group(self._gangs.get(gang.key), decisions, enough))
-        if chosen:
-            group.create_task(self._evict_for(first.info, chosen))
+        # Its pods wait for that: tried before, they would not know that their room is being made.
+        evicted = group.create_task(self._evict_for(first.info, chosen)) if chosen else None
         for item, decision in zip(items, decisions, strict=True):
             if self._binder.queue.get(item.info.uid) is not item:
                 if enough and decision.node:
@@ -96,7 +96,7 @@ class GangPlacer:
                 continue
             if decision.node:
                 decision = Decision("", TOO_FEW, _for_any_change(decision))
-            group.create_task(self._binder.reject(item, decision, moves))
+            group.create_task(self._binder.reject(item, decision, moves, evicted))
 
     async def _make_room(self, gang: Gang, items: Sequence[Queued]) -> tuple[PodInfo, ...]:
         """Who has to go for a gang; its pods are expected where they would fit then."""
@@ -147,12 +147,16 @@ class GangPlacer:
         except (StatusError, Unavailable) as error:
             log.warning("PodGroup %s: %s", key_of(group), error)
 
-    async def _evict_for(self, info: PodInfo, chosen: Sequence[PodInfo]) -> None:
+    async def _evict_for(self, info: PodInfo, chosen: Sequence[PodInfo]) -> bool:
+        """Whether all were told to go."""
+        told = True
         for victim in chosen:
             try:
                 await self._binder.writer.evict(victim, info, self._binder.table.where(victim.uid))
             except (StatusError, Unavailable) as error:
                 log.warning("pod %s/%s was not told to go: %s", victim.namespace, victim.name, error)
+                told = False
+        return told
 
 
 def _for_any_change(decision: Decision) -> FilterResult:

@@ -15,6 +15,7 @@ from tests.component.scheduler.scheduler_bench import PODS, Bench
 from tests.waiting import eventually
 
 GROUPS = "/apis/scheduling.k8s.io/v1beta1/namespaces/default/podgroups"
+ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 GATE = "GenericWorkload=true"
 
 
@@ -85,3 +86,30 @@ def test_a_group_is_evicted_as_it_says(bench: Bench, mode: str, by_group: bool, 
     bench.pod("high", cpu="1", priorityClassName="high", **(member("strong") if by_group else {}))
     assert bench.where("high") == "n1"
     assert len(bench.admin.get(PODS).json["items"]) == 1 + left
+
+
+@pytest.mark.parametrize("by_group", [True, False])
+def test_victims_that_could_not_be_deleted_are_tried_again(bench: Bench, by_group: bool) -> None:
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["pods"]}
+    refusal = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]}
+    binding = {"policyName": "stay", "validationActions": ["Deny"]}
+    bench.node("n1", cpu="1")
+    bench.pod("low", cpu="1", priorityClassName="low")
+    assert bench.where("low") == "n1"
+    made = {
+        f"{ADMISSION}/validatingadmissionpolicies": refusal,
+        f"{ADMISSION}/validatingadmissionpolicybindings": binding,
+    }
+    try:
+        for path, spec in made.items():
+            assert bench.admin.post(path, {"metadata": {"name": "stay"}, "spec": spec}).status == 201
+        eventually(lambda: bench.admin.request("DELETE", f"{PODS}/low?dryRun=All").status == 422)
+        if by_group:
+            group(bench, "strong", 1, priorityClassName="high")
+        before = bench.log.count("not told to go")
+        bench.pod("high", cpu="1", priorityClassName="high", **(member("strong") if by_group else {}))
+        eventually(lambda: bench.log.count("not told to go") > before + 1)
+    finally:
+        for path in made:
+            bench.admin.request("DELETE", f"{path}/stay")
+    assert bench.where("high") == "n1"
