@@ -221,7 +221,7 @@ class Http2Connection(asyncio.Protocol):
                 if not stream.pending:
                     self._blocked.pop(number, None)
                     if last and stream.current is None:
-                        self._over(stream)
+                        self.over(stream)
             if not moved:
                 return
 
@@ -230,11 +230,11 @@ class Http2Connection(asyncio.Protocol):
         if not stream.ending:
             self.reset(stream, frames.INTERNAL_ERROR)
         elif not stream.pending:
-            self._over(stream)
+            self.over(stream)
         if not request.keep_alive and not self._leaving:
             self.close()
 
-    def _over(self, stream: Http2Stream) -> None:
+    def over(self, stream: Http2Stream) -> None:
         """All of the answer has gone out. What is left of the body is not wanted (RFC 9113, 8.1)."""
         if stream.complete:
             self._forget(stream)

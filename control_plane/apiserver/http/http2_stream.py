@@ -219,6 +219,8 @@ class Http2Stream:
         self._be_swept()
         if not self.ending:
             self.abort()
+        elif not self.pending and not self.lost:
+            self._connection.over(self)
 
     def abort(self) -> None:
         if not self.lost:

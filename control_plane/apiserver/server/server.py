@@ -171,12 +171,12 @@ class HttpServer:
         for connection in list(self.connections):
             if connection.current is None:
                 connection.close()
+        await asyncio.sleep(0)  # what has just come begins, and tells whether it is a stream
         if watch_grace > 0:
             await self._until(lambda: not self._running(), deadline)
-            await self._end_streams(watch_grace)
+        await self._end_streams(watch_grace)
+        if watch_grace > 0:
             deadline = max(deadline, self.clock() + LAST_GRACE)
-        else:
-            await self._end_streams(0.0)
         await self._until(lambda: not self.connections, deadline)
         for connection in list(self.connections):
             connection.abort()
@@ -193,6 +193,7 @@ class HttpServer:
             await asyncio.sleep(0.02)
 
     async def _end_streams(self, period: float) -> None:
+        """A client that does not take the end of its stream loses nothing by it: it asks again elsewhere."""
         streams = [
             connection
             for connection in (*self.connections, *self.endless)
@@ -205,6 +206,11 @@ class HttpServer:
                 connection.task.cancel()
             if period:
                 await asyncio.sleep(period / len(streams))
+        left = self.connections, self.endless
+        await self._until(lambda: all(some.isdisjoint(streams) for some in left), self.clock() + LAST_GRACE)
+        for connection in self.connections.intersection(streams):
+            if connection.unsent:
+                connection.abort()
 
     async def _send_away(self, request: http.Request) -> http.Response | None:
         if request.path.startswith(_ALWAYS_ANSWERED):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from collections.abc import AsyncIterator
 from typing import Any, cast
@@ -263,6 +264,39 @@ async def test_a_connection_leaves_when_its_streams_have_ended() -> None:
         await asyncio.sleep(0)
     assert client.transport.written.endswith(frames.frame(frames.DATA, frames.END_STREAM, number, b"ok"))
     assert client.transport.closed
+
+
+@pytest.mark.parametrize(
+    ("has_begun", "last_words", "last_frame"),
+    [
+        pytest.param(True, 1, frames.frame(frames.DATA, frames.END_STREAM, 1), id="gone"),
+        pytest.param(False, 1, frames.frame(frames.DATA, frames.END_STREAM, 1), id="just-come"),
+        pytest.param(True, 100_000, frames.U32.pack(frames.INTERNAL_ERROR), id="not-reading"),
+    ],
+)
+async def test_a_server_that_goes_down_does_not_wait_for_a_silent_watcher(
+    has_begun: bool, last_words: int, last_frame: bytes
+) -> None:
+    async def watch(request: http.Request) -> None:
+        answer = request.start(200, "text/plain")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            answer.put([bytes(last_words)])
+            answer.end()
+
+    client = Client(watch)
+    client.transport.close = lambda: client.ours.connection_lost(None)
+    client.server.clock = itertools.count().__next__
+    client.ask()
+    if has_begun:
+        await client.settle()
+    else:
+        client.ours.data_received(client.theirs.data_to_send())
+    grace = client.server.clock() + 60
+    await client.server.shutdown(60)
+    assert client.server.clock() < grace
+    assert client.transport.written.endswith(last_frame)
 
 
 async def test_more_streams_than_agreed_are_refused() -> None:
