@@ -1,8 +1,8 @@
 """One cluster of six machines for most end-to-end tests, brought up and removed by the real command line.
 
 Modules with a cluster of their own run beside it, in another process (`pytest -n 2 --dist loadgroup
---no-loadscope-reorder`); whoever is done first takes the next of them. So the order of modules is part of the
-design: the shared cluster's begin, where what breaks machines comes last; short ones end the run.
+--no-loadscope-reorder`). The order of modules is part of the design: on the shared cluster, what breaks
+machines comes last; short ones end the run, taken by whoever is done first.
 """
 
 from __future__ import annotations
@@ -44,12 +44,10 @@ _SHARED_ORDER = (
 # With clusters of their own. The upgrade begins when the shared one is up, as the older release does not come
 # up on a busy computer, and is over when keys are replaced: both have users all the time, so that together
 # they would not only take twice as long, but also cost twice as much. Beside the keys are those that wait.
+# They are one group: a process is given its next group two tests before its end, however long those take.
+_BESIDE = ("test_single_machine", "test_upgrade", "test_watch", "test_own_machines", "test_membership")
 _OWN_ORDER = (
-    "test_single_machine",
-    "test_upgrade",
-    "test_watch",
-    "test_own_machines",
-    "test_membership",
+    *_BESIDE,
     "test_cloud",
     "test_backup",
     "test_tuned_machines",
@@ -62,7 +60,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     own = [item for item in items if item.path.parent == _HERE]
     for item in own:
         item.add_marker(pytest.mark.e2e)
-        item.add_marker(pytest.mark.xdist_group("shared" if _shares(item) else item.path.stem))
+        item.add_marker(pytest.mark.xdist_group(_group(item)))
     own.sort(key=_place)
     others = [item for item in items if item.path.parent != _HERE]
     items[:] = others + own
@@ -76,6 +74,12 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
     finally:
         if nextitem is None or nextitem.path.parent != _HERE or not _shares(nextitem):
             _removal.close()
+
+
+def _group(item: pytest.Item) -> str:
+    if _shares(item):
+        return "shared"
+    return "beside" if item.path.stem in _BESIDE else item.path.stem
 
 
 def _place(item: pytest.Item) -> tuple[int, int]:
