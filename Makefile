@@ -6,6 +6,8 @@
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 # Tests at a time; most wait for servers now and then.
 JOBS ?= 3
+# Processes for unit tests; 0: pytest's own.
+UNIT_JOBS ?= auto
 # Which end-to-end tests, as an expression of markers; empty: all.
 E2E ?=
 VENV := .venv
@@ -86,9 +88,10 @@ format: $(STAMP)  ## rewrites the code in the house style
 	$(BIN)/ruff format .
 
 test-unit: $(STAMP)
-	$(BIN)/pytest -q -n auto --maxprocesses=$(JOBS) tests/unit
+	$(BIN)/pytest -q -n $(UNIT_JOBS) --maxprocesses=$(JOBS) tests/unit
 
-test-component: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/kubectl-1.27 .cache/bin/kubectl-1.37 .cache/bin/client-go-checks .cache/bin/pulumi
+COMPONENT_NEEDS := $(APT_STAMP) $(addprefix .cache/bin/,kubectl kubectl-1.27 kubectl-1.37 client-go-checks pulumi)
+test-component: $(STAMP) $(COMPONENT_NEEDS)
 	$(BIN)/pytest -q --durations=20 -n $(JOBS) --dist loadgroup tests/component tests/integration
 
 test-roles: $(STAMP) $(APT_STAMP)
@@ -126,11 +129,12 @@ test-flannel: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## a cluster with flanne
 test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; costs money
 	CLOUD=$(CLOUD) $(BIN)/pytest -q tests/cloud
 
-# Two parts at a time, as most wait now and then; but clusters have the computer for themselves. With the tests marked
-# `long`, two slow cores come close to the 90 minutes that a run may take: `make test-e2e` has them.
+# Component tests wait now and then, so that the others follow one another beside them; but clusters have the computer
+# for themselves. With the tests marked `long`, two slow cores come close to the 90 minutes that a run may take:
+# `make test-e2e` has them.
 test:  ## lint, unit, component, role and end-to-end tests but the longest, against the real things
-	@$(MAKE) --no-print-directory --jobs=2 lint-ansible lint-quick test-unit
-	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles
+	@$(MAKE) --no-print-directory --jobs=2 lint-quick $(COMPONENT_NEEDS)
+	@$(MAKE) --no-print-directory --jobs=2 test-component test-roles test-unit lint-ansible UNIT_JOBS=0
 	@$(MAKE) --no-print-directory test-e2e E2E='not long'
 
 clean:  ## what `make` made here, but not the cluster: see `make down`
