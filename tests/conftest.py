@@ -25,6 +25,9 @@ settings.load_profile("seeded")
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# kubectl, helm and Pulumi's engine start thousands of times, and a quarter of a start would be collecting.
+os.environ.setdefault("GOGC", "400")
+
 # As the services have it.
 gc.set_threshold(20_000, 20, 100)
 

@@ -108,6 +108,7 @@ def _clean_up() -> None:
         elif isinstance(one, asyncio.BaseEventLoop) and not one.is_running():
             one.close()
     gc.collect()
+    gc.freeze()  # the clouds' libraries: millions of objects that would be looked at after every test
 
 
 def kill_engine(process: int) -> None:
