@@ -49,8 +49,12 @@ _RUNTIME = "sigs.k8s.io/controller-runtime/pkg"
         ),
         pytest.param(
             ["github.com/fluxcd/pkg/ssa/..."],
-            # Objects of a version that was removed from their definition can still be applied here.
-            ["MigrateAPIVersion"],
+            [
+                # Objects of a version that was removed from their definition can still be applied here.
+                "MigrateAPIVersion",
+                # Its last poll falls on its deadline: the client fails half of the time, without asking.
+                "TestWaitForSet_JobWithTTL/NotFound_Job_without_TTL",
+            ],
             [],
             id="flux",
         ),
