@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane import tls_chain
+from control_plane import tls_chain, tls_trust
 
 
 class ConfigError(Exception):
@@ -47,7 +47,7 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
         if self.server.startswith("http://"):
             return None
         try:
-            context = ssl.create_default_context(
+            context = tls_trust.context(
                 cafile=self.ca_file or None, cadata=self.ca.decode() if self.ca and not self.ca_file else None
             )
             if self.insecure:

@@ -10,7 +10,6 @@ import base64
 import hashlib
 import http.client
 import sqlite3
-import ssl
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -18,6 +17,8 @@ from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
+
+from control_plane import tls_trust
 
 _GATEWAYS: Final = ("v3", "v3beta")
 """The second one is of etcd 3.3."""
@@ -77,7 +78,7 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 def _save_etcd(server: str, etcd: Etcd, target: Path) -> None:
-    context = ssl.create_default_context(cafile=etcd.cafile)
+    context = tls_trust.context(cafile=etcd.cafile)
     context.load_cert_chain(etcd.certfile, etcd.keyfile)
     place = urlsplit(server).netloc
     for gateway in _GATEWAYS:

@@ -21,6 +21,7 @@ from xml.etree import ElementTree
 
 import msgspec
 
+from control_plane import tls_trust
 from control_plane.s3 import signature
 
 PART: Final = 32 << 20
@@ -186,7 +187,7 @@ class Bucket:
     def _connection(self) -> http.client.HTTPConnection:
         if self._scheme == "http":
             return http.client.HTTPConnection(self._host, timeout=_TIMEOUT)
-        context = ssl.create_default_context(cadata=self._place.ca or None)
+        context = tls_trust.context(cadata=self._place.ca or None)
         return http.client.HTTPSConnection(self._host, timeout=_TIMEOUT, context=context)
 
     def _refused(self, answer: http.client.HTTPResponse) -> StoreError:

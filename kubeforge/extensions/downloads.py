@@ -13,6 +13,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+from control_plane import tls_trust
 from kubeforge import errors
 from kubeforge.bundle import cache
 from kubeforge.config import addons
@@ -49,7 +50,7 @@ def fetch(wanted: addons.Download, root: Path | None = None) -> bytes:
 
 
 def _ask(url: str) -> bytes:
-    opener = urllib.request.build_opener(_OnlyTls)
+    opener = urllib.request.build_opener(_OnlyTls, urllib.request.HTTPSHandler(context=tls_trust.context()))
     request = urllib.request.Request(url, headers={"User-Agent": "kubeforge"})
     try:
         with opener.open(request, timeout=_SECONDS) as answer:

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from control_plane import tls_trust
 from control_plane.api import validation_names
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
@@ -164,7 +165,7 @@ def _issuer(issuer: Issuer, at: str, disallowed: Sequence[str]) -> Iterator[str]
     yield from _audiences(issuer, at)
     if issuer.certificate_authority:
         try:
-            ssl.create_default_context(cadata=issuer.certificate_authority)
+            tls_trust.context(cadata=issuer.certificate_authority)
         except ssl.SSLError:
             yield (
                 f'{at}.certificateAuthority: Invalid value: "<omitted>": data does not contain any valid RSA '

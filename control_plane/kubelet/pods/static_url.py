@@ -13,11 +13,11 @@ import base64
 import contextlib
 import logging
 import re
-import ssl
 from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
+from control_plane import tls_trust
 from control_plane.api import meta
 from control_plane.component_base.clock import Clock
 from control_plane.http11 import client
@@ -52,7 +52,7 @@ class Url:
         self._node_name = node_name
         self._check_seconds = check_seconds
         self._clock = clock
-        self._tls = ssl.create_default_context()
+        self._tls = tls_trust.context()
         self._data: bytes | None = None
         self.has_synced = False
 

@@ -9,6 +9,7 @@ import ssl
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from control_plane import tls_trust
 from control_plane.http11.client import Pool
 from control_plane.log_shipper.stores import interface
 
@@ -75,4 +76,4 @@ def shown(answer: bytes | bytearray) -> str:
 
 def context(ca: str) -> ssl.SSLContext:
     """For a server of the authority ``ca`` (PEM), or of one that the system trusts."""
-    return ssl.create_default_context(cadata=ca or None)
+    return tls_trust.context(cadata=ca or None)

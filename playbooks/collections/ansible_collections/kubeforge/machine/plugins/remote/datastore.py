@@ -140,7 +140,8 @@ def change_etcd(changes: dict[str, bytes | None]) -> None:
 
 def transact(operations: list[dict[str, Any]]) -> None:
     """Do them all at once; members that have just started are waited for."""
-    context = ssl.create_default_context(cafile=f"{PKI}/ca.crt")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default of Python 3.13 refuses many authorities
+    context.load_verify_locations(f"{PKI}/ca.crt")
     context.load_cert_chain(f"{PKI}/healthcheck-client.crt", f"{PKI}/healthcheck-client.key")
     content = json.dumps({"success": operations})
     deadline = time.monotonic() + QUORUM_SECONDS
