@@ -76,6 +76,8 @@ def test_an_authority_that_was_there_before_is_the_clusters(single: Cluster) -> 
 def test_an_add_on_of_the_list_is_there_and_healthy(single: Cluster) -> None:
     assert single.get("deployment", "shop", namespace="shop")["status"]["availableReplicas"] == 1
     assert re.search(r"^shop +manifests +shop +healthy *$", single.kubeforge("status").stdout, re.MULTILINE)
+    # After this, newer systemd says of every unit that its file has changed.
+    single.on("node1", "systemctl", "enable", "--no-reload", "kubelet")
     assert "Nothing to do" in single.kubeforge("plan", seconds=120).stdout
 
 

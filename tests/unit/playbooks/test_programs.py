@@ -107,6 +107,17 @@ def test_systemd_reads_its_files_again_only_when_it_must(
     assert unit.outdated(OFF | found, drop_ins) is outdated
 
 
+def test_a_unit_has_changed_only_by_its_own_files_when_systemd_says_so_of_all(tmp_path: Path) -> None:
+    file = tmp_path / "etcd.service"
+    file.write_text("")
+    os.utime(file, (file.stat().st_mtime - 100,) * 2)
+    found = {"FragmentPath": str(file), "InactiveExitTimestampMonotonic": started(file, 5)}
+    assert not unit.files_differ(found, [])
+    assert unit.files_differ(found, ["/new.conf"])
+    assert unit.files_differ(found | {"DropInPaths": str(tmp_path / "removed.conf")}, [])
+    assert unit.files_differ(found | {"InactiveExitTimestampMonotonic": started(file, -5)}, [])
+
+
 def test_a_packages_unit_that_ours_took_the_place_of_is_read_again(tmp_path: Path) -> None:
     own = tmp_path / "etcd.service"
     packaged = {"FragmentPath": "/usr/lib/systemd/system/etcd.service"}

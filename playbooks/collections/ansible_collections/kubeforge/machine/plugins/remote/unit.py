@@ -46,13 +46,40 @@ def plan(state: str, found: dict[str, str], renew: str) -> list[str]:
     return [*([] if enabled else ["enable"]), *start]
 
 
+def unit_files(found: dict[str, str]) -> list[str]:
+    """Return the files that systemd has read for the unit."""
+    return [path for path in (found.get("FragmentPath", ""), *found.get("DropInPaths", "").split()) if path]
+
+
+def own_drop_ins(name: str) -> list[str]:
+    """Return the unit's drop-ins that are on the disk."""
+    return glob.glob(f"/etc/systemd/system/{name}.service.d/*.conf")
+
+
+def files_differ(found: dict[str, str], drop_ins: list[str]) -> bool:
+    """Tell whether a file of the unit has come, gone or changed since its start."""
+    known = unit_files(found)
+    return (
+        not set(drop_ins) <= set(known)
+        or not all(map(os.path.exists, known))
+        or newest(known) > systemd.happened_at(found, "InactiveExit")
+    )
+
+
+def for_itself(name: str, found: dict[str, str]) -> dict[str, str]:
+    """Return the properties with a `NeedDaemonReload` that speaks of this unit alone.
+
+    Newer systemd says yes of all units, also of those without a file, after anybody's `enable --no-reload`.
+    """
+    if found.get("NeedDaemonReload") == "yes" == systemd.show("init.scope").get("NeedDaemonReload"):
+        return {**found, "NeedDaemonReload": "yes" if files_differ(found, own_drop_ins(name)) else "no"}
+    return found
+
+
 def renewal(params: dict[str, Any], found: dict[str, str]) -> str:
     """Return what the unit needs if it runs: restart, reload or nothing."""
-    unit_files = [
-        path for path in (found.get("FragmentPath", ""), *found.get("DropInPaths", "").split()) if path
-    ]
     began = systemd.happened_at(found, "InactiveExit")
-    if found.get("NeedDaemonReload") == "yes" or newest(unit_files) > began:
+    if found.get("NeedDaemonReload") == "yes" or newest(unit_files(found)) > began:
         return "restart"
     reload = params["reload"]
     since = systemd.happened_at(found, "StateChange") if reload else began
@@ -87,15 +114,15 @@ def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> No
     rolling = params["rolling"] and found.get("ActiveState") == "active"
     if rolling and params["guard"] and "restart" in actions:
         wait_for_guard(params)
-    if actions and outdated(found, glob.glob(f"/etc/systemd/system/{name}.service.d/*.conf")):
+    if actions and outdated(found, own_drop_ins(name)):
         systemd.systemctl("daemon-reload")
     if "start" in actions and found.get("ActiveState") == "failed":
         systemd.systemctl("reset-failed", name)
     for action in actions:
         waits = action == "stop" or (action == "restart" and rolling)
-        # Links for the next boot: nothing that systemd has to read before.
+        # Links for the next boot: nothing that the running systemd has to read, or hear of.
         links = action in ("enable", "disable")
-        options = ("--no-reload",) if links else () if waits else ("--no-block",)
+        options = ("--root=/",) if links else () if waits else ("--no-block",)
         if complaint := systemd.systemctl(action, *options, name):
             raise Failure(f"{complaint}\n{systemd.journal(name)}".strip())
 
@@ -104,9 +131,10 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Compare the unit with the disk, and act."""
     name = params["name"]
     found = systemd.show(name)
+    own = for_itself(name, found)
     if shadowed(found, f"/etc/systemd/system/{name}.service"):
-        found["NeedDaemonReload"] = "yes"
-    actions = plan(params["state"], found, renewal(params, found))
+        found["NeedDaemonReload"] = own["NeedDaemonReload"] = "yes"
+    actions = plan(params["state"], found, renewal(params, own))
     if not check:
         act(params, actions, found)
     diff = {"prepared": "".join(f"{name}: {action}\n" for action in actions)} if actions else {}
