@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -31,7 +31,7 @@ from control_plane.api import (
 MEDIA_TYPE: Final = "application/vnd.kubernetes.protobuf"
 MAGIC: Final = b"k8s\x00"
 #: No content encoding and no content type of the raw bytes: protobuf.
-_ENVELOPE_TAIL: Final = b"\x1a\x00\x22\x00"
+ENVELOPE_TAIL: Final = b"\x1a\x00\x22\x00"
 _EVENT_TYPES: Final = ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 
 
@@ -60,14 +60,20 @@ def message(obj: meta.Object, kind: meta.GroupVersionKind) -> bytes:
 
 
 def envelope(api_version: str, kind: str, raw: bytes) -> bytes:
-    return b"".join((envelope_head(api_version, kind, len(raw)), raw, _ENVELOPE_TAIL))
+    return b"".join((envelope_head(api_version, kind, len(raw)), raw, ENVELOPE_TAIL))
 
 
 def envelope_head(api_version: str, kind: str, size: int) -> bytes:
-    """What stands before `size` bytes of raw message; `_ENVELOPE_TAIL` stands behind them."""
+    """What stands before `size` bytes of raw message; `ENVELOPE_TAIL` stands behind them."""
+    return envelope_lead(api_version, kind) + protobuf_encoder.length(size)
+
+
+@lru_cache(256)
+def envelope_lead(api_version: str, kind: str) -> bytes:
+    """The start of an envelope, up to the size of its message."""
     sized = protobuf_encoder.sized
     type_meta = b"\x0a" + sized(api_version.encode()) + b"\x12" + sized(kind.encode())
-    return MAGIC + b"\x0a" + sized(type_meta) + b"\x12" + protobuf_encoder.length(size)
+    return MAGIC + b"\x0a" + sized(type_meta) + b"\x12"
 
 
 def list_message(api_version: str, kind: str, metadata: meta.Object, items: Iterable[bytes]) -> list[bytes]:
@@ -81,7 +87,7 @@ def list_message(api_version: str, kind: str, metadata: meta.Object, items: Iter
         parts.append(second + length(len(item)))
         parts.append(item)
     head = envelope_head(api_version, kind, sum(map(len, parts)))
-    return [head, *parts, _ENVELOPE_TAIL]
+    return [head, *parts, ENVELOPE_TAIL]
 
 
 _EVENT_LEADS: Final = {

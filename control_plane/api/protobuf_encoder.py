@@ -44,16 +44,19 @@ def varint(value: int) -> bytes:
 
 
 _SHORT: Final = tuple(varint(length) for length in range(2048))
+_two_bytes: Final = struct.Struct("BB").pack
 
 
 def sized(data: bytes) -> bytes:
     """Length-delimited data, without its tag."""
     size = len(data)
-    return (_SHORT[size] if size < 2048 else varint(size)) + data
+    return (_SHORT[size] if size < 2048 else length(size)) + data
 
 
 def length(size: int) -> bytes:
-    return _SHORT[size] if size < 2048 else varint(size)
+    if size < 2048:
+        return _SHORT[size]
+    return _two_bytes(size & 0x7F | 0x80, size >> 7) if size < 16384 else varint(size)
 
 
 def tag(number: int, wire: int = 2) -> bytes:
@@ -61,7 +64,7 @@ def tag(number: int, wire: int = 2) -> bytes:
 
 
 class _Leaf(dict[Any, bytes]):
-    """Encoded values of one field: what is missing is made, and kept while there is room."""
+    """The recently encoded values of one field."""
 
     __slots__ = ("_make",)
 
@@ -71,7 +74,9 @@ class _Leaf(dict[Any, bytes]):
 
     def __missing__(self, value: Any) -> bytes:
         made = self._make(value)
-        if len(self) < _KEPT and len(made) <= _KEPT_LENGTH:
+        if len(made) <= _KEPT_LENGTH:
+            if len(self) >= _KEPT:
+                self.clear()
             self[value] = made
         return made
 
@@ -90,13 +95,13 @@ def message(definition: str, strict: bool = False) -> Encode:
 
 
 def _of_layout(layout: protobuf_table.Layout, strict: bool) -> Encode:
-    own = {row.name: _field(row.number, row.type, strict) for row in layout.rows}
+    own = {row.name: field(row.number, row.type, strict) for row in layout.rows}
     if not layout.inlined:
-        return _plain(own)
+        return of_fields(own)
     inlined = [
         (tag(number), _names(inner), _of_layout(inner, strict)) for number, inner in layout.inlined.items()
     ]
-    return _with_inlined(own, inlined)
+    return with_inlined(own, inlined)
 
 
 def _checked(encode: Encode, names: frozenset[str]) -> Encode:
@@ -113,7 +118,7 @@ def _names(layout: protobuf_table.Layout) -> frozenset[str]:
     return frozenset(row.name for row in layout.rows).union(*below)
 
 
-def _plain(fields: dict[str, Encode]) -> Encode:
+def of_fields(fields: dict[str, Encode]) -> Encode:
     find = fields.get
 
     def encode(obj: Any) -> bytes:
@@ -128,9 +133,9 @@ def _plain(fields: dict[str, Encode]) -> Encode:
     return encode
 
 
-def _with_inlined(fields: dict[str, Encode], inlined: list[tuple[bytes, frozenset[str], Encode]]) -> Encode:
+def with_inlined(fields: dict[str, Encode], inlined: list[tuple[bytes, frozenset[str], Encode]]) -> Encode:
     """Fields of the structs in `inlined` stand among the object's own."""
-    encode_own = _plain(fields)
+    encode_own = of_fields(fields)
 
     def encode(obj: Any) -> bytes:
         data = encode_own(obj)
@@ -142,11 +147,11 @@ def _with_inlined(fields: dict[str, Encode], inlined: list[tuple[bytes, frozense
     return encode
 
 
-def _field(number: int, type_: schema.Type, strict: bool) -> Encode:
+def field(number: int, type_: schema.Type, strict: bool) -> Encode:
     """What gives a field whole."""
     if type_.form == "list":
         assert type_.element is not None
-        return _list(_field(number, type_.element, strict))
+        return _list(field(number, type_.element, strict))
     if type_.form == "map":
         assert type_.element is not None
         return _map(tag(number), type_.element, strict)
@@ -167,10 +172,21 @@ def _leaf(number: int, type_: schema.Type) -> Encode:
         lead = tag(number, 1)
         return lambda value: lead + struct.pack("<d", value)
     lead = tag(number)
+    if form == "string":
+        return _Leaf(_string_field(lead)).__getitem__
     make = _MAKERS[form]
     if form in ("any", "bytes"):
         return lambda value: lead + sized(make(value))
     return _Leaf(lambda value: lead + sized(make(value))).__getitem__
+
+
+def _string_field(lead: bytes) -> Encode:
+    def put(value: Any) -> bytes:
+        data: bytes = value.encode("utf-8", "replace")
+        size = len(data)
+        return lead + (_SHORT[size] if size < 2048 else length(size)) + data
+
+    return put
 
 
 def _list(put: Encode) -> Encode:
@@ -189,7 +205,7 @@ def _object(lead: bytes, definition: str, strict: bool) -> Encode:
             encode = message(definition, strict) if protobuf_table.known(definition) else _unknown(strict)
         data = encode(value)
         size = len(data)
-        return lead + (_SHORT[size] if size < 2048 else varint(size)) + data
+        return lead + (_SHORT[size] if size < 2048 else length(size)) + data
 
     return put
 
@@ -209,7 +225,7 @@ def _map(lead: bytes, element: schema.Type, strict: bool) -> Encode:
     keys = _Leaf(lambda key: b"\x0a" + sized(key.encode())).__getitem__
     # Go names slices in maps, and protobuf wraps them in a message of their own.
     wrapped = element.form == "list"
-    put_value = _wrapped(_field(1, element, strict)) if wrapped else _field(2, element, strict)
+    put_value = _wrapped(field(1, element, strict)) if wrapped else field(2, element, strict)
 
     def put(items: Any) -> bytes:
         return b"".join([lead + sized(keys(key) + put_value(value)) for key, value in items.items()])
@@ -270,7 +286,6 @@ def _raw(value: Any) -> bytes:
 
 
 _MAKERS: Final[dict[str, Encode]] = {
-    "string": _string,
     "quantity": _quantity,
     "int_or_string": _int_or_string,
     "time": _time,

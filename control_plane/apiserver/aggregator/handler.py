@@ -8,7 +8,6 @@ Source: k8s.io/kube-aggregator/pkg/apiserver/apiserver.go.
 from __future__ import annotations
 
 import asyncio
-import gzip
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
@@ -16,7 +15,7 @@ import msgspec
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver import http
+from control_plane.apiserver import compression, http
 from control_plane.apiserver.aggregator import (
     availability,
     discovery,
@@ -236,4 +235,4 @@ def _packed(
     listed = [*headers, ("Vary", "Accept")]
     if responses.accepts_gzip(request):
         return http.Response(200, packed, media, [*listed, ("Content-Encoding", "gzip")])
-    return http.Response(200, gzip.decompress(packed), media, listed)
+    return http.Response(200, compression.decompress(packed), media, listed)

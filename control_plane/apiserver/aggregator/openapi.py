@@ -9,7 +9,6 @@ Source: k8s.io/kube-aggregator/pkg/controllers/openapi, openapiv3; k8s.io/kube-o
 from __future__ import annotations
 
 import asyncio
-import gzip
 import hashlib
 import logging
 import re
@@ -17,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from control_plane.apiserver import compression
 from control_plane.apiserver.aggregator import openapi_conversion, services, transport
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.endpoints import openapi, openapi_protobuf
@@ -188,7 +188,7 @@ class Documents:
         made = await asyncio.to_thread(openapi_conversion.version_3, v2, remote.root)
         digest = hashlib.sha512(made).hexdigest().upper()
         address = f"/openapi/v3{remote.root}?hash={digest}"
-        return Found(address, v2, etag, gzip.compress(made, 6, mtime=0))
+        return Found(address, v2, etag, compression.compress(made))
 
     async def _index(self, remote: Remote, before: str) -> str:
         data, _ = await self._document(remote, "/openapi/v3", b"", "")
@@ -257,7 +257,7 @@ class Documents:
         made = self._merged.get(form)
         if made is None or made[0] != etag:
             data = self._protobuf() if protobuf else self._v2()
-            made = self._merged[form] = (etag, gzip.compress(data, 6, mtime=0))
+            made = self._merged[form] = (etag, compression.compress(data))
         return made[1]
 
     def _protobuf(self) -> bytes:
@@ -265,7 +265,7 @@ class Documents:
             return openapi_protobuf.encode(msgspec.json.decode(self._v2()))
         except Exception as error:  # a document of another server that is no OpenAPI
             log.warning("omitting the OpenAPI documents of aggregated API servers: %r", error)
-            return gzip.decompress(self._local.v2_protobuf_gzip())
+            return compression.decompress(self._local.v2_protobuf_gzip())
 
     def _v2(self) -> bytes:
         others = []
@@ -281,4 +281,4 @@ class Documents:
                 log.warning("the OpenAPI document of %s cannot be merged: %r", root, error)
                 continue
             usable.append((root, data))
-        return merge(gzip.decompress(self._local.v2_gzip()), usable)
+        return merge(compression.decompress(self._local.v2_gzip()), usable)

@@ -5,6 +5,7 @@ Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/tableconv
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any
@@ -15,6 +16,8 @@ from control_plane.api.structured.values import go_plain
 from control_plane.apiserver.apiextensions import jsonpath
 from control_plane.apiserver.registry.catalog import Columns
 
+_START = re.compile(r"\.(\w{1,64}(?:\.\w{1,64})?)(?:[.\[]|\Z)", re.ASCII)
+_PROJECTED_COLUMNS = 64
 _NAME: Object = {
     "name": "Name",
     "type": "string",
@@ -60,7 +63,13 @@ def build(columns: list[Object], age: Callable[[str, datetime], str]) -> Columns
             row.append(_cell(kind, found[0], now, age) if found else None)
         return row
 
-    return Columns(tuple(definitions), cells)
+    return Columns(tuple(definitions), cells, _reads([path.text for _, path in paths if path is not None]))
+
+
+def _reads(paths: list[str]) -> tuple[str, ...] | None:
+    """The fields that the paths start in, or None if they can lead anywhere."""
+    starts = [match[1] for path in paths if "$" not in path and (match := _START.match(path))]
+    return tuple(sorted(set(starts))) if len(starts) == len(paths) <= _PROJECTED_COLUMNS else None
 
 
 def _cell(kind: str, value: Any, now: datetime, age: Callable[[str, datetime], str]) -> Any:

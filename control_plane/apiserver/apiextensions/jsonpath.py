@@ -36,9 +36,18 @@ class Path:
     def __init__(self, text: str) -> None:
         self.text = text
         self._steps = _Parser(text).steps()
+        names = text.split(".")[1:]
+        #: Set if the path only names fields, as most do.
+        self._names = names if text.startswith(".") and all(map(str.isalnum, names)) else None
 
     def find(self, obj: Any) -> list[Any]:
-        return list(_follow(self._steps, obj, obj))
+        if self._names is None:
+            return list(_follow(self._steps, obj, obj))
+        for name in self._names:
+            if not isinstance(obj, dict) or name not in obj:
+                return []
+            obj = obj[name]
+        return [obj]
 
 
 def _follow(steps: list[Step], value: Any, root: Any) -> Iterator[Any]:

@@ -90,9 +90,11 @@ def _published(schema: Object) -> Object:
     lose it when they write a document again."""
     result: Object = {}
     for key, value in schema.items():
-        if key not in _FREE and (value is None or value is False or value in ("", [], {})):
+        if not value and key not in _FREE and (value is False or value != 0):
             continue
-        if key in ("properties",) and isinstance(value, dict):
+        if type(value) is str:
+            result[key] = value
+        elif key == "properties" and isinstance(value, dict):
             result[key] = {name: _published(field) for name, field in value.items()}
         elif key in ("items", "additionalProperties", "not") and isinstance(value, dict):
             result[key] = _published(value)

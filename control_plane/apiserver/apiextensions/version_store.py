@@ -95,6 +95,8 @@ class VersionStore:
     def _renamed(self, entry: Entry) -> Entry:
         match = _API_VERSION.search(entry.data, 0, _HEAD)
         assert match is not None
+        if match[1] == self._api_version:
+            return entry
         data = entry.data[: match.start(1)] + self._api_version + entry.data[match.end(1) :]
         return msgspec.structs.replace(entry, data=data)
 

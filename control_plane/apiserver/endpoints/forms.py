@@ -7,12 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
+from functools import cached_property
 
 import msgspec
 
-from control_plane.api import scheme
+from control_plane.api import schema, scheme
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.endpoints import indented, negotiation, responses, table
+from control_plane.apiserver import budget
+from control_plane.apiserver.endpoints import (
+    encoded_cache,
+    indented,
+    negotiation,
+    projection,
+    responses,
+    table,
+)
 from control_plane.apiserver.endpoints.negotiation import Form
 from control_plane.apiserver.registry.catalog import Columns
 from control_plane.apiserver.storage.interface import Entry, Event
@@ -24,6 +33,9 @@ _LEADS = {
     for kind in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 }
 _TAIL = b"}\n"
+#: Bytes from which the part of an object that a table needs is cached.
+_REDUCE_FROM = 16 << 10
+_PARTIAL = b'{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/%b","metadata":%b}'
 _KIND = ("kind", "apiVersion")
 
 
@@ -36,8 +48,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 def _partial(data: bytes, version: str) -> bytes:
-    head = b'{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/%s","metadata":' % version.encode()
-    return head + bytes(_metadata.decode(data).metadata) + b"}"
+    return _PARTIAL % (version.encode(), _metadata.decode(data).metadata)
 
 
 class ListLayout(msgspec.Struct, frozen=True):
@@ -112,8 +123,48 @@ class Rendering:
         if not self.form.transform or (not isinstance(reply, Entry) and reply.get("kind") == "Status"):
             return data
         if self.form.transform == "Table":
-            return _encode(self._table([reply.decode() if isinstance(reply, Entry) else reply], None))
+            return _encode(self._table([self._decode(reply) if isinstance(reply, Entry) else reply], None))
         return _partial(data, self.form.version)
+
+    @cached_property
+    def _reads(self) -> tuple[str, ...] | None:
+        """The fields outside the metadata that this form needs, or None if it may need all."""
+        if self.form.transform != "Table":
+            return () if self.form.transform else None
+        if self.form.include == "Object":
+            return None
+        return (self._columns or table.printer_of(self.kind.group, self.kind.kind)).reads
+
+    @cached_property
+    def _projection(self) -> projection.Projection | None:
+        if self._reads is not None:
+            return projection.of(self._reads)
+        definition = schema.definition_of(self.kind)
+        if definition is None or self._columns is not None or self.form.include == "Object":
+            return None
+        return projection.of(tuple(name for name in schema.fields(definition) if name != "metadata"))
+
+    def _decode(self, entry: Entry) -> Object:
+        """As much of the object as its table row needs."""
+        return self._projection.decode(entry.data) if self._projection else entry.decode()
+
+    async def reduced(self, entries: Sequence[Entry], user: str) -> Sequence[Entry]:
+        """Replaces large objects with the part that this form needs, so that they are scanned only once."""
+        if self._reads is None:
+            return entries
+        reduce, result, pacer = projection.of(self._reads).reduce, [*entries], budget.Pacer()
+        for index, entry in enumerate(entries):
+            if len(entry.data) < _REDUCE_FROM:
+                continue
+            data = encoded_cache.shared.peek(reduce, entry)
+            if data is None and len(entry.data) > responses.PIECE:
+                data = await budget.offload(user, encoded_cache.shared.get, reduce, entry)
+            elif data is None:
+                data = encoded_cache.shared.get(reduce, entry)
+            result[index] = msgspec.structs.replace(entry, data=data)
+            if pacer.due:
+                await pacer.pause()
+        return result
 
     def _table(self, objects: list[Object], metadata: Object | None) -> Object:
         return table.to_table(
@@ -132,8 +183,8 @@ class Rendering:
         plain = self._columns is None and not table.has_printer(self._resource.group, self._resource.kind)
         return b"null" if plain else b"[]"
 
-    def _rows(self, entries: Sequence[Entry]) -> bytes:
-        return _encode(self._table([entry.decode() for entry in entries], {})["rows"])[1:-1]
+    def _rows(self, entries: Sequence[Entry]) -> memoryview:
+        return memoryview(_encode(self._table([self._decode(entry) for entry in entries], {})["rows"]))[1:-1]
 
     def layout(self, metadata: Object) -> ListLayout:
         """How a list with this metadata is written."""
@@ -195,7 +246,7 @@ class Rendering:
         if not self.form.transform:
             return entry.data
         if self.form.transform == "Table":
-            shown = self._table([entry.decode()], {"resourceVersion": str(entry.revision)})
+            shown = self._table([self._decode(entry)], {"resourceVersion": str(entry.revision)})
             if not columns:
                 shown["columnDefinitions"] = None
             return _encode(shown)

@@ -8,66 +8,17 @@ Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, k8s.io/apiserver/pk
 
 from __future__ import annotations
 
-import random
-import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import cached_property
 
-import msgspec
-
-from control_plane.api import protobuf, protobuf_encoder, schema
+from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, schema
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import budget
-from control_plane.apiserver.endpoints import forms, responses
+from control_plane.apiserver.endpoints import encoded_cache, forms, responses
 from control_plane.apiserver.storage.interface import Entry, Event
 
-#: Bytes of encoded objects that are kept: 5,000 pods fit.
-CACHE_BYTES = 24 << 20
-#: The share of new objects that get into a full cache.
-ADMITTED = 1 / 16
-
-
-class _MetadataOnly(msgspec.Struct):
-    metadata: dict[str, object] = {}
-
-
-_metadata = msgspec.json.Decoder(_MetadataOnly)
-
-
-class EncodedObjects:
-    """Messages of cached entries, bounded by bytes. When it is full, few of those that come get in, for the
-    oldest ones: lists that are longer than the cache would push everything out before it is used again."""
-
-    def __init__(self, limit: int = CACHE_BYTES, chance: Callable[[], float] = random.random) -> None:
-        self._limit = limit
-        self._chance = chance
-        self._size = 0
-        #: Large objects are encoded in worker threads.
-        self._lock = threading.Lock()
-        self._kept: dict[tuple[str, str], tuple[bytes, bytes]] = {}
-
-    def get(self, definition: str, entry: Entry) -> bytes | None:
-        found = self._kept.get((definition, entry.key))
-        # The stored bytes tell whether it is still the same state of the object.
-        return found[1] if found is not None and found[0] is entry.data else None
-
-    def put(self, definition: str, entry: Entry, encoded: bytes) -> None:
-        with self._lock:
-            self._put(definition, entry, encoded)
-
-    def _put(self, definition: str, entry: Entry, encoded: bytes) -> None:
-        key = (definition, entry.key)
-        stale = self._kept.pop(key, None)
-        if stale is not None:
-            self._size -= len(stale[1])
-        elif self._size >= self._limit and self._chance() > ADMITTED:
-            return
-        self._kept[key] = (entry.data, encoded)
-        self._size += len(encoded)
-        while self._size > self._limit:
-            self._size -= len(self._kept.pop(next(iter(self._kept)))[1])
-
-
-_encoded = EncodedObjects()
+#: Any kind will do to convert metadata, which is field 1 here as in PartialObjectMetadata.
+_WITH_METADATA = "io.k8s.api.core.v1.ConfigMap"
 
 
 class ProtobufRendering(forms.Rendering):
@@ -78,19 +29,23 @@ class ProtobufRendering(forms.Rendering):
             return GroupVersionKind("meta.k8s.io", self.form.version, "PartialObjectMetadata")
         return self.kind
 
-    def _message(self, entry: Entry) -> bytes:
+    @cached_property
+    def _convert(self) -> encoded_cache.Convert:
         if self.form.transform:
-            return _partial(_metadata.decode(entry.data).metadata)
-        definition = schema.definition_of(self.kind) or ""
-        message = _encoded.get(definition, entry)
-        if message is None:
-            message = protobuf_encoder.message(definition)(entry.decode())
-            _encoded.put(definition, entry, message)
-        return message
+            return protobuf_transcoder.message(_WITH_METADATA, "metadata")
+        return protobuf_transcoder.message(schema.definition_of(self.kind) or "")
+
+    def _message(self, entry: Entry) -> bytes:
+        return encoded_cache.shared.get(self._convert, entry)
+
+    @cached_property
+    def _envelope_lead(self) -> bytes:
+        kind = self._kind()
+        return protobuf.envelope_lead(kind.api_version, kind.kind)
 
     def _enveloped(self, message: bytes) -> bytes:
-        kind = self._kind()
-        return protobuf.envelope(kind.api_version, kind.kind, message)
+        size = protobuf_encoder.length(len(message))
+        return b"".join((self._envelope_lead, size, message, protobuf.ENVELOPE_TAIL))
 
     def one(self, reply: Entry | Object) -> bytes:
         if isinstance(reply, Entry):
@@ -104,12 +59,12 @@ class ProtobufRendering(forms.Rendering):
     async def messages(self, entries: Sequence[Entry], user: str = "") -> list[bytes]:
         """The bare messages of a list, encoded in time slices. Large ones are encoded in a worker."""
         result: list[bytes] = []
-        pacer = budget.Pacer()
+        pacer, cache, convert = budget.Pacer(), encoded_cache.shared, self._convert
         for entry in entries:
-            if len(entry.data) > responses.PIECE:
-                result.append(await budget.offload(user, self._message, entry))
+            if len(entry.data) > responses.PIECE and cache.peek(convert, entry) is None:
+                result.append(await budget.offload(user, cache.get, convert, entry))
                 continue
-            result.append(self._message(entry))
+            result.append(cache.get(convert, entry))
             if pacer.due:
                 await pacer.pause()
         return result
@@ -132,7 +87,9 @@ class ProtobufRendering(forms.Rendering):
         return protobuf.event_head(event_type, len(enveloped)) + enveloped
 
     def added(self, entry: Entry, columns: bool) -> forms.Frame:
-        return (self._frame("ADDED", self._enveloped(self._message(entry))),)
+        message, tail = self._message(entry), protobuf.ENVELOPE_TAIL
+        head = self._envelope_lead + protobuf_encoder.length(len(message))
+        return (protobuf.event_head("ADDED", len(head) + len(message) + len(tail)) + head, message, tail)
 
     def event(self, event: Event, kind: str, columns: bool) -> forms.Frame:
         left = kind == "DELETED" and event.type != "DELETED"
@@ -147,10 +104,7 @@ class ProtobufRendering(forms.Rendering):
 
     def _fresh_message(self, entry: Entry) -> bytes:
         """As ``_message``, for what is kept elsewhere."""
-        if self.form.transform:
-            return self._message(entry)
-        definition = schema.definition_of(self.kind) or ""
-        return _encoded.get(definition, entry) or protobuf_encoder.message(definition)(entry.decode())
+        return encoded_cache.shared.peek(self._convert, entry) or self._convert(entry.data)
 
     def bookmark(self, revision: int, initial_end: bool) -> forms.Frame:
         metadata: Object = {"resourceVersion": str(revision)}

@@ -6,59 +6,16 @@ compact JSON instead, which is valid in both formats.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-import yaml
 
 from control_plane.api import limits, nesting
 from control_plane.api.meta import Object
+from control_plane.apiserver.endpoints import yaml_writer
 
-_DUMPER: Final = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-_STRING: Final = "tag:yaml.org,2002:str"
-_PLAIN: Final = (True, False)
-_resolver: Final = yaml.resolver.Resolver()
-_representer: Final = yaml.representer.SafeRepresenter()
 #: Bytes of JSON that cannot need more indentation than the limit, however they are nested.
 _ALWAYS_FITS: Final = int(limits.INDENTATION_BYTES**0.5)
-
-
-def yaml_of(value: Any) -> bytes:
-    """Block-style YAML with sorted keys, as `yaml.dump` writes it, but without building a tree of nodes."""
-    text: str = yaml.emit(_events(value), Dumper=_DUMPER)
-    return text.encode()
-
-
-def _events(value: Any) -> Iterator[yaml.Event]:
-    yield yaml.StreamStartEvent()
-    yield yaml.DocumentStartEvent(explicit=False)
-    stack: list[tuple[Iterator[Any], yaml.Event]] = [(iter((value,)), yaml.DocumentEndEvent(explicit=False))]
-    while stack:
-        for item in stack[-1][0]:
-            if isinstance(item, dict):
-                yield yaml.MappingStartEvent(None, None, True, flow_style=False)
-                members = (part for key in sorted(item) for part in (key, item[key]))
-                stack.append((iter([*members]), yaml.MappingEndEvent()))
-                break
-            if isinstance(item, (list, tuple)):
-                yield yaml.SequenceStartEvent(None, None, True, flow_style=False)
-                stack.append((iter(item), yaml.SequenceEndEvent()))
-                break
-            yield _scalar(item)
-        else:
-            yield stack.pop()[1]
-    yield yaml.StreamEndEvent()
-
-
-def _scalar(value: Any) -> yaml.ScalarEvent:
-    if isinstance(value, str):
-        # A string that would be read as another type needs quotes.
-        plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING  # type: ignore[no-untyped-call]
-        return yaml.ScalarEvent(None, None, (plain, True), value)
-    if isinstance(value, float):
-        return yaml.ScalarEvent(None, None, _PLAIN, _representer.represent_float(value).value)
-    return yaml.ScalarEvent(None, None, _PLAIN, "null" if value is None else str(value).lower())
 
 
 def _fits(data: bytes, breaks: bytes = b"") -> bool:
@@ -73,7 +30,7 @@ def _fits(data: bytes, breaks: bytes = b"") -> bool:
 
 
 def to_yaml(data: bytes) -> bytes:
-    return yaml_of(msgspec.json.decode(data)) if _fits(data, b" ") else _flow(data) + b"\n"
+    return yaml_writer.dump(msgspec.json.decode(data)) if _fits(data, b" ") else _flow(data) + b"\n"
 
 
 def _flow(data: bytes) -> bytes:
@@ -92,14 +49,14 @@ def yaml_frame(head: Object, field: str) -> tuple[bytes, bytes]:
     """The YAML of a list before and after its items, which are in `field`."""
     before = {key: value for key, value in head.items() if key < field}
     after = {key: value for key, value in head.items() if key > field}
-    return yaml_of(before) + field.encode() + b":\n", yaml_of(after) if after else b""
+    return yaml_writer.dump(before) + field.encode() + b":\n", yaml_writer.dump(after) if after else b""
 
 
 def yaml_items(items: bytes) -> bytes:
     """`items` are JSON values separated by commas."""
     array = b"[%b]" % items
     if _fits(array, b" "):
-        return yaml_of(msgspec.json.decode(array))
+        return yaml_writer.dump(msgspec.json.decode(array))
     return b"".join(b"- %b\n" % _flow(bytes(item)) for item in _split(array))
 
 

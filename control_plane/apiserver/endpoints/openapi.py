@@ -8,14 +8,16 @@ that insists on protobuf there is to be answered 406.
 Source: kubernetes/kube-openapi pkg/handler, pkg/handler3; KEP-2896.
 """
 
-import gzip
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
+import msgspec
+
 from control_plane.api import codec, meta, schema, scheme
+from control_plane.apiserver import compression
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
 from control_plane.apiserver.registry.catalog import Catalog
 
@@ -38,9 +40,9 @@ _BEARER: Final = {
 }
 _COMPONENTS: Final = "#/components/schemas/"
 _DEFINITIONS: Final = "#/definitions/"
-_COMPRESSION: Final = 6
 # Answers to watch and list requests that no path refers to by itself.
 _ALWAYS: Final = (schema.STATUS, schema.DELETE_OPTIONS, "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent")
+_encoded_schemas: Final[dict[str, msgspec.Raw]] = {}
 
 
 class Documents:
@@ -68,7 +70,7 @@ class Documents:
 
     def v2(self) -> bytes:
         """`/openapi/v2` as JSON."""
-        return gzip.decompress(self.v2_gzip())
+        return compression.decompress(self.v2_gzip())
 
     def v2_gzip(self) -> bytes:
         """`/openapi/v2` as compressed JSON."""
@@ -110,7 +112,7 @@ class Documents:
             "security": [{"BearerToken": []}],
         }
         collected = [parts.collect("paths", paths), parts.collect("definitions", definitions)]
-        return _compressed(parts.form.document(rest, *collected))
+        return compression.compress(parts.form.document(rest, *collected))
 
     def _v2_paths(self, group: str, version: str) -> meta.Object:
         found = openapi_paths.paths(self._catalog, group, version)
@@ -143,7 +145,7 @@ class Documents:
     def v3(self, group_version_path: str) -> bytes | None:
         """One document, for instance of `api/v1` or `apis/apps/v1`; None if that is not served."""
         data = self.v3_gzip(group_version_path)
-        return None if data is None else gzip.decompress(data)
+        return None if data is None else compression.decompress(data)
 
     def v3_gzip(self, group_version_path: str) -> bytes | None:
         """The same, compressed."""
@@ -153,24 +155,25 @@ class Documents:
         return self._once(f"v3 {group_version_path}", lambda: self._make_v3(*found))
 
     def _make_v3(self, group: str, version: str) -> bytes:
-        paths = openapi_paths.paths(self._catalog, group, version)
+        paths = msgspec.Raw(codec.encode(openapi_paths.paths(self._catalog, group, version)))
         kinds = [
             name
             for resource in self._catalog.in_group_version(group, version)
             if (name := schema.definition_of(resource.gvk)) is not None
         ]
-        custom: dict[str, meta.Object] = {}
+        custom: dict[str, msgspec.Raw] = {}
         for served in self._catalog.custom_in_group_version(group, version):
-            custom.update(served.definitions() if served.definitions else {})
+            for name, definition in (served.definitions() if served.definitions else {}).items():
+                custom[name] = msgspec.Raw(codec.encode(definition))
         names = _reachable([*_references([paths, custom], _COMPONENTS), *kinds, *_ALWAYS])
-        schemas = {**_schemas(names, _COMPONENTS), **custom}
+        schemas = {**_v3_schemas(names), **custom}
         document = {
             "openapi": "3.0.0",
             "info": _INFO,
             "paths": paths,
             "components": {"schemas": dict(sorted(schemas.items())), "securitySchemes": _BEARER},
         }
-        return _compressed(codec.encode(document))
+        return compression.compress(codec.encode(document))
 
     def v3_hash(self, group_version_path: str) -> str:
         """Changes when the document does. It is taken over what documents are made from, so that none is
@@ -204,18 +207,14 @@ def _v2_definitions(make: Callable[[], Mapping[str, meta.Object]]) -> meta.Objec
     return {name: openapi_v2.from_v3(definition) for name, definition in make().items()}
 
 
-def _compressed(data: bytes) -> bytes:
-    return gzip.compress(data, _COMPRESSION, mtime=0)
-
-
 @cache
 def _source_digest() -> bytes:
     return hashlib.sha512(codec.encode([_VERSION, schema.definitions()])).digest()
 
 
 def _references(content: Any, prefix: str) -> Iterable[str]:
-    text = codec.encode(content).decode()
-    return dict.fromkeys(filter(None, (part.partition('"')[0] for part in text.split(f'"{prefix}')[1:])))
+    names = re.findall(prefix.encode() + rb'([\w.-]+)"', codec.encode(content))
+    return [name.decode() for name in dict.fromkeys(names)]
 
 
 def _reachable(names: Iterable[str]) -> list[str]:
@@ -228,6 +227,15 @@ def _reachable(names: Iterable[str]) -> list[str]:
             text = codec.encode(schema.definitions()[name]).decode()
             waiting += re.findall(r'"\$ref":"([^"]+)"', text)
     return sorted(found)
+
+
+def _v3_schemas(names: list[str]) -> dict[str, msgspec.Raw]:
+    """Encoded definitions. They are cached, because loading the descriptions takes longer than all the rest
+    of a CRD's document."""
+    if missing := [name for name in names if name not in _encoded_schemas]:
+        for name, described in _schemas(missing, _COMPONENTS).items():
+            _encoded_schemas[name] = msgspec.Raw(codec.encode(described))
+    return {name: _encoded_schemas[name] for name in names}
 
 
 def _schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Object]:

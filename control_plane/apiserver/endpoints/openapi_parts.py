@@ -7,16 +7,14 @@ definition changes.
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Sequence
 from typing import Literal, Protocol
 
 from control_plane.api import codec, meta
+from control_plane.apiserver import compression
 from control_plane.apiserver.endpoints import openapi_protobuf
 
 Section = Literal["paths", "definitions"]
-#: Quick is what counts: the parts are read as often as they are joined.
-_COMPRESSION = 1
 
 
 class Form(Protocol):
@@ -69,9 +67,9 @@ class Parts:
             packed = self._kept.get((section, key))
             if packed is None:
                 part = self.form.entries(section, make())
-                packed = zlib.compress(part, _COMPRESSION)
+                packed = compression.compress(part)
             else:
-                part = zlib.decompress(packed)
+                part = compression.decompress(packed)
             parts.append(part)
             kept[section, key] = packed
         others = {key: packed for key, packed in self._kept.items() if key[0] != section}

@@ -8,6 +8,7 @@ Source: kubernetes/kubernetes api/openapi-spec/v3; kubernetes/apiserver pkg/endp
 """
 
 from collections.abc import Iterator
+from functools import cache
 from typing import Any, Final
 
 from control_plane.api import meta, schema, scheme
@@ -308,7 +309,9 @@ def _kind(kind: meta.GroupVersionKind) -> meta.Object:
     return {"group": kind.group, "version": kind.version, "kind": kind.kind}
 
 
+@cache
 def _query(name: str) -> meta.Object:
+    """The result is shared and must not be changed."""
     type_, description = _PARAMETERS[name]
     return {
         "name": name,

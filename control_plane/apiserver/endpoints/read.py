@@ -64,8 +64,9 @@ async def send_list(
     rendering = target.rendering(form)
     if isinstance(rendering, forms_protobuf.ProtobufRendering):
         return await _send_protobuf(request, context, rendering, page.entries, metadata)
-    pieces = _pieces(rendering.layout(metadata), page.entries, context.user.name)
-    if not _fill(page.entries, responses.STREAM_FROM):
+    entries = await rendering.reduced(page.entries, context.user.name)
+    pieces = _pieces(rendering.layout(metadata), entries, context.user.name)
+    if not _fill(entries, responses.STREAM_FROM):
         body = [piece async for piece in pieces]
         return await responses.whole(request, context, http.Response(200, body, form.media))
     async with contextlib.aclosing(pieces):

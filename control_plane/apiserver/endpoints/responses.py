@@ -6,15 +6,14 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 from __future__ import annotations
 
 import sys
-import zlib
 from collections.abc import AsyncIterator, Iterable
 
 import msgspec
 
 from control_plane.api import errors, limits, protobuf
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, http
-from control_plane.apiserver.endpoints import indented, negotiation
+from control_plane.apiserver import budget, compression, http
+from control_plane.apiserver.endpoints import indented, negotiation, yaml_writer
 from control_plane.apiserver.request import RequestContext
 
 GZIP_FROM = 128 * 1024
@@ -24,10 +23,7 @@ GROUP = 100
 #: Bytes of a list's piece, about: it is copied four times on its way, best inside the processor's cache.
 PIECE = 100_000
 _INLINE_YAML = 16 * 1024
-_INLINE_GZIP = 256 * 1024
-#: Measured on pod lists: level 1 has most of the gain (8:1) for a fifth of level 6's time.
-_GZIP_LEVEL = 1
-_GZIP = zlib.MAX_WBITS | 16
+_INLINE_GZIP = 512 * 1024
 _ENCODING = ("Content-Encoding", "gzip")
 _VARY = ("Vary", "Accept-Encoding")
 #: Characters of all warnings of an answer before they are cut, and of each one then.
@@ -76,7 +72,7 @@ def _bounded(warnings: list[str]) -> Iterable[str]:
 
 def encode(obj: Object, media: str, pretty: bool) -> bytes:
     if media == negotiation.YAML:
-        return indented.yaml_of(obj)
+        return yaml_writer.dump(obj)
     if media == negotiation.PROTOBUF:
         return protobuf.encode(obj)
     data = msgspec.json.encode(obj)
@@ -134,8 +130,8 @@ def compressed(request: http.Request, response: http.Response) -> http.Response:
     parts = [response.body] if isinstance(response.body, bytes) else response.body
     if sum(map(len, parts)) < GZIP_FROM:
         return response
-    squeeze = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, _GZIP)
-    body = b"".join([*(squeeze.compress(part) for part in parts), squeeze.flush()])
+    squeeze = compression.compressor()
+    body = b"".join([*map(squeeze.compress, parts), squeeze.flush()])
     return http.Response(response.status, body, response.content_type, [*response.headers, _ENCODING, _VARY])
 
 
@@ -147,7 +143,7 @@ async def stream(
 ) -> None:
     """Sends a long response piece by piece, no faster than the client reads it and in time slices."""
     add_warnings(request, context)
-    gzip = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, _GZIP) if accepts_gzip(request) else None
+    gzip = compression.compressor() if accepts_gzip(request) else None
     out = request.start(200, content_type, (_ENCODING, _VARY) if gzip else ())
     pacer = budget.Pacer()
     async for chunk in chunks if isinstance(chunks, AsyncIterator) else _each(chunks):

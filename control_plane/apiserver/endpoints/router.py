@@ -6,14 +6,13 @@ Source: k8s.io/apiserver/pkg/server/routes, pkg/endpoints/discovery.
 from __future__ import annotations
 
 import asyncio
-import gzip
 from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
 from control_plane.api import memo
 from control_plane.api.meta import Object
-from control_plane.apiserver import http
+from control_plane.apiserver import compression, http
 from control_plane.apiserver.endpoints import (
     discovery,
     health,
@@ -192,7 +191,7 @@ class Router:
         headers = [("Etag", etag), ("Vary", "Accept")]
         if responses.accepts_gzip(request):
             return http.Response(200, packed, media, [*headers, ("Content-Encoding", "gzip")])
-        return http.Response(200, await asyncio.to_thread(gzip.decompress, packed), media, headers)
+        return http.Response(200, await asyncio.to_thread(compression.decompress, packed), media, headers)
 
 
 def aggregated_version(request: http.Request) -> discovery.AggregatedVersion | None:

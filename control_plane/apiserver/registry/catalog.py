@@ -32,10 +32,14 @@ Key = tuple[str, str, str, str]
 
 
 class Columns(msgspec.Struct, frozen=True):
-    """How objects print in a Table: column definitions as they go over the wire, and an object's cells."""
+    """How objects print in a Table: column definitions as they go over the wire, and an object's cells.
+
+    ``reads`` has the dotted paths of all fields that ``cells`` uses, if they are known.
+    """
 
     definitions: tuple[Object, ...]
     cells: Callable[[Object, datetime], list[Any]]
+    reads: tuple[str, ...] | None = None
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True):

@@ -20,6 +20,7 @@ from prometheus_client.core import CounterMetricFamily, Metric
 from control_plane.api import limits
 from control_plane.apiserver import http
 from control_plane.apiserver.authentication.interface import PeerCertificate
+from control_plane.apiserver.endpoints import encoded_cache
 from control_plane.apiserver.server import listener, tls
 from control_plane.component_base import pipe
 
@@ -125,6 +126,7 @@ class HttpServer:
             self._most = max(self._most, self._count())
             if self._most - self._count() >= TRIM_AFTER or now - trimmed >= TRIM_INTERVAL:
                 self._most, trimmed = self._count(), now
+                encoded_cache.shared.expire()
                 _trim()
             if now - refreshed >= REFRESH_INTERVAL:
                 refreshed = now

@@ -188,9 +188,12 @@ PRINTERS: Final[dict[tuple[str, str], Printer]] = {
             common.AGE,
         ),
         _secret_cells,
+        reads=("type", "data.*"),
     ),
     ("", "ConfigMap"): Printer(
-        (common.NAME, Column("Data", description="How many values it holds."), common.AGE), _config_map_cells
+        (common.NAME, Column("Data", description="How many values it holds."), common.AGE),
+        _config_map_cells,
+        reads=("data.*", "binaryData.*"),
     ),
     ("", "ServiceAccount"): Printer((common.NAME, common.AGE), _service_account_cells),
     ("", "ComponentStatus"): Printer(
@@ -223,6 +226,10 @@ PRINTERS: Final[dict[tuple[str, str], Printer]] = {
             wide("Established", "Whether it is served.", "boolean"),
         ),
         _definition_cells,
+        reads=(
+            *("spec.scope", "spec.group", "spec.names", "status.conditions"),
+            *(f"spec.versions[].{name}" for name in ("name", "served", "storage")),
+        ),
     ),
     ("scheduling.k8s.io", "PriorityClass"): Printer(
         (

@@ -43,7 +43,8 @@ class Printer(msgspec.Struct, frozen=True):
     """A kind's columns, and the function that makes an object's cells; it gets the present time for ages.
 
     ``default``: the name of the one in a list that counts where none is asked for. ``order``: what a list's
-    rows are sorted by, where not by name.
+    rows are sorted by, where not by name. ``reads``: the paths of all fields outside the metadata that the
+    functions use, as in ``projection.py``. Without it, all fields are decoded.
     """
 
     columns: tuple[Column, ...]
@@ -51,6 +52,7 @@ class Printer(msgspec.Struct, frozen=True):
     conditions: Callable[[meta.Object], list[meta.Object]] | None = None
     default: Callable[[Sequence[meta.Object]], str] | None = None
     order: Callable[[meta.Object], tuple[int, str]] | None = None
+    reads: tuple[str, ...] | None = None
 
 
 NAME: Final = Column("Name", description="Unique within a namespace.", format="name")
@@ -84,7 +86,11 @@ def part(obj: Mapping[str, Any], *path: str) -> Any:
 
 
 def text(obj: Mapping[str, Any], *path: str, default: str = "") -> str:
-    value = part(obj, *path)
+    value: Any = obj
+    for field in path:
+        if not value:
+            return default
+        value = value.get(field)
     return default if value is None or value == "" else str(value)
 
 

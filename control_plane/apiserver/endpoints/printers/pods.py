@@ -18,6 +18,17 @@ _ENDED: Final = {
     "Succeeded": "The pod has completed successfully.",
     "Failed": "The pod failed.",
 }
+_POD_FIELDS: Final = (
+    *("spec.containers[].name", "spec.initContainers[].name", "spec.initContainers[].restartPolicy"),
+    *("spec.nodeName", "spec.readinessGates"),
+    *(f"status.{name}" for name in ("phase", "reason", "podIP", "podIPs", "nominatedNodeName")),
+    *(f"status.conditions[].{name}" for name in ("type", "status", "reason")),
+    *(
+        f"status.{statuses}[].{name}"
+        for statuses in ("containerStatuses", "initContainerStatuses")
+        for name in ("name", "ready", "started", "restartCount", "state", "lastState")
+    ),
+)
 
 
 class _Restarts(msgspec.Struct):
@@ -167,6 +178,7 @@ PRINTERS: Final[dict[tuple[str, str], Printer]] = {
         ),
         _pod_cells,
         _pod_conditions,
+        reads=_POD_FIELDS,
     ),
     ("", "PodTemplate"): Printer(
         (

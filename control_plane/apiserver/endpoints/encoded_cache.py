@@ -1,0 +1,70 @@
+"""Caches what is derived from the JSON of stored objects, such as their protobuf messages."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from control_plane.apiserver.storage.interface import Entry
+
+#: Enough for the messages of 20,000 pods.
+CACHE_BYTES: Final = 128 << 20
+#: Bytes that an item takes in addition to its value.
+_OVERHEAD: Final = 200
+
+Convert = Callable[[bytes], bytes]
+#: The source and the result, by conversion and storage key.
+_Items = dict[tuple[Convert, str], tuple[bytes, bytes]]
+
+
+class EncodedCache:
+    """Keeps the result of a conversion until the object changes or a period passes without a use.
+
+    A full cache accepts nothing new. If it evicted instead, a list that is larger than the cache would push
+    out every item before its next use.
+    """
+
+    def __init__(self, limit: int = CACHE_BYTES) -> None:
+        self._limit = limit
+        self.size = 0
+        #: Large objects are converted in worker threads.
+        self._lock = threading.Lock()
+        self._current: _Items = {}
+        self._previous: _Items = {}
+
+    def peek(self, convert: Convert, entry: Entry) -> bytes | None:
+        """The result, if it has been used in this period."""
+        found = self._current.get((convert, entry.key))
+        return found[1] if found is not None and found[0] is entry.data else None
+
+    def get(self, convert: Convert, entry: Entry) -> bytes:
+        """Returns ``convert(entry.data)``."""
+        key, data = (convert, entry.key), entry.data
+        found = self._current.get(key)
+        if found is not None and found[0] is data:
+            return found[1]
+        found = self._previous.get(key)
+        result = found[1] if found is not None and found[0] is data else convert(data)
+        with self._lock:
+            replaced = self._current.pop(key, None) or self._previous.pop(key, None)
+            if replaced is not None:
+                self.size -= _size(*replaced)
+            size = self.size + _size(data, result)
+            if size <= self._limit:
+                self._current[key], self.size = (data, result), size
+        return result
+
+    def expire(self) -> None:
+        """Ends a period, and drops what was not used in it."""
+        with self._lock:
+            self.size -= sum(_size(*item) for item in self._previous.values())
+            self._previous, self._current = self._current, {}
+
+
+def _size(source: bytes, result: bytes) -> int:
+    """An item keeps its source alive after the object is deleted, so a small result is not free."""
+    return max(len(result), len(source) // 4) + _OVERHEAD
+
+
+shared: Final = EncodedCache()

@@ -1,0 +1,76 @@
+"""Decodes only the parts of an object that a table or a metadata-only response needs.
+
+Skipping JSON is several times faster than decoding it. ``managedFields``, which is most of the metadata,
+is passed through as text.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, TypedDict
+
+import msgspec
+
+from control_plane.api import schema
+from control_plane.api.meta import Object
+
+#: As the last part of a path: the keys of a map are needed, but not its values.
+KEYS: Final = "*"
+
+_typed_dict: Final[Any] = TypedDict
+
+
+class Projection:
+    """The kind, the metadata and the fields at ``paths``, such as ``spec.containers[].name``."""
+
+    def __init__(self, paths: Sequence[str]) -> None:
+        fields = _fields(path.split(".") for path in ("kind", *paths))
+        if not any(path == "metadata" or path.startswith("metadata.managedFields") for path in paths):
+            fields["metadata"] = _metadata()
+        else:
+            fields["metadata"] = Any
+        self._decode = msgspec.json.Decoder(_typed_dict("Fields", fields, total=False)).decode
+        self._keys_only = [path.removesuffix(f".{KEYS}") for path in paths if path.endswith(KEYS)]
+
+    def decode(self, data: bytes) -> Object:
+        try:
+            obj: Object = self._decode(data)
+        except msgspec.ValidationError:  # A path leads through a value of another type.
+            obj = msgspec.json.decode(data)
+        return obj
+
+    def reduce(self, data: bytes) -> bytes:
+        """The object's JSON without the parts that are not needed."""
+        obj = self.decode(data)
+        for name in self._keys_only:
+            if obj.get(name):
+                obj[name] = dict.fromkeys(obj[name])
+        return msgspec.json.encode(obj)
+
+
+@functools.lru_cache(128)
+def of(paths: tuple[str, ...]) -> Projection:
+    return Projection(paths)
+
+
+@functools.cache
+def _metadata() -> Any:
+    fields = dict.fromkeys(schema.fields(schema.OBJECT_META), Any) | {"managedFields": msgspec.Raw}
+    return _typed_dict("Metadata", fields, total=False)
+
+
+def _fields(paths: Iterable[list[str]]) -> dict[str, Any]:
+    below: dict[str, list[list[str]]] = {}
+    for name, *rest in paths:
+        below.setdefault(name, []).append(rest)
+    fields: dict[str, Any] = {}
+    for name, rests in below.items():
+        if [] in rests:
+            fields[name] = Any
+        elif rests == [[KEYS]]:
+            fields[name] = dict[str, msgspec.Raw]
+        else:
+            inner = _typed_dict("Fields", _fields(rests), total=False)
+            fields[name.removesuffix("[]")] = list[inner] if name.endswith("[]") else inner  # type: ignore[valid-type]
+    return fields

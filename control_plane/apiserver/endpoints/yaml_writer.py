@@ -1,0 +1,161 @@
+"""Writes JSON values as block-style YAML with sorted keys, byte for byte as `yaml.dump` does.
+
+Passing an event for each value to libyaml is slow. The structure and all scalars that are one line of ASCII
+are written here, and libyaml only writes the strings that need folding or escapes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import yaml
+
+from control_plane.api import memo
+
+_DUMPER: Final = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_STRING: Final = "tag:yaml.org,2002:str"
+_PLAIN: Final = (True, False)
+_resolver: Final = yaml.resolver.Resolver()
+_representer: Final = yaml.representer.SafeRepresenter()
+#: libyaml folds a string at the first space after this column.
+_WIDTH: Final = 80
+#: A longer key is written in the explicit form, with a question mark.
+_KEY_LENGTH: Final = 128
+_DEEPEST_INDENT: Final = 64
+#: What a plain scalar cannot contain (YAML 1.1, section 9.1.3).
+_INDICATOR: Final = re.compile(r"""^(?:[ #,\[\]{}&*!|>'"%@`]|[-?](?: |$)|---|\.\.\.)|: | #|[: ]$""")
+
+_one_line: Final[memo.Memo[str, str]] = memo.Memo(4096)
+
+
+class _Unusual(Exception):
+    """It is cheaper to let libyaml write the whole document."""
+
+
+def dump(value: Any) -> bytes:
+    writer = _Writer()
+    try:
+        if value and type(value) is dict:
+            writer.mapping(value, "", "")
+        elif value and type(value) is list:
+            writer.sequence(value, "", "")
+        else:
+            raise _Unusual
+    except _Unusual:
+        return _emit(value).encode()
+    return "".join(writer.lines).encode()
+
+
+class _Writer:
+    """``lead`` starts the first line of a collection, and ``indent`` the others. They have the same width."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+        self._delegated = 0
+
+    def mapping(self, value: dict[str, Any], lead: str, indent: str) -> None:
+        if len(indent) > _DEEPEST_INDENT:
+            raise _Unusual
+        write, known, inner = self.lines.append, _one_line.get, indent + "  "
+        for key in sorted(value):
+            item = value[key]
+            name, kind = known(key) or _inline(key), type(item)
+            if not name or len(key) > _KEY_LENGTH:
+                self._delegate({key: item}, lead)
+            elif kind is dict:
+                if item:
+                    write(f"{lead}{name}:\n")
+                    self.mapping(item, inner, inner)
+                else:
+                    write(f"{lead}{name}: {{}}\n")
+            elif kind is list and item:
+                write(f"{lead}{name}:\n")
+                self.sequence(item, indent, indent)
+            else:
+                text = (kind is str and known(item)) or _inline(item)
+                line = f"{lead}{name}: {text}\n"
+                if text and (len(line) <= _WIDTH or " " not in text):
+                    write(line)
+                else:
+                    self._delegate({key: item}, lead)
+            lead = indent
+
+    def sequence(self, value: list[Any], lead: str, indent: str) -> None:
+        if len(indent) > _DEEPEST_INDENT:
+            raise _Unusual
+        inner = indent + "  "
+        for item in value:
+            if item and type(item) is dict:
+                self.mapping(item, lead + "- ", inner)
+            elif item and type(item) is list:
+                self.sequence(item, lead + "- ", inner)
+            else:
+                text = _inline(item)
+                line = f"{lead}- {text}\n"
+                if text and (len(line) <= _WIDTH or " " not in text):
+                    self.lines.append(line)
+                else:
+                    self._delegate([item], lead)
+            lead = indent
+
+    def _delegate(self, member: Any, lead: str) -> None:
+        """Lets libyaml write one member. Nested lists move it to the same column."""
+        self._delegated += len(lead) + 4
+        if self._delegated > 2 * len(self.lines) + 200:
+            raise _Unusual
+        for _ in range(len(lead) // 2):
+            member = [member]
+        self.lines.append(lead + _emit(member)[len(lead) :])
+
+
+def _inline(value: Any) -> str:
+    """A scalar or an empty collection on one line. The result is empty if libyaml has to write it."""
+    if not isinstance(value, str):
+        if isinstance(value, (dict, list, tuple)):
+            return "" if value else "{}" if isinstance(value, dict) else "[]"
+        return str(_scalar(value).value if isinstance(value, float) or value is None else value).lower()
+    if not (value.isascii() and value.isprintable()):
+        return ""
+    # Without spaces, only the ends of a string can hold an indicator.
+    checked = value if len(value) < 8 or " " in value else value[:3] + value[-1]
+    plain = not _INDICATOR.search(checked) and _scalar(value).implicit[0]
+    text = value if plain else "'" + value.replace("'", "''") + "'"
+    return _one_line.keep(value, text) if len(value) <= _KEY_LENGTH else text
+
+
+def _emit(value: Any) -> str:
+    text: str = yaml.emit(_events(value), Dumper=_DUMPER)
+    return text
+
+
+def _events(value: Any) -> Iterator[yaml.Event]:
+    yield yaml.StreamStartEvent()
+    yield yaml.DocumentStartEvent(explicit=False)
+    stack: list[tuple[Iterator[Any], yaml.Event]] = [(iter((value,)), yaml.DocumentEndEvent(explicit=False))]
+    while stack:
+        for item in stack[-1][0]:
+            if isinstance(item, dict):
+                yield yaml.MappingStartEvent(None, None, True, flow_style=False)
+                members = (part for key in sorted(item) for part in (key, item[key]))
+                stack.append((iter([*members]), yaml.MappingEndEvent()))
+                break
+            if isinstance(item, (list, tuple)):
+                yield yaml.SequenceStartEvent(None, None, True, flow_style=False)
+                stack.append((iter(item), yaml.SequenceEndEvent()))
+                break
+            yield _scalar(item)
+        else:
+            yield stack.pop()[1]
+    yield yaml.StreamEndEvent()
+
+
+def _scalar(value: Any) -> yaml.ScalarEvent:
+    if isinstance(value, str):
+        # A string that would be read as another type needs quotes.
+        plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING  # type: ignore[no-untyped-call]
+        return yaml.ScalarEvent(None, None, (plain, True), value)
+    if isinstance(value, float):
+        return yaml.ScalarEvent(None, None, _PLAIN, _representer.represent_float(value).value)
+    return yaml.ScalarEvent(None, None, _PLAIN, "null" if value is None else str(value).lower())
