@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help venv up down status plan docs lock format clean lint lint-quick lint-ansible test test-tier2 test-all \
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
-	test-flannel test-cloud fuzz collection
+	test-flannel test-cloud fuzz collection bench
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -50,6 +50,9 @@ $(APT_STAMP): scripts/test-packages.sh
 
 .cache/bin/client-go-checks: scripts/build-go-program.sh $(wildcard tests/integration/client_go/*)
 	@bash scripts/build-go-program.sh tests/integration/client_go . $(CURDIR)/$@
+
+.cache/bin/client-go-load: scripts/build-go-program.sh $(addprefix tests/integration/client_go/,go.mod load/main.go)
+	@bash scripts/build-go-program.sh tests/integration/client_go ./load $(CURDIR)/$@
 
 .cache/bin/h2spec: scripts/build-go-program.sh scripts/h2spec/go.mod
 	@bash scripts/build-go-program.sh scripts/h2spec github.com/summerwind/h2spec/cmd/h2spec $(CURDIR)/$@
@@ -183,6 +186,9 @@ test-flannel: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## a cluster with flanne
 
 test-cloud: $(STAMP)  ## CLOUD=aws: up, a Service, down in your own account; costs money
 	CLOUD=$(CLOUD) $(BIN)/pytest -q tests/cloud
+
+bench: $(STAMP) .cache/bin/kubectl .cache/bin/client-go-load  ## compares CPU time and memory with the Go programs in PEERS or PATH; BENCH="--rows api --scale 0.1"
+	@$(BIN)/python benchmarks/compare.py --peers $(PEERS) $(BENCH)
 
 FUZZ_SECONDS ?= 120
 fuzz: $(STAMP)  ## fuzzes our parsers with atheris; FUZZ="http2 cel" selects targets, FUZZ_SECONDS is the time for each

@@ -1,47 +1,168 @@
-"""Runs `apiserver.py` against our API server and then against a peer, and prints the ratios.
+"""Measures KubeForge's services and their Go peers in turn, and prints one table of ratios.
 
-    python benchmarks/compare.py PEER [options of apiserver.py]
+    make bench PEERS=/opt/upstream/bin
+    python benchmarks/compare.py --peers /opt/upstream/bin --rows 'api/pods-list*' dns --scale 0.1
 
-PEER is another kube-apiserver with upstream's flags. Each server gets a new etcd.
+A figure is the server's CPU time for one operation, or its RSS. A ratio below 1 means that KubeForge uses
+less. If a group fails, the table has the other groups' rows and the exit code is 1.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import fnmatch
+import importlib
 import json
+import os
+import shutil
+import statistics
 import subprocess
 import sys
 import tempfile
+import traceback
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-COLUMNS = {"per_s": "per second", "apiserver_cpu_ms": "CPU ms each", "apiserver_rss_mib": "RSS MiB"}
+import measure
+from comparison import client
+from comparison.side import MEMORY, Failure, Side, shown
+
+GROUPS = {name: importlib.import_module(f"comparison.{name}") for name in ("api", "dns")}
+SIDES = ("ours", "peer")
+Results = dict[str, Any]
+"""The scale, the client, the machine, the peers' versions, and each side's figures by ``group/row``."""
 
 
-def measure(options: list[str]) -> dict[str, dict[str, Any]]:
-    """Return the figures of one server by step."""
-    script = Path(__file__).with_name("apiserver.py")
-    with tempfile.NamedTemporaryFile("r") as out:
-        command = [sys.executable, str(script), "--start", "etcd", "--out", out.name, *options]
-        if code := subprocess.run(command, stdout=sys.stderr, check=False).returncode:
-            raise SystemExit(code)
-        return {step["name"]: step for step in json.load(out)["figures"]}
+def selected(patterns: Sequence[str]) -> dict[str, list[str]]:
+    """Returns the matching rows by group. Raises: Failure if a pattern matches nothing."""
+    rows: dict[str, list[str]] = {}
+    names = [f"{group}/{row}" for group, module in GROUPS.items() for row in module.ROWS]
+    for pattern in patterns:
+        matches = fnmatch.filter(names, f"{pattern}/*" if pattern in GROUPS else pattern)
+        if not matches:
+            raise Failure(f"No row matches {pattern!r}. --list shows the rows.")
+        for group, row in (name.split("/") for name in matches):
+            rows.setdefault(group, []).append(row)
+    return rows
 
 
-def cell(ours: float | None, peer: float | None) -> str:
-    return f"{ours:.5g} / {peer:.5g} = {ours / peer:.2f}" if ours is not None and peer else "-"
+def find_peer(name: str, places: Sequence[Path]) -> str:
+    """Returns the first compiled program of that name. KubeForge's own scripts have the same names."""
+    for place in (*places, *map(Path, os.get_exec_path())):
+        candidate = place if place.name == name and place.is_file() else place / name
+        if shutil.which(candidate.absolute()):
+            with candidate.open("rb") as program:
+                if program.read(4) == b"\x7fELF":
+                    return str(candidate.absolute())
+    raise Failure(f"{name} was not found. Add its directory to --peers or to PATH.")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("peer", help="the peer's executable")
-    given, options = parser.parse_known_args()
-    ours, peer = measure(options), measure([*options, "--program", given.peer])
-    print(f"{'KubeForge / peer':24}", *(f"{title:>28}" for title in COLUMNS.values()))
-    for name, step in ours.items():
-        if COLUMNS.keys() & step.keys():
-            print(f"{name:24}", *(f"{cell(step.get(key), peer[name].get(key)):>28}" for key in COLUMNS))
+def measure_side(
+    group: str, rows: list[str], who: str, options: argparse.Namespace, results: Results
+) -> None:
+    """Adds one side's figures to ``results``, including those that were measured before an error."""
+    module = GROUPS[group]
+    for row in rows:
+        results[who].pop(f"{group}/{row}", None)
+    if module.NEEDS_ROOT and os.geteuid() != 0:
+        raise Failure("This group needs root.")
+    if who == "ours":
+        program = Path(sys.executable).with_name(module.PROGRAM)
+        command = ["env", f"PYTHONPATH={options.source.resolve()}", str(program)]
+    else:
+        command = [find_peer(module.PEER, options.peers)]
+        for used in filter(None, (command[0], group == "api" and shutil.which("etcd"))):
+            version = subprocess.run([used, "--version"], capture_output=True, text=True, check=True)
+            results["peers"][Path(used).name] = version.stdout.splitlines()[0]
+    profiles = options.profile / group if options.profile and who == "ours" else None
+    side = Side(who == "ours", command, rows, options.scale, profiles)
+    try:
+        with tempfile.TemporaryDirectory(prefix="bench-") as name, contextlib.redirect_stdout(sys.stderr):
+            module.run(side, Path(name))
+    finally:
+        results[who] |= {f"{group}/{row}": value for row, value in side.figures.items()}
+
+
+def table(results: Results) -> Iterator[str]:
+    """Yields the lines of a Markdown table: the CPU rows and their geometric mean, then the same for RSS."""
+    yield "| Component | Operation | KubeForge | Peer | Ratio |"
+    yield "| --- | --- | --- | --- | --- |"
+    for resource in ("CPU", "memory"):
+        ratios = []
+        for group, module in GROUPS.items():
+            for row, title in module.ROWS.items():
+                ours, peer = (results[who].get(f"{group}/{row}") for who in SIDES)
+                if row.startswith(MEMORY) != (resource == "memory") or not (ours or peer):
+                    continue
+                cells = [shown(row, value) if value else "-" for value in (ours, peer)]
+                ratio = "-"
+                if ours and peer:
+                    ratios.append(ours / peer)
+                    ratio = f"**{ours / peer:.2f}**" if ours > peer else f"{ours / peer:.2f}"
+                yield f"| {' | '.join((module.TITLE, title, *cells, ratio))} |"
+        if ratios:
+            mean = statistics.geometric_mean(ratios)
+            yield f"| **All** | **Geometric mean of {len(ratios)} {resource} rows** | | | **{mean:.2f}** |"
+
+
+def initial_results(options: argparse.Namespace) -> Results:
+    conditions = {"scale": options.scale, "client": client.name()}
+    results = {**conditions, "peers": {}, "ours": {}, "peer": {}}
+    if options.update and options.update.exists():
+        try:
+            results |= json.loads(options.update.read_bytes())
+        except (ValueError, TypeError) as error:
+            raise Failure(f"{options.update} does not contain results of this script: {error}") from error
+        for name, value in conditions.items():
+            if results[name] != value:
+                raise Failure(f"{options.update} was measured with the {name} {results[name]}, not {value}.")
+    return {**results, "machine": measure.machine()}
+
+
+def main() -> int:
+    parser = measure.parser(__doc__)
+    add = parser.add_argument
+    add("--peers", nargs="*", type=Path, default=[], help="peer programs or directories to try before PATH")
+    add("--rows", nargs="+", default=["*"], help="groups, or patterns of GROUP/ROW")
+    add("--list", action="store_true", help="list the rows and exit")
+    add("--scale", type=float, default=1.0, help="factor for the number of objects, at least 0.01")
+    add("--only", choices=SIDES, help="measure only this side")
+    add("--update", type=Path, help="like --out, but keep the file's figures for what is not measured now")
+    add("--source", type=Path, default=measure.ROOT, help="measure this checkout of KubeForge")
+    add("--profile", type=Path, help="write py-spy's stacks for each of our rows to this directory")
+    options = parser.parse_args()
+    if not options.scale >= 0.01:
+        parser.error("--scale must be at least 0.01.")
+    for path in (*options.peers, options.source / "control_plane"):
+        if not path.exists():
+            parser.error(f"{path} does not exist.")
+    try:
+        groups, results = selected(options.rows), initial_results(options)
+    except Failure as error:
+        parser.error(str(error))
+    if options.list:
+        for group, rows in groups.items():
+            print(*(f"{group + '/' + row:36}{GROUPS[group].ROWS[row]}" for row in rows), sep="\n")
+        return 0
+    failures = []
+    for group, rows in groups.items():
+        for who in [options.only] if options.only else SIDES:
+            print(f"Measuring {group} ({who})", file=sys.stderr, flush=True)
+            try:
+                measure_side(group, rows, who, options, results)
+            except (Exception, SystemExit) as error:
+                traceback.print_exception(error, limit=0 if isinstance(error, Failure) else None)
+                failures.append(f"{group} ({who}) is incomplete: {str(error)[:300]}")
+            for file in filter(None, (options.out, options.update)):
+                file.write_text(json.dumps(results, indent=1) + "\n")
+    facts = {**results["machine"], **results["peers"], "client": results["client"], "scale": options.scale}
+    print(*(f"{name}: {value}" for name, value in facts.items()), "", *table(results), *failures, sep="\n")
+    if options.scale != 1:
+        print(f"The numbers of objects in the table are those of scale 1. This run used {options.scale}.")
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""The groups of rows that `compare.py` measures, and what they share."""

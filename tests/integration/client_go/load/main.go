@@ -1,0 +1,147 @@
+// The load generator of `make bench`. It sends prepared requests through client-go's HTTP/2 transport.
+//
+// It reads one JSON job at a time from standard input, and prints one line for each: "ok" or the error.
+// benchmarks/comparison/client.py describes the fields. Responses are read but not decoded, because only
+// the server is measured.
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	utilnet "k8s.io/apimachinery/pkg/util/net"
+	"k8s.io/client-go/rest"
+)
+
+type request struct {
+	Method, Path string
+	Headers      map[string]string
+	Body, Until  []byte
+	Times        int
+}
+
+type job struct {
+	Requests, Watches []request
+	Clients           int
+	Reconnect         bool
+}
+
+type client struct {
+	*http.Client
+	host string
+}
+
+func (c client) open(ctx context.Context, r request) (io.ReadCloser, error) {
+	sent, err := http.NewRequestWithContext(ctx, r.Method, c.host+r.Path, bytes.NewReader(r.Body))
+	if err != nil {
+		return nil, err
+	}
+	for name, value := range r.Headers {
+		sent.Header.Set(name, value)
+	}
+	response, err := c.Do(sent)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode >= 300 {
+		defer response.Body.Close()
+		text, _ := io.ReadAll(io.LimitReader(response.Body, 500))
+		return nil, fmt.Errorf("%s %s: %s: %s", r.Method, r.Path, response.Status, text)
+	}
+	return response.Body, nil
+}
+
+// read consumes a response to its end, or until the request's marker has appeared often enough.
+func read(body io.ReadCloser, r request) error {
+	defer body.Close()
+	if len(r.Until) == 0 {
+		_, err := io.Copy(io.Discard, body)
+		return err
+	}
+	buffer := make([]byte, 1<<16)
+	for seen, kept := 0, 0; seen < r.Times; {
+		size, err := body.Read(buffer[kept:])
+		data := buffer[:kept+size]
+		seen += bytes.Count(data, r.Until)
+		if err != nil && seen < r.Times {
+			return fmt.Errorf("%s ended after %d of %d events: %w", r.Path, seen, r.Times, err)
+		}
+		kept = copy(buffer, data[max(0, len(data)-len(r.Until)+1):])
+	}
+	return nil
+}
+
+func (c client) run(j job) error {
+	limited, release := context.WithTimeout(context.Background(), 15*time.Minute)
+	defer release()
+	ctx, fail := context.WithCancelCause(limited)
+	defer fail(nil)
+	var group sync.WaitGroup
+	for _, watch := range j.Watches {
+		body, err := c.open(ctx, watch)
+		if err != nil {
+			return err
+		}
+		group.Go(func() {
+			if err := read(body, watch); err != nil {
+				fail(err)
+			}
+		})
+	}
+	var next atomic.Int64
+	for range j.Clients {
+		group.Go(func() {
+			for index := next.Add(1) - 1; index < int64(len(j.Requests)); index = next.Add(1) - 1 {
+				if j.Reconnect {
+					utilnet.CloseIdleConnectionsFor(c.Transport)
+					j.Requests[index].Headers["Connection"] = "close"
+				}
+				body, err := c.open(ctx, j.Requests[index])
+				if err == nil {
+					err = read(body, j.Requests[index])
+				}
+				if err != nil {
+					fail(err)
+					return
+				}
+			}
+		})
+	}
+	group.Wait()
+	return context.Cause(ctx)
+}
+
+func main() {
+	if len(os.Args) != 5 {
+		log.Fatal("usage: client-go-load URL CA_FILE CERTIFICATE_FILE KEY_FILE")
+	}
+	transport, err := rest.HTTPClientFor(&rest.Config{
+		Host:               os.Args[1],
+		UserAgent:          "bench",
+		DisableCompression: true, // A request sets Accept-Encoding itself.
+		TLSClientConfig:    rest.TLSClientConfig{CAFile: os.Args[2], CertFile: os.Args[3], KeyFile: os.Args[4]},
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for jobs := json.NewDecoder(os.Stdin); jobs.More(); {
+		var j job
+		if err := jobs.Decode(&j); err != nil {
+			log.Fatal(err)
+		}
+		if err := (client{transport, os.Args[1]}).run(j); err != nil {
+			fmt.Printf("%q\n", err)
+		} else {
+			fmt.Println("ok")
+		}
+	}
+}
