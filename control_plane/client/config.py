@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane import tls_chain, tls_trust
+from control_plane import tls_chain, tls_openssl, tls_trust
 
 
 class ConfigError(Exception):
@@ -50,6 +50,7 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
             context = tls_trust.context(
                 cafile=self.ca_file or None, cadata=self.ca.decode() if self.ca and not self.ca_file else None
             )
+            tls_openssl.speed_up_handshakes(context)
             if self.insecure:
                 context.check_hostname = False
                 context.verify_mode = ssl.CERT_NONE

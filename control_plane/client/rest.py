@@ -19,6 +19,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
+from control_plane import tls_resumption
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
@@ -100,6 +101,8 @@ class Client:
         if self._pool is None:
             address = urlsplit(self._config.server)
             tls = self._config.ssl_context() if self._dial is None else None
+            if tls is not None:
+                tls_resumption.enable(tls)
             port = address.port or (80 if tls is None else 443)
             self._pool = Pool(address.hostname or "", port, tls, self._config.server_name, self._dial)
         return self._pool

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from prometheus_client.core import Metric
 
-from control_plane import tls_chain
+from control_plane import tls_chain, tls_openssl
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.client import metrics as client_metrics
@@ -91,6 +91,7 @@ TLS_VERSIONS = {
 def _server_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    tls_openssl.speed_up_handshakes(context)
     context.set_ciphers(ciphers.openssl_ciphers(ciphers.GCM_SUITES))
     context.num_tickets = 0
     return context

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from control_plane import sockets, tls_trust
+from control_plane import sockets, tls_openssl, tls_trust
 from control_plane.rpc import hpack
 from control_plane.rpc.connection import WINDOW, Call, Connection
 from control_plane.rpc.status import Code, RpcError
@@ -31,6 +31,7 @@ def client_context(ca: bytes | None, certificate_file: str = "", key_file: str =
     """TLS as gRPC wants it. ``ca`` is PEM, None for the system's authorities. Raises OSError."""
     context = tls_trust.context(cadata=ca.decode() if ca else None)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    tls_openssl.speed_up_handshakes(context)
     context.set_alpn_protocols(["h2"])
     if certificate_file:
         context.load_cert_chain(certificate_file, key_file or None)

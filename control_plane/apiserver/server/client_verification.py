@@ -9,11 +9,8 @@ What stays OpenSSL's: the proof that the client holds the certificate's private 
 question about the certificate itself, to ``authentication.certificates``, which trusts nothing it has not
 verified. So a handshake that finishes says nothing about who the client is.
 
-``SSL_CTX *`` is the first member of CPython's context object (3.11 to 3.14). That is not taken on trust: the
-self-test reads the pointer only from memory that the process maps, compares what OpenSSL says of it with what
-Python says, and at last makes a handshake in memory with a stranger's certificate. Where any of it fails
-(another OpenSSL linkage, another interpreter), the context stays as it is and a bad certificate ends in a TLS
-alert, which is as safe and only less polite.
+A self-test makes a handshake in memory with an untrusted certificate. If that or the self-test of
+``tls_openssl`` fails, the context stays as it is, and an invalid certificate causes a TLS alert.
 
 Source: SSL_CTX_set_cert_verify_callback(3), Modules/_ssl.c (PySSLContext).
 """
@@ -24,9 +21,7 @@ import ctypes
 import functools
 import logging
 import ssl
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 from cryptography import x509
@@ -34,15 +29,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from control_plane import tls_chain
+from control_plane import tls_chain, tls_openssl
 
 log = logging.getLogger(__name__)
 
 _CALLBACK = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p)
 _ACCEPTED = 1
-#: Bytes behind the pointer that must be mapped before OpenSSL is asked about it: more than it reads.
-_SSL_CTX_SIZE = 2048
-_VERIFY_MODES = {ssl.CERT_NONE: 0, ssl.CERT_OPTIONAL: 1, ssl.CERT_REQUIRED: 3}
 _HANDSHAKE_TURNS = 10
 
 
@@ -71,13 +63,8 @@ def allow_unverified(context: ssl.SSLContext) -> bool:
     problem = _problem()
     if problem:
         return False
-    _set(_library(), context)
+    _set(context)
     return True
-
-
-def openssl_of(context: ssl.SSLContext) -> tuple[ctypes.CDLL, ctypes.c_void_p] | None:
-    """The library and the context's ``SSL_CTX``, where the self-test has found them."""
-    return None if _problem() else (_library(), ctypes.c_void_p(_pointer(context)))
 
 
 @functools.cache
@@ -91,57 +78,21 @@ def _problem() -> str:
     return ""
 
 
-@functools.cache
-def _library() -> ctypes.CDLL:
-    """The OpenSSL that the ``ssl`` module itself is linked with, never another one of this machine."""
-    import _ssl
-
-    library = ctypes.CDLL(getattr(_ssl, "__file__", None))
-    library.SSL_CTX_get_verify_mode.argtypes = [ctypes.c_void_p]
-    library.SSL_CTX_get_verify_mode.restype = ctypes.c_int
-    library.SSL_CTX_set_cert_verify_callback.argtypes = [ctypes.c_void_p, _CALLBACK, ctypes.c_void_p]
-    library.SSL_CTX_set_cert_verify_callback.restype = None
-    return library
-
-
-def _pointer(context: ssl.SSLContext) -> int:
-    return ctypes.c_void_p.from_address(id(context) + object.__basicsize__).value or 0
-
-
-def _set(library: ctypes.CDLL, context: ssl.SSLContext) -> None:
-    library.SSL_CTX_set_cert_verify_callback(_pointer(context), _accepting(), None)
+def _set(context: ssl.SSLContext) -> None:
+    library = tls_openssl.library()
+    if library is None:
+        raise Unavailable("the layout of the interpreter's TLS context is unknown")
+    library.SSL_CTX_set_cert_verify_callback(tls_openssl.pointer(context), _accepting(), None)
 
 
 def _self_test() -> None:
     """Raises: Unavailable, OSError, MemoryError, AttributeError."""
-    library = _library()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    pointer = _pointer(context)
-    if pointer % ctypes.sizeof(ctypes.c_void_p) or not _mapped(pointer, _SSL_CTX_SIZE):
-        raise Unavailable("the layout of the interpreter's TLS context is unknown")
-    for mode, expected in _VERIFY_MODES.items():
-        context.verify_mode = mode
-        if library.SSL_CTX_get_verify_mode(pointer) != expected:
-            raise Unavailable("the layout of the interpreter's TLS context is unknown")
     certificate, key = _stranger()
     der = ssl.PEM_cert_to_DER_cert(certificate)
     if _shown(certificate, key, leave_to_us=False) is not None:
         raise Unavailable("an untrusted certificate is accepted without the callback")
     if _shown(certificate, key, leave_to_us=True) != der:
         raise Unavailable("the callback has no effect")
-
-
-def _mapped(address: int, size: int) -> bool:
-    """Whether these bytes are readable and writable memory of this process."""
-    return any(start <= address and address + size <= end for start, end in _regions())
-
-
-def _regions() -> Iterator[tuple[int, int]]:
-    for line in Path("/proc/self/maps").read_text().splitlines():
-        span, mode = line.split()[:2]
-        if mode.startswith("rw"):
-            start, _, end = span.partition("-")
-            yield int(start, 16), int(end, 16)
 
 
 def _stranger() -> tuple[str, bytes]:
@@ -173,7 +124,7 @@ def _shown(certificate: str, key: bytes, *, leave_to_us: bool) -> bytes | None:
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     server.verify_mode = ssl.CERT_OPTIONAL
     if leave_to_us:
-        _set(_library(), server)
+        _set(server)
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (
         server.wrap_bio(to_server, to_client, server_side=True),

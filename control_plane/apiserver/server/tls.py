@@ -16,6 +16,7 @@ import ssl
 
 import msgspec
 
+from control_plane import tls_openssl
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.server import certificates, client_verification
 from control_plane.component_base.ciphers import openssl_ciphers
@@ -27,6 +28,8 @@ VERSIONS = {"VersionTLS12": ssl.TLSVersion.TLSv1_2, "VersionTLS13": ssl.TLSVersi
 
 #: ``_ssl.ENCODING_DER``
 _DER = 2
+#: Sessions that clients can resume. Each holds a parsed client certificate.
+_SESSIONS = 512
 #: In the order of Go's servers. OpenSSL begins with the second, which takes longer for each byte.
 _TLS13_SUITES = b"TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
 
@@ -79,13 +82,14 @@ def _one_context(settings: TLSSettings, certificate_file: str, key_file: str) ->
         raise UsageError(f"--tls-min-version: unknown tls version {settings.min_version!r} (known: {known})")
     context.minimum_version = VERSIONS[settings.min_version]
     context.set_ciphers(openssl_ciphers(settings.cipher_suites))
-    if found := client_verification.openssl_of(context):  # Python has no word for these
-        library, pointer = found
-        library.SSL_CTX_set_ciphersuites(pointer, _TLS13_SUITES)
+    tls_openssl.set_tls13_suites(context, _TLS13_SUITES)
+    tls_openssl.speed_up_handshakes(context)
     context.sslobject_class = _Direct
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-    # Each ticket is a write and a round of key derivation at the end of every handshake; nobody resumes.
-    context.num_tickets = 0
+    # With OP_NO_TICKET, a TLS 1.3 ticket only names a session in this process's cache. A self-contained
+    # ticket would lose the client's intermediates, and parsing its certificate costs what resumption saves.
+    context.num_tickets = 1
+    tls_openssl.limit_session_cache(context, _SESSIONS)
     context.set_alpn_protocols(["h2", "http/1.1"] if settings.http2 else ["http/1.1"])
     read_file(certificate_file, "tls-cert-file")
     read_file(key_file, "tls-private-key-file")

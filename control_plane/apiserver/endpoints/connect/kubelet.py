@@ -9,6 +9,7 @@ import ssl
 
 import msgspec
 
+from control_plane import tls_openssl
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Store
@@ -80,6 +81,7 @@ def build_context(settings: KubeletSettings) -> ssl.SSLContext:
     """Raises ``UsageError`` when a file cannot be used."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    tls_openssl.speed_up_handshakes(context)
     context.check_hostname = bool(settings.certificate_authority)
     if not settings.certificate_authority:
         context.verify_mode = ssl.CERT_NONE

@@ -1,0 +1,49 @@
+"""TLS session resumption for a connection pool. Neither asyncio nor uvloop accepts a session.
+
+Only the server process that issued a session can resume it, and offering one in vain costs the client a
+quarter of a handshake. So a session is offered while its connection exists, and until it is declined.
+"""
+
+from __future__ import annotations
+
+import ssl
+import weakref
+from typing import Any
+
+
+def enable(context: ssl.SSLContext) -> None:
+    """``context`` must only be used for one server."""
+    context.wrap_bio = _Resumer(context).wrap_bio  # type: ignore[method-assign]
+
+
+class _Resumer:
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self._context = weakref.ref(context)
+        #: The connection whose session is offered, and the last one that offered it.
+        self._source: weakref.ref[ssl.SSLObject] | None = None
+        self._attempt: weakref.ref[ssl.SSLObject] | None = None
+        self._session: ssl.SSLSession | None = None
+        self._declined = False
+
+    def wrap_bio(self, *arguments: Any, **named: Any) -> ssl.SSLObject:
+        context, source = self._context(), self._source() if self._source else None
+        assert context is not None
+        session = named["session"] = None if source is None else self._session_of(source)
+        connection = ssl.SSLContext.wrap_bio(context, *arguments, **named)
+        if source is None:
+            self._source = weakref.ref(connection)
+            self._attempt, self._session, self._declined = None, None, False
+        elif session is not None:
+            self._attempt = weakref.ref(connection)
+        return connection
+
+    def _session_of(self, source: ssl.SSLObject) -> ssl.SSLSession | None:
+        attempt = self._attempt() if self._attempt else None
+        # A connection has a version once its handshake is complete.
+        if attempt is not None and attempt.version() and not attempt.session_reused:
+            self._declined = True
+        if self._declined or not source.version():
+            return None
+        if self._session is None and (session := source.session) is not None and session.has_ticket:
+            self._session = session
+        return self._session

@@ -1,0 +1,84 @@
+"""Handshakes between our clients and the API server: key exchange, chains and session resumption."""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from pathlib import Path
+
+import pytest
+
+from control_plane import tls_openssl, tls_resumption
+from control_plane.apiserver.server import tls
+from control_plane.client.config import ClientConfig
+from tests.component.apiserver.running_server import Authority
+
+#: The key_share extension of a ServerHello up to the key (RFC 8446, section 4.2.8).
+X25519, X25519_MLKEM768 = bytes.fromhex("00330024001d0020"), bytes.fromhex("0033046411ec0460")
+
+
+@pytest.fixture
+def ca(tmp_path):
+    return Authority(tmp_path)
+
+
+def server_of(ca):
+    certificate, key = ca.issue("server", usage="server")
+    settings = tls.TLSSettings(certificate_file=certificate, key_file=key, client_ca_files=(str(ca.cafile),))
+    return tls.build_context(settings)
+
+
+def client_of(ca):
+    certificate, key = ca.issue("client")
+    files = {"ca_file": str(ca.cafile), "certificate_file": certificate, "key_file": key}
+    return ClientConfig(server="https://localhost", **files).ssl_context()
+
+
+def connect(client, server):
+    """Returns both ends, and what the server sent."""
+    up, down, sent = ssl.MemoryBIO(), ssl.MemoryBIO(), b""
+    ends = client.wrap_bio(down, up, server_hostname="localhost"), server.wrap_bio(up, down, server_side=True)
+    for end in ends * 4:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+            end.read(1)
+        down.write(data := down.read())
+        sent += data
+    assert all(end.version() for end in ends)
+    return *ends, sent
+
+
+def test_x25519_replaces_a_slower_default_and_p384_still_works(ca):
+    client = client_of(ca)
+    client.set_ecdh_curve("secp384r1")
+    assert X25519 not in connect(client, server_of(ca))[2]
+    tls_openssl.speed_up_handshakes(client)
+    for context in (client, client_of(ca)):
+        sent = connect(context, server_of(ca))[2]
+        assert X25519 in sent or X25519_MLKEM768 in sent
+
+
+def test_neither_side_sends_the_ca_certificate(ca):
+    near, far, _ = connect(client_of(ca), server_of(ca))
+    assert len(tls._sent_chain(near)) == len(tls._sent_chain(far)) == 1
+
+
+def test_a_resumed_session_has_the_clients_whole_chain(ca):
+    with Path(ca.issue("client")[0]).open("ab") as chain:
+        chain.write(ca.cafile.read_bytes())
+    client, server = client_of(ca), server_of(ca)
+    tls_resumption.enable(client)
+    ends = [connect(client, server) for _ in range(4)]
+    assert [far.session_reused for _, far, _ in ends] == [False, True, True, True]
+    assert len(tls._sent_chain(ends[3][1])) == 2
+    assert tls.presented_certificate(ends[3][1]) == tls.presented_certificate(ends[0][1])
+
+
+def test_a_declined_session_is_not_offered_again(ca):
+    client, one, other = client_of(ca), server_of(ca), server_of(ca)
+    tls_resumption.enable(client)
+    ends = [connect(client, server) for server in (one, other, one)]
+    assert not any(far.session_reused for _, far, _ in ends)
+    ends.clear()
+    ends += [connect(client, other) for _ in range(2)]
+    assert ends[1][1].session_reused
