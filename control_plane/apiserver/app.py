@@ -46,7 +46,6 @@ from control_plane.apiserver.server import (
     options,
     server,
     tls,
-    worker_metrics,
     workers,
 )
 from control_plane.apiserver.storage import compaction, metered, room
@@ -157,7 +156,7 @@ def tls_settings(values: Values, advertise_address: str) -> tls.TLSSettings:
 
 class ApiServer:
     """One worker. ``first`` is the worker that runs what must run once (bootstrap, compaction).
-    ``all_workers``: when there are several. ``listening``: the socket, where the caller has it already.
+    ``worker``: set when there are several. ``listening``: the socket, where the caller has it already.
     ``routes``: where Services are that lead out of the cluster, see ``resolver.StoreResolver``.
     ``simulated_nodes``: kubelets run in this process, so ``nodes/proxy`` may dial loopback addresses."""
 
@@ -166,7 +165,7 @@ class ApiServer:
         settings: options.Settings,
         *,
         first: bool,
-        all_workers: worker_metrics.Workers | None = None,
+        worker: workers.Worker | None = None,
         listening: socket.socket | None = None,
         routes: Mapping[tuple[str, str], tuple[str, int]] | None = None,
         simulated_nodes: bool = False,
@@ -176,6 +175,7 @@ class ApiServer:
         gates = values.mapping("feature-gates")
         gated_fields.switch_on(gate for gate in feature_gates.SWITCHES if feature_gates.is_on(gates, gate))
         self._first = first
+        self._worker = worker
         self._stopping = False
         #: Set when requests are taken.
         self.serving = asyncio.Event()
@@ -252,10 +252,11 @@ class ApiServer:
             self.store,
             self.registries,
         )
-        self.guards = guards.Guards(settings, self.store, self.registries.catalog)
+        self.guards = guards.Guards(
+            settings, self.store, self.registries.catalog, worker.usage if worker else None
+        )
         self.checks = self._health_checks()
-        self.observed = observation.Documents(values, self.checks, all_workers)
-        self._all_workers = all_workers
+        self.observed = observation.Documents(values, self.checks, worker.metrics if worker else None)
         catalog = self.registries.catalog
         enabled = options.FLAG_SET.gates.enabled(values.mapping("feature-gates"))
         hidden = values.strings("disabled-metrics")
@@ -314,12 +315,10 @@ class ApiServer:
             self.registries,
             self.services,
         )
-        if first:
-            self.checks.add("room-in-datastore", self.room.check, ready_only=True)
-            for name, check in self.extensions.checks().items():
-                self.checks.add(name, check)
-            for name, check in self.aggregator.checks().items():
-                self.checks.add(name, check)
+        for name, check in self._of_first({"room-in-datastore": self.room.check}).items():
+            self.checks.add(name, check, ready_only=True)
+        for name, check in self._of_first({**self.extensions.checks(), **self.aggregator.checks()}).items():
+            self.checks.add(name, check)
         self.chain = chain.Chain(
             self.guards.stages(authenticate, impersonation.Impersonate(self.authorizer), authorize),
             self.aggregator,
@@ -355,6 +354,10 @@ class ApiServer:
             )
             documents["/openid/v1/jwks"] = router.document(keys, lambda: issuer.jwks)
         return documents
+
+    def _of_first(self, checks: Mapping[str, health.Check]) -> Mapping[str, health.Check]:
+        """The checks of tasks that only the first worker runs."""
+        return checks if self._worker is None else self._worker.share_checks(checks)
 
     def _etcd_check(self, seconds: float) -> health.Check:
         async def check() -> None:
@@ -395,9 +398,10 @@ class ApiServer:
         if self.encryption is not None:
             for name, check in self.encryption.checks().items():
                 checks.add(name, check)
-        if self._first:
-            for name, check in self.hooks.checks().items():
-                checks.add(name, check)
+        for name, check in self._of_first(self.hooks.checks()).items():
+            checks.add(name, check)
+        if self._worker is not None:
+            checks.add("workers", self._worker.check_all_started, ready_only=True)
         for name, check in self.guards.checks().items():
             checks.add(name, check)
         checks.add("shutdown", not_stopping, ready_only=True)
@@ -426,9 +430,10 @@ class ApiServer:
             parts.append(("guards", self.guards.run))
             poll = values.seconds("etcd-db-metric-poll-interval")
             parts.append(("size of the store", lambda: self.backend.run(poll)))
-            if self._all_workers is not None:
-                sharing = partial(self._all_workers.serve, self.observed.own)
+            if self._worker is not None:
+                sharing = partial(self._worker.metrics.serve, self.observed.own)
                 parts.append(("metrics for the other workers", sharing))
+                parts.append(("health for the other workers", self._worker.report))
             parts.append(("aggregator", lambda: self.aggregator.run(first=self._first)))
             if self._first:
                 interval = values.seconds("etcd-compaction-interval")
@@ -464,6 +469,8 @@ class ApiServer:
         """Load balancers learn of it first, then no connection is taken, then streams and requests end."""
         await stop.wait()
         self._stopping = True
+        if self._worker is not None:
+            self._worker.stop_others()
         if self._first:
             await self.hooks.stop()
         delay = self._values.seconds("shutdown-delay-duration")
@@ -478,12 +485,14 @@ class ApiServer:
         log.info("all requests have finished")
 
 
-def serve(settings: options.Settings, number: int, all_workers: worker_metrics.Workers | None = None) -> int:
+def serve(settings: options.Settings, worker: workers.Worker | None) -> int:
     async def run(stop: asyncio.Event) -> None:
         try:
-            api = ApiServer(settings, first=number == 0, all_workers=all_workers)
+            api = ApiServer(settings, first=worker is None or worker.number == 0, worker=worker)
         except (OSError, ValueError) as error:
             raise UsageError(str(error)) from error
+        if worker is not None:
+            worker.start(stop)
         await api.run(stop)
 
     return app.run(run)
@@ -508,6 +517,9 @@ def main(arguments: list[str] | None = None) -> int:
     logs.start(values)
     try:
         settings = options.check(values)
+        if settings.workers > 1 and not values.boolean("permit-port-sharing"):
+            # The workers would silently share the port with those of another API server.
+            listener.bind(values.string("bind-address"), values.integer("secure-port")).close()
     except UsageError as error:
         print(f"Error: {error}", file=sys.stderr)
         return 1

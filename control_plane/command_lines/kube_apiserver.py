@@ -440,7 +440,12 @@ _KUBEFORGE: Final = group(
     Flag("accidents", help="an older name for --faults"),
     Flag("datastore", help="use the embedded SQLite datastore instead of etcd: sqlite:///absolute/path"),
     Flag("enable-user-token-auth", "bool", False, "accept the tokens of `kubeforge kubeconfig --user`"),
-    Flag("workers", "int", 1, "number of worker processes that share the port; more than one requires etcd"),
+    Flag(
+        "workers",
+        "int",
+        0,
+        "number of worker processes; 0 chooses it from the CPUs and memory, and more than one requires etcd",
+    ),
 )
 
 FLAG_SET: Final = FlagSet(

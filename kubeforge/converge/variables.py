@@ -122,6 +122,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_api_port": settings.api.port,
         "kubeforge_api_vip": str(settings.api.vip or ""),
         "kubeforge_api_vip_interface": settings.api.vip_interface,
+        "kubeforge_shared_host": settings.provider == "local",
         "kubeforge_datastore": settings.datastore,
         "kubeforge_machine_files": str(state.machines),
         "kubeforge_renew_before": int(settings.pki.renew_before.total_seconds()),

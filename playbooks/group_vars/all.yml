@@ -129,6 +129,7 @@ kube_apiserver_feature_gates: "{{ kubeforge_feature_gates }}"
 kube_apiserver_log_verbosity: "{{ kubeforge_log_verbosity }}"
 kube_apiserver_extra_flags: "{{ kubeforge_flags['kube-apiserver'] | default({}) }}"
 kube_apiserver_encryption_at_rest: "{{ kubeforge_encryption_at_rest }}"
+kube_apiserver_shared_host: "{{ kubeforge_shared_host | default(false) }}"
 kube_apiserver_hardened: "{{ kubeforge_hardened }}"
 kube_apiserver_verify_kubelets: "{{ kubeforge_verify_kubelets }}"
 

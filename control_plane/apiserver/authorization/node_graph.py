@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from control_plane.api import projection
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Event, Store
 
@@ -71,6 +72,8 @@ class _PodHead(msgspec.Struct, frozen=True):
         )
 
 
+#: What ``pod_vertices`` reads.
+_POD_REFERENCES = ("spec", "status.resourceClaimStatuses", "status.extendedResourceClaimStatus")
 _HEAD = msgspec.json.Decoder(_PodHead)
 
 
@@ -123,7 +126,7 @@ class NodeGraph:
             # A pod's node never changes, and neither do the other references in its spec.
             return
         self._drop_pod(key)
-        pod = entry.decode()
+        pod = projection.of(_POD_REFERENCES).decode(entry.data)
         vertices = tuple(dict.fromkeys(pod_vertices(pod)))
         for vertex in vertices:
             self._nodes_of.setdefault(vertex, Counter())[head.spec.nodeName] += 1

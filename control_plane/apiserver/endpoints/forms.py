@@ -11,14 +11,13 @@ from functools import cached_property
 
 import msgspec
 
-from control_plane.api import schema, scheme
+from control_plane.api import projection, schema, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.endpoints import (
     encoded_cache,
     indented,
     negotiation,
-    projection,
     responses,
     table,
 )

@@ -72,7 +72,7 @@ class HealthChecks:
         lines: list[str] = []
         failed: list[str] = []
         wanted = {name: check for name, check in checks.items() if name not in excluded}
-        results = await asyncio.gather(*(_run(check) for check in wanted.values()))
+        results = await asyncio.gather(*(problem_of(check) for check in wanted.values()))
         outcome = dict(zip(wanted, results, strict=True))
         for name, problem in outcome.items():
             self.outcomes.setdefault((name, endpoint), Outcome()).add(problem is None)
@@ -131,7 +131,7 @@ def once(check: Check) -> Check:
 _NOSNIFF = (("X-Content-Type-Options", "nosniff"),)
 
 
-async def _run(check: Check) -> str | None:
+async def problem_of(check: Check) -> str | None:
     try:
         async with asyncio.timeout(_CHECK_TIMEOUT):
             await check()

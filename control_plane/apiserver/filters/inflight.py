@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from control_plane.apiserver import http
 from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.shared_limits import Usage
 from control_plane.apiserver.request import MASTERS_GROUP
 
 MESSAGE = "Too many requests, please try again later.\n"
@@ -14,8 +17,9 @@ _READ_ONLY_VERBS = frozenset(("get", "list", "watch"))
 class MaxInFlight:
     """Refuses with 429 above a limit (0: none), except long-running requests and ``system:masters``."""
 
-    def __init__(self, read_only: int, mutating: int) -> None:
+    def __init__(self, read_only: int, mutating: int, usage: Callable[[str], Usage] | None = None) -> None:
         self._limits = {"readOnly": read_only, "mutating": mutating}
+        self._shared = {kind: usage(kind) for kind in self._limits} if usage else {}
         self.current = {"readOnly": 0, "mutating": 0}
         self.rejected = {"readOnly": 0, "mutating": 0}
 
@@ -24,14 +28,21 @@ class MaxInFlight:
             return
         kind = "readOnly" if exchange.info.verb in _READ_ONLY_VERBS else "mutating"
         limit = self._limits[kind]
+        if limit and self._shared:
+            limit = self._shared[kind].available(limit)
         if limit and self.current[kind] >= limit and MASTERS_GROUP not in exchange.user.groups:
             self.rejected[kind] += 1
             raise Answered(http.text(429, MESSAGE, (("Retry-After", "1"), NOSNIFF)))
-        self.current[kind] += 1
+        self._add(kind, 1)
         exchange.release.append(self._leave_read_only if kind == "readOnly" else self._leave_mutating)
 
     def _leave_read_only(self) -> None:
-        self.current["readOnly"] -= 1
+        self._add("readOnly", -1)
 
     def _leave_mutating(self) -> None:
-        self.current["mutating"] -= 1
+        self._add("mutating", -1)
+
+    def _add(self, kind: str, amount: int) -> None:
+        self.current[kind] += amount
+        if self._shared:
+            self._shared[kind].add(amount)

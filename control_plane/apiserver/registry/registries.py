@@ -33,7 +33,7 @@ from control_plane.apiserver.registry.status import StatusRegistry
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.subresources import build as subresources
 from control_plane.apiserver.registry.subresources.token import TokenIssuer
-from control_plane.apiserver.storage.interface import Attributes, BackendUnavailable, Store
+from control_plane.apiserver.storage.interface import Attributes, BackendUnavailable, PartialAttributes, Store
 from control_plane.component_base.clock import Clock, RealClock
 
 _LOG = logging.getLogger(__name__)
@@ -97,6 +97,8 @@ def attributes_of(strategy: Strategy) -> Attributes:
     def attributes(obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
         return meta.labels_of(obj), fields(obj) if fields is not None else no_fields
 
+    if fields is None or strategy.fields_read:
+        return PartialAttributes(attributes, strategy.fields_read)
     return attributes
 
 

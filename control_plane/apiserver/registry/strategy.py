@@ -79,6 +79,8 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True):
     generation: bool = False
     generation_of: Callable[[Object], object] = lambda obj: obj.get("spec")
     fields: Fields | None = None
+    #: The paths of all that ``fields`` reads. With them, the cache does not decode the rest of an object.
+    fields_read: tuple[str, ...] = ()
     field_names: frozenset[str] = frozenset()
     field_error: str = ""
     unconditional_update: bool = True

@@ -18,6 +18,7 @@ from control_plane.apiserver.filters.flowcontrol import dump
 from control_plane.apiserver.filters.flowcontrol import metrics as flow_metrics
 from control_plane.apiserver.filters.flowcontrol.controller import Controller
 from control_plane.apiserver.filters.flowcontrol.filter import PriorityAndFairness
+from control_plane.apiserver.filters.shared_limits import Usage
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.server import options
 from control_plane.apiserver.storage.interface import Store
@@ -38,7 +39,13 @@ class Guards:
     current: Mapping[str, int]
     auditor: Auditor | None = None
 
-    def __init__(self, settings: options.Settings, store: Store, catalog: Catalog) -> None:
+    def __init__(
+        self,
+        settings: options.Settings,
+        store: Store,
+        catalog: Catalog,
+        usage: Callable[[str], Usage] | None = None,
+    ) -> None:
         values = settings.values
         self._clock = RealClock()
         self.flow_control: Controller | None = None
@@ -59,13 +66,9 @@ class Guards:
             from control_plane.apiserver.filters.accidents import stage
 
             self.accidents = stage.build(fault_rules)
-        # Each worker process has its part of the limits.
-        reads, writes = (
-            -(-values.integer(name) // settings.workers)
-            for name in ("max-requests-inflight", "max-mutating-requests-inflight")
-        )
+        reads, writes = map(values.integer, ("max-requests-inflight", "max-mutating-requests-inflight"))
         if not values.boolean("enable-priority-and-fairness"):
-            plain = inflight.MaxInFlight(reads, writes)
+            plain = inflight.MaxInFlight(reads, writes, usage)
             self.limit, self.current = plain, plain.current
             return
 
@@ -78,7 +81,7 @@ class Guards:
             except ValueError:
                 return None
 
-        self.flow_control = Controller(store, reads + writes, self._clock)
+        self.flow_control = Controller(store, reads + writes, self._clock, usage)
         fair = PriorityAndFairness(
             self.flow_control, count, request_timeout=values.seconds("request-timeout")
         )

@@ -6,17 +6,23 @@ Source: kubernetes/cmd/kube-apiserver/app/options, k8s.io/apiserver/pkg/server/o
 from __future__ import annotations
 
 import ipaddress
+import os
 import socket
+import sys
 
 import msgspec
 
 from control_plane.apiserver import version
 from control_plane.apiserver.server import serving_options
+from control_plane.apiserver.server.workers import default_count
 from control_plane.command_lines.kube_apiserver import COMMAND, FLAG_SET
+from control_plane.component_base import capacity
 from control_plane.component_base.flags import UsageError, Values
 
 __all__ = ["COMMAND", "FLAG_SET", "Settings", "check"]
 
+#: Replaces the default of --workers where several API servers share a host.
+WORKERS_VARIABLE = "KUBEFORGE_APISERVER_WORKERS"
 STORAGE_MEDIA_TYPES = ("application/json", "application/vnd.kubernetes.protobuf")
 
 
@@ -43,9 +49,9 @@ def check(values: Values) -> Settings:
         raise UsageError("exactly one of --etcd-servers and --datastore must be specified")
     if not 0 <= values.integer("secure-port") <= 65535:
         raise UsageError(f"--secure-port {values.integer('secure-port')} must be between 1 and 65535")
-    workers = values.integer("workers")
+    workers = values.integer("workers") or _default_workers(values)
     if workers < 1:
-        raise UsageError("--workers must be at least 1")
+        raise UsageError("--workers must be a positive number, or 0 to choose it from the CPUs and memory")
     if workers > 1 and values.string("datastore"):
         raise UsageError(
             "--workers must be 1 with --datastore, because only one process can open the SQLite datastore"
@@ -73,6 +79,17 @@ def check(values: Values) -> Settings:
         workers=workers,
         shared_port=workers > 1 or values.boolean("permit-port-sharing"),
     )
+
+
+def _default_workers(values: Values) -> int:
+    if any(map(values.string, ("datastore", "faults", "accidents"))) or not values.integer("secure-port"):
+        return 1
+    if given := os.environ.get(WORKERS_VARIABLE):
+        if not given.isdecimal() or not int(given):
+            raise UsageError(f'{WORKERS_VARIABLE} must be a positive number, but it is "{given}"')
+        return int(given)
+    # Only Linux distributes the connections of a shared port.
+    return default_count(capacity.cpus(), capacity.memory()) if sys.platform == "linux" else 1
 
 
 def _address(flag: str, text: str) -> None:

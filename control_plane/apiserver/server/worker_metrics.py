@@ -41,6 +41,7 @@ _WHOLE = (
     "process_start_time_seconds",
     "python_info",
 )
+_WHOLE_ENDINGS = ("_limit_seats", "_target_seats", "_timestamp_seconds", "_info")
 #: How values of two workers become one; all others are added. A check holds when it holds everywhere.
 _JOIN: Mapping[str, Join] = {
     "kubernetes_healthcheck": min,
@@ -78,7 +79,7 @@ def add_up(documents: Iterable[Iterable[Family]]) -> list[Metric]:
             metrics[family.name] = Metric(family.name, family.documentation, family.type)
             values[family.name] = {}
         known = values[family.name]
-        join: Join = _JOIN.get(family.name, operator.add)
+        join: Join = _JOIN.get(family.name, max if family.name.endswith(_WHOLE_ENDINGS) else operator.add)
         for name, labels, value in family.samples:
             key = name, tuple(labels.items())
             known[key] = join(known[key], value) if key in known else value

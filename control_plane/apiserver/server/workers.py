@@ -1,59 +1,148 @@
-"""Several processes that share the port (``SO_REUSEPORT``), each with its own loop and cache.
+"""Worker processes that share the port (``SO_REUSEPORT``), each with its own event loop and cache.
+
+The first worker is the main process, so it is the one that systemd tracks. It has a socket pair to each of
+the others. When any worker exits, all of them stop, and systemd restarts the whole service.
 
 Source: socket(7), SO_REUSEPORT.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
+import mmap
 import os
-import signal
+import socket
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from types import FrameType
+from typing import Final
 
-from control_plane.apiserver.server.worker_metrics import Workers
+from control_plane.apiserver.endpoints import health
+from control_plane.apiserver.filters import shared_limits
+from control_plane.apiserver.server import worker_metrics
 
 log = logging.getLogger(__name__)
 
+#: Every worker processes every write and caches every object, so more than this gain little.
+MOST_BY_DEFAULT: Final = 8
+#: Bytes of the machine's memory for each worker. A machine with 8 GB reports a little less, and gets two.
+MEMORY_EACH: Final = 3584 << 20
+_START: Final = b"+"
+_STOP: Final = b"-"
+#: Seconds between health reports while a check fails, and while all pass.
+_REPORT_INTERVALS: Final = (0.1, 1.0)
 
-def run(count: int, work: Callable[[int, Workers | None], int]) -> int:
-    """Runs ``work(number, workers)`` in ``count`` processes; returns the first failure's exit code, else 0.
 
-    When one worker ends, all do: systemd restarts the whole service, so that its state is never half of one.
-    """
+def default_count(cpus: float, memory: int) -> int:
+    """Half of the CPUs. The rest is for etcd, the controller manager and the scheduler."""
+    return max(1, min(int(cpus + 1) // 2, memory // MEMORY_EACH, MOST_BY_DEFAULT))
+
+
+class Worker:
+    """One of several processes. ``flags`` is shared memory: a byte for each worker, then for each check."""
+
+    def __init__(
+        self,
+        directory: Path,
+        count: int,
+        limits: shared_limits.Table,
+        flags: mmap.mmap,
+        number: int,
+        links: list[socket.socket],
+    ) -> None:
+        self.number = number
+        self.metrics = worker_metrics.Workers(directory, number, count)
+        self.usage = partial(limits.usage, number)
+        self._count = count
+        self._flags = flags
+        self._links = links
+        self._checks: list[health.Check] = []
+
+    def start(self, stop: asyncio.Event) -> None:
+        """Called once the configuration is accepted. Starts the other workers and ties them to ``stop``."""
+        loop = asyncio.get_running_loop()
+
+        def receive(link: socket.socket) -> None:
+            message = b""
+            with contextlib.suppress(OSError):
+                message = link.recv(1)
+            if not message:
+                if self.number:
+                    os._exit(1)  # The main process was killed.
+                loop.remove_reader(link.fileno())
+            stop.set()
+
+        for link in self._links:
+            loop.add_reader(link.fileno(), receive, link)
+        self._send(_START)
+
+    def stop_others(self) -> None:
+        self._send(_STOP)
+
+    def _send(self, message: bytes) -> None:
+        for link in () if self.number else self._links:
+            with contextlib.suppress(OSError):  # That worker has already exited.
+                link.send(message)
+
+    def share_checks(self, checks: Mapping[str, health.Check]) -> dict[str, health.Check]:
+        """Lets every worker report on tasks that only the first one runs."""
+        first = self._count + len(self._checks)
+        self._checks += checks.values()
+        if not self.number:
+            return dict(checks)
+        return {name: partial(self._passed, index) for index, name in enumerate(checks, first)}
+
+    async def _passed(self, index: int) -> None:
+        if not self._flags[index]:
+            raise RuntimeError("the check has not passed in the first worker process")
+
+    async def check_all_started(self) -> None:
+        if not all(self._flags[: self._count]):
+            raise RuntimeError("not all worker processes have started")
+
+    async def report(self) -> None:
+        """Publishes that this worker is serving and, in the first worker, the results of shared checks."""
+        while not self.number:
+            results = [await health.problem_of(check) is None for check in self._checks]
+            self._flags[self._count : self._count + len(results)] = bytes(results)
+            self._flags[0] = 1
+            await asyncio.sleep(_REPORT_INTERVALS[all(results)])
+        self._flags[self.number] = 1
+        await asyncio.Event().wait()
+
+
+def run(count: int, work: Callable[[Worker | None], int]) -> int:
+    """Runs ``work`` in ``count`` processes. The exit code is 0 if all of them succeed."""
     if count == 1:
-        return work(0, None)
-    with tempfile.TemporaryDirectory(prefix="kube-apiserver-") as folder:
-        return _run(count, lambda number: work(number, Workers(Path(folder), number, count)))
-
-
-def _run(count: int, work: Callable[[int], int]) -> int:
-    children: set[int] = set()
-    for number in range(count):
-        child = os.fork()
-        if child == 0:
-            os._exit(work(number))
-        children.add(child)
-
-    stopping = False
-
-    def forward(received: int, frame: FrameType | None) -> None:
-        nonlocal stopping
-        stopping = True
-        for process in children:
-            os.kill(process, received)
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, forward)
-    code = 0
-    while children:
-        process, status = os.wait()
-        children.discard(process)
-        code = code or os.waitstatus_to_exitcode(status)
-        if not stopping:
-            stopping = True
-            for other in children:
-                os.kill(other, signal.SIGTERM)
-    return abs(code)
+        return work(None)
+    log.info("starting %d worker processes; set --workers to change that", count)
+    with tempfile.TemporaryDirectory(prefix="kube-apiserver-") as directory:
+        flags = mmap.mmap(-1, count + mmap.PAGESIZE)
+        worker = partial(Worker, Path(directory), count, shared_limits.Table(count), flags)
+        children: dict[int, socket.socket] = {}
+        for number in range(1, count):
+            near, far = socket.socketpair()
+            if (child := os.fork()) == 0:
+                code = 1
+                try:
+                    for link in (near, *children.values()):
+                        link.close()
+                    os.environ.pop("NOTIFY_SOCKET", None)
+                    code = work(worker(number, [far])) if far.recv(1) == _START else 0
+                finally:
+                    os._exit(code)
+            far.close()
+            children[child] = near
+        first = worker(0, list(children.values()))
+        code = work(first)
+        first.stop_others()
+        for child, link in children.items():
+            if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+                cause = f"was killed by signal {-status}" if status < 0 else f"exited with code {status}"
+                log.error("worker process %d %s", child, cause)
+                code = code or 1
+            link.close()
+        return code

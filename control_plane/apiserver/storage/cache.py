@@ -20,7 +20,7 @@ from itertools import chain
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import value
 from control_plane.apiserver.storage.interest import NODE_NAME
-from control_plane.apiserver.storage.interface import Attributes, Entry, Event, Normalize
+from control_plane.apiserver.storage.interface import Attributes, Entry, Event, Normalize, PartialAttributes
 
 ROOT = "/registry/"
 NO_LABELS: Mapping[str, str] = {}
@@ -120,7 +120,10 @@ class ResourceCache:
         place = self.split(key)
         if place is None:
             raise value.UnreadableValue(key, f"does not belong to the resource {self.prefix}")
-        obj = value.decode(key, stored)
+        obj = None
+        if self.normalize is None and isinstance(self.attributes, PartialAttributes):
+            obj = value.decode_partly(stored, self.attributes.reads)
+        obj = obj or value.decode(key, stored)
         try:
             renewed = value.renewed(stored, obj)
             if renewed is not obj:

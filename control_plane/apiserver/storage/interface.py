@@ -211,6 +211,18 @@ Transform = Callable[[Object | None, int], Awaitable[Object]]
 #: race.
 Validate = Callable[[Object, int], Awaitable[None]]
 Attributes = Callable[[Object], tuple[Mapping[str, str], Mapping[str, str]]]
+
+
+class PartialAttributes(msgspec.Struct, frozen=True):
+    """``Attributes`` that only need the metadata and the fields at the dotted paths in ``reads``."""
+
+    function: Attributes
+    reads: tuple[str, ...]
+
+    def __call__(self, obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
+        return self.function(obj)
+
+
 #: An object as it is at rest (the callee owns it) → as it is to be seen; ``None``: just so.
 Normalize = Callable[[Object], Object | None]
 

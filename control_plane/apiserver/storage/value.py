@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import codec, errors, meta, protobuf, schema
+from control_plane.api import codec, errors, meta, projection, protobuf, schema
 from control_plane.api.meta import Object
 from control_plane.api.structured import fieldset
 
@@ -85,6 +85,21 @@ def decode(key: str, value: bytes) -> Object:
     if not isinstance(obj.get("metadata"), dict):
         raise UnreadableValue(key, "has no metadata")
     return obj
+
+
+def decode_partly(value: bytes, paths: tuple[str, ...]) -> Object | None:
+    """The metadata and the fields at ``paths``, or None unless the value can be served as it is stored.
+
+    This is the common case for the writes of other API servers and workers.
+    """
+    # Skipped strings are not checked for valid UTF-8.
+    if not value.endswith(b"\n") or _HEAD.match(value) is None or not value.isascii():
+        return None
+    try:
+        obj = projection.of(paths).decode(value)
+        return obj if obj["metadata"].keys().isdisjoint(_NOT_STORED) else None
+    except (msgspec.DecodeError, AttributeError):
+        return None
 
 
 def at_rest(value: bytes) -> bytes:

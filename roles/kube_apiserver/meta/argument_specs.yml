@@ -64,6 +64,10 @@ argument_specs:
         description: Whether to verify kubelet serving certificates against the cluster CA.
         type: bool
         default: false
+      kube_apiserver_shared_host:
+        description: Whether other machines share this one's CPUs. The API server then defaults to one worker process.
+        type: bool
+        default: false
       kube_apiserver_hardened:
         description: Whether to write an audit log, accept only GCM cipher suites and disable profiling.
         type: bool

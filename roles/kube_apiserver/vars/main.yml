@@ -66,11 +66,10 @@ __kube_apiserver_unit:
   user: kube-apiserver
   after: [etcd.service]
   capabilities: "{{ 'CAP_NET_BIND_SERVICE' if kube_apiserver_secure_port | int < 1024 else '' }}"
-  service:
-    - StateDirectory=kube-apiserver
-    - StateDirectoryMode=0700
-    - LogsDirectory=kube-apiserver
-    - LogsDirectoryMode=0700
+  service: >-
+    {{ ['StateDirectory=kube-apiserver', 'StateDirectoryMode=0700',
+        'LogsDirectory=kube-apiserver', 'LogsDirectoryMode=0700']
+       + (['Environment=KUBEFORGE_APISERVER_WORKERS=1'] if kube_apiserver_shared_host else []) }}
 # Names below /etc/kubernetes; the secret ones are for the service's user alone.
 __kube_apiserver_public: >-
   {{ ['pki/ca.crt', 'pki/apiserver.crt', 'pki/apiserver-kubelet-client.crt', 'pki/front-proxy-ca.crt',

@@ -351,7 +351,8 @@ class Launcher:
                 stdout=log,
                 stderr=log,
                 cwd=_ROOT,
-                env={**os.environ, "PYTHONPATH": str(_ROOT)},
+                # One process on any machine, unless the test sets --workers.
+                env={**os.environ, "KUBEFORGE_APISERVER_WORKERS": "1", "PYTHONPATH": str(_ROOT)},
             )
 
     def __call__(self, *, wait: bool = True, **flags: str | None) -> RunningServer:

@@ -6,6 +6,7 @@ Source: k8s.io/apiserver/plugin/pkg/audit/log/backend.go, gopkg.in/natefinch/lum
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import gzip
 import logging
 import os
@@ -64,7 +65,7 @@ class RotatingFile:
         self._follow()
         limit = (self._rotation.max_size or _DEFAULT_SIZE) * _MEGABYTE
         if self._size and self._size + len(data) > limit:
-            self._rotate()
+            self._rotate_once()
         written = 0
         while written < len(data):
             written += self._file.write(data[written:]) or 0
@@ -83,6 +84,18 @@ class RotatingFile:
         former.close()
         opened = os.fstat(self._file.fileno())
         self._size, self._inode = opened.st_size, opened.st_ino
+
+    def _rotate_once(self) -> None:
+        """Worker processes reach the limit together. Only the first to lock the full file rotates it."""
+        inode, locked = self._inode, os.dup(self._file.fileno())
+        try:
+            fcntl.flock(locked, fcntl.LOCK_EX)
+            self._follow()
+            if self._inode == inode:
+                self._rotate()
+        finally:
+            fcntl.flock(locked, fcntl.LOCK_UN)
+            os.close(locked)
 
     def _rotate(self) -> None:
         now = datetime.now(UTC)

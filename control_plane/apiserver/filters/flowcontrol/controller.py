@@ -24,6 +24,7 @@ from control_plane.apiserver.filters.flowcontrol.dropped import DroppedRequests
 from control_plane.apiserver.filters.flowcontrol.queueset import QueueSet
 from control_plane.apiserver.filters.flowcontrol.schemas import FlowSchema, ordered
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
+from control_plane.apiserver.filters.shared_limits import Usage
 from control_plane.apiserver.request import RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, Store
 from control_plane.component_base.clock import Clock
@@ -89,9 +90,12 @@ class Flow(msgspec.Struct, frozen=True):
 
 
 class Controller:
-    """``total``: seats of this process."""
+    """``total``: the seats of this server. ``usage`` shares them with its other worker processes."""
 
-    def __init__(self, store: Store, total: int, clock: Clock) -> None:
+    def __init__(
+        self, store: Store, total: int, clock: Clock, usage: Callable[[str], Usage] | None = None
+    ) -> None:
+        self._usage = usage
         self._store = store
         self._clock = clock
         self.total = total
@@ -199,7 +203,9 @@ class Controller:
         exempt = spec.get("type") == "Exempt"
         level = self.levels.get(name)
         if level is None or level.queues.exempt != exempt:
-            level = self.levels[name] = Level(name, QueueSet(name, self._clock.monotonic, exempt=exempt))
+            shared = self._usage(name) if self._usage and not exempt else None
+            queues = QueueSet(name, self._clock.monotonic, exempt=exempt, shared=shared)
+            level = self.levels[name] = Level(name, queues)
         level.quiescing = False
         level.uid = obj["metadata"].get("uid") or ""
         settings = spec.get("exempt" if exempt else "limited") or {}

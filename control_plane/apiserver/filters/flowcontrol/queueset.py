@@ -20,6 +20,7 @@ from typing import Final
 
 from control_plane.apiserver.filters.flowcontrol import allocation
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
+from control_plane.apiserver.filters.shared_limits import Usage
 
 #: Seconds that a request is thought to take until it is known.
 SERVICE_SECONDS: Final = 0.003
@@ -112,7 +113,10 @@ class Ticket:
 class QueueSet:
     """``limit`` is the number of seats right now; ``queues`` is empty where nobody may wait."""
 
-    def __init__(self, name: str, clock: Callable[[], float], *, exempt: bool = False) -> None:
+    def __init__(
+        self, name: str, clock: Callable[[], float], *, exempt: bool = False, shared: Usage | None = None
+    ) -> None:
+        self._shared = shared
         self.name = name
         self.exempt = exempt
         self.clock = clock
@@ -171,7 +175,7 @@ class QueueSet:
         ticket = Ticket(self, statistics, estimate, details, now)
         seats = ticket.seats
         # As long as half of the seats are free there is nothing to be fair about: no queue is charged.
-        if self.exempt or (not self.waiting and (self.seats_in_use + seats) * 2 <= self.limit):
+        if self.exempt or (not self.waiting and (self.seats_in_use + seats) * 2 <= self._available()):
             self._run(ticket, now)
             return ticket
         if self._held:
@@ -248,6 +252,8 @@ class QueueSet:
         ticket.started = now or 1e-9
         self.executing += 1
         self.seats_in_use += seats
+        if self._shared is not None:
+            self._shared.add(seats)
         queue = ticket.queue
         if queue is not None:
             queue.executing += 1
@@ -264,6 +270,8 @@ class QueueSet:
         seats = ticket.seats
         ticket.statistics.ended(seats, took)
         self.executing -= 1
+        if self._shared is not None:
+            self._shared.add(-seats)
         queue = ticket.queue
         if self._active:
             self._advance(now)
@@ -313,20 +321,25 @@ class QueueSet:
             return
         if self._active:
             asked = self.seats_in_use + self.waiting_seats
-            self._r += elapsed * (asked if asked < self.limit else self.limit) / self._active
+            self._r += elapsed * min(asked, self._available()) / self._active
         self._r_at = now
 
+    def _available(self) -> int:
+        """The limit without the seats that other worker processes are using."""
+        return self.limit if self._shared is None else self._shared.available(self.limit)
+
     def _accommodates(self, seats: int) -> bool:
-        if self.seats_in_use >= self.limit:
+        limit = self._available()
+        if self.seats_in_use >= limit:
             return False
         # A request wider than the whole level runs alone.
-        return self.seats_in_use + seats <= self.limit or not self.seats_in_use
+        return self.seats_in_use + seats <= limit or not self.seats_in_use
 
     def _dispatch(self, now: float) -> None:
         """Starts as many waiting requests as there are seats for."""
         if self._held:
             self._release_held(now)
-        while self.waiting and self.seats_in_use < self.limit:
+        while self.waiting and self.seats_in_use < self._available():
             queue = self._next_queue()
             ticket = next(iter(queue.waiting))
             if not self._accommodates(ticket.seats):

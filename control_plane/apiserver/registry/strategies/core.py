@@ -242,6 +242,7 @@ STRATEGIES = {
         validate=validation.secret,
         validate_update=validation.secret_update,
         fields=secret_fields,
+        fields_read=("type",),
         field_names=frozenset(("type",)),
         field_error=_NOT_SUPPORTED,
     ),

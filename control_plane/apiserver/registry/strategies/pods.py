@@ -151,6 +151,7 @@ STRATEGIES = {
         validate_update=pod_updates.validate_pod_update,
         generation=True,
         fields=fields,
+        fields_read=(*fields({}), "status.podIPs"),
         field_names=FIELD_NAMES | {"status.podIPs"},
         field_error="field label not supported: {}",
         grace_period=grace_period,

@@ -17,6 +17,9 @@ from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, s
 from control_plane.apiserver import compression
 from control_plane.apiserver.apiextensions import columns
 from control_plane.apiserver.endpoints import encoded_cache, forms, negotiation, table, yaml_writer
+from control_plane.apiserver.registry import registries, strategies
+from control_plane.apiserver.storage import value
+from control_plane.apiserver.storage.cache import ResourceCache
 from control_plane.apiserver.storage.interface import Entry
 from tests.dataset import Dataset
 
@@ -35,7 +38,7 @@ SCALARS: dict[str, tuple[Any, ...]] = {
     "micro_time": ("2001-02-03T04:05:06.000007Z",),
     "quantity": ("1", "100m"),
     "int_or_string": (80, "web"),
-    "any": ({}, {"f:a": {"f:é": {}}}, None, True),
+    "any": ({}, {"f:a": {"f:é": {}}}, None, {"f:b": {}}),
 }
 
 
@@ -137,6 +140,21 @@ async def test_large_objects_keep_their_metadata_when_they_are_reduced():
     assert listed == table.to_partial_list(secrets, list_meta={})
 
 
+@pytest.mark.parametrize("kind", ["Pod", "Secret", "Deployment"])
+def test_the_cache_reads_the_same_entry_from_a_part_of_an_object(kind):
+    resource = BY_KIND[kind]
+    attributes = registries.attributes_of(strategies.lookup(resource, event_ttl=60))
+    partly, fully = (ResourceCache("p", used, namespaced=False) for used in (attributes, attributes.function))
+    for obj in objects_of(resource):
+        stored = value.at_rest(value.encode(obj | {"apiVersion": "v1"})).replace("é".encode(), b"e")
+        assert value.decode_partly(stored, attributes.reads)
+        for text in (stored, stored.replace(b'"metadata":{', b'"metadata":{"selfLink":"/",', 1)):
+            assert partly.read("/registry/p/a", text, 7) == fully.read("/registry/p/a", text, 7)
+        for damaged in (stored[:-9] + b"\n", stored[:-2] + b',"a":"\xff"}\n'):
+            with pytest.raises(value.UnreadableValue):
+                partly.read("/registry/p/a", damaged, 7)
+
+
 def test_a_cached_result_lasts_until_the_object_changes_or_is_no_longer_read():
     cache, entry = encoded_cache.EncodedCache(), entry_of("one")
     first = cache.get(bytes.upper, entry)
@@ -179,8 +197,8 @@ def test_yaml_equals_that_of_libyaml():
         deep = {"a": [deep]}
     data = Dataset(scale=0.0005)
     edges = [{"k" * size: ["w" * size + " a b", {"k": "w" * size + " a"}]} for size in range(65, 135)]
-    for value in (deep, *edges, *data.pods(), *data.crds(), *(yaml_value(draw, 0) for _ in range(3000))):
-        assert yaml_writer.dump(value).decode() == yaml.dump(value, Dumper=yaml.CSafeDumper)
+    for obj in (deep, *edges, *data.pods(), *data.crds(), *(yaml_value(draw, 0) for _ in range(3000))):
+        assert yaml_writer.dump(obj).decode() == yaml.dump(obj, Dumper=yaml.CSafeDumper)
 
 
 @pytest.mark.parametrize("library", [compression._library, zlib], ids=["default", "zlib"])

@@ -1,4 +1,4 @@
-"""Decodes only the parts of an object that a table or a metadata-only response needs.
+"""Decodes only the parts of an object that are needed, for example for a table row or for selectors.
 
 Skipping JSON is several times faster than decoding it. ``managedFields``, which is most of the metadata,
 is passed through as text.

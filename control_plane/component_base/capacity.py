@@ -1,0 +1,50 @@
+"""The CPUs and memory that this process may use, after CPU affinity and cgroup limits.
+
+Source: the kernel's admin-guide/cgroup-v2, scheduler/sched-bwc and admin-guide/cgroup-v1/memory.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+
+_ROOT = Path("/")
+
+
+def cpus(root: Path = _ROOT) -> float:
+    found: float = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    for group in _cgroups(root, "cpu"):
+        match _numbers(group, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"):
+            case [quota, period]:
+                found = min(found, quota / period)
+    return found
+
+
+def memory(root: Path = _ROOT) -> int:
+    """In bytes."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for group in _cgroups(root, "memory"):
+        limits += _numbers(group, "memory.max", "memory.high", "memory.limit_in_bytes")
+    return min(limits)
+
+
+def _cgroups(root: Path, controller: str) -> Iterator[Path]:
+    """The directories of this process's cgroup and its ancestors, whose limits all apply."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, name = line.split(":", 2)
+        if not controllers or controller in controllers.split(","):
+            path = PurePosixPath(name.lstrip("/"))
+            yield from (root / "sys/fs/cgroup" / controllers / group for group in (path, *path.parents))
+
+
+def _numbers(group: Path, *files: str) -> list[int]:
+    """Skips ``max`` and ``-1``, which mean that there is no limit."""
+    return [int(word) for name in files for word in _read(group / name).split() if word.isdecimal()]
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text()
+    except OSError:
+        return ""

@@ -1,0 +1,61 @@
+"""Several worker processes start, report their health and stop as one service."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+import struct
+from pathlib import Path
+
+import pytest
+
+from tests.component.apiserver.apiextensions.test_workers import etcd_flags
+
+
+def other_worker(server) -> int:
+    for process in Path("/proc").glob("[0-9]*/stat"):
+        try:
+            if int(process.read_text().rpartition(")")[2].split()[1]) == server.process.pid:
+                return int(process.parent.name)
+        except OSError:  # The process has exited.
+            continue
+    raise AssertionError("the server has no child process")
+
+
+def test_workers_behave_as_systemd_expects(launch, etcd, monkeypatch):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("")
+        systemd.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + systemd.getsockname()[1:].decode())
+        server = launch(workers="2", shutdown_delay_duration="500ms", **etcd_flags(etcd))
+        message, credentials, _, _ = systemd.recvmsg(100, 100)
+    # systemd ignores notifications from all but the main process.
+    assert (message, struct.unpack("3i", credentials[0][2])[0]) == (b"READY=1", server.process.pid)
+    for _ in range(10):
+        assert b"poststarthook/rbac/bootstrap-roles" in server.admin.get("/readyz?verbose").body
+    second = launch(wait=False, workers="2", secure_port=str(server.port), **etcd_flags(etcd))
+    assert second.process.wait(60) == 1
+    assert "Address already in use" in second.log
+    # It sends SIGTERM to every process of the service.
+    os.kill(other_worker(server), signal.SIGTERM)
+    assert server.stop() == 0
+    assert server.log.count("all requests have finished") == 2
+
+
+@pytest.mark.parametrize("victim", ["first", "other"])
+def test_no_worker_outlives_one_that_is_killed(victim, launch, etcd):
+    server = launch(workers="2", **etcd_flags(etcd))
+    other = other_worker(server)
+    with open(os.pidfd_open(other), "rb", buffering=0) as exited:
+        os.kill(other if victim == "other" else server.process.pid, signal.SIGKILL)
+        assert select.select([exited], [], [], 60)[0]
+    assert server.process.wait(60) != 0
+    assert victim == "first" or f"worker process {other} was killed by signal 9" in server.log
+
+
+def test_a_configuration_error_is_reported_once(launch, etcd):
+    server = launch(wait=False, workers="3", tls_cert_file="/none.crt", **etcd_flags(etcd))
+    assert server.process.wait(60) == 1
+    assert server.log.count("cannot read /none.crt") == 1
