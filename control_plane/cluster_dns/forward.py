@@ -1,7 +1,7 @@
-"""Forwarding of names that are not the cluster's to the resolvers of the machine, with a small cache.
+"""Forwards queries for external names to the machine's name servers, and caches the replies.
 
-Programs ask for names outside more often than they know: whatever a search list makes of a name of the
-cluster. So a server that is down must not cost each of them its time-out.
+Search domains turn many lookups of cluster names into external ones, so a server that is down is tried last
+instead of costing each of them a timeout.
 
 Source: CoreDNS' plugins forward and cache (success up to 30 s, as kubeadm configures).
 """
@@ -14,18 +14,15 @@ import logging
 import math
 import random
 import socket
+import struct
 from collections import OrderedDict
-from typing import Any
 
-import dns.asyncbackend
-import dns.asyncquery
 import dns.exception
-import dns.flags
 import dns.inet
 import dns.message
 import dns.rcode
 
-from control_plane.cluster_dns import limits
+from control_plane.cluster_dns import limits, upstream
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError
 
@@ -37,8 +34,7 @@ _DENIAL_TTL = 5
 _FAILURE_TTL = 5
 #: Seconds for which a server that did not answer is asked last.
 _DOWN = 10
-#: What servers say that do not know EDNS (RFC 6891 section 7).
-_WITHOUT_EDNS = (dns.rcode.FORMERR, dns.rcode.NOTIMP)
+_FAILURE = upstream.Reply(dns.rcode.SERVFAIL)
 
 
 def read_resolv_conf(path: str, own_addresses: frozenset[str]) -> tuple[str, ...]:
@@ -108,14 +104,15 @@ class Forwarder:
         self._timeout = timeout
         self._down: dict[str, float] = {}
         self._cache_bytes = 0
-        self._cache: OrderedDict[tuple[str, int, bool], tuple[float, dns.message.Message | None]] = (
-            OrderedDict()
-        )
+        self._cache: OrderedDict[bytes, tuple[float, upstream.Reply]] = OrderedDict()
 
     def servers(self) -> list[str]:
         """In the order in which they are asked now."""
+        servers = list(self._servers)
+        random.shuffle(servers)
+        if not self._down:
+            return servers
         now = self._clock.monotonic()
-        servers = random.sample(self._servers, len(self._servers))
         return sorted(servers, key=lambda server: self._down.get(server, 0.0) > now)
 
     def now(self) -> float:
@@ -124,70 +121,61 @@ class Forwarder:
 
     def expiry(self, query: dns.message.Message) -> float:
         """When the cached answer to this query expires. Without one, that time has passed."""
-        return self._cache.get(_key(query), (-math.inf, None))[0]
+        return self._cache.get(upstream.normalized(_question(query)), (-math.inf, None))[0]
 
     async def forward(self, query: dns.message.Message) -> dns.message.Message | None:
-        """The answer (to be given the caller's id), or None when no server answered."""
-        key = _key(query)
+        """Returns the decoded response to any query, or None if no server sent a valid one."""
+        question = _question(query)
+        _, reply = await self.resolve(question)
+        if reply is _FAILURE:
+            return None
+        header = struct.pack("!6H", 0, 0x8000, 1, reply.answers, reply.authorities, 0)
+        wire = b"".join((header, question, reply.before, *reply.addresses, reply.after))
+        try:
+            decoded = dns.message.from_wire(wire)
+        except dns.exception.DNSException as error:
+            log.info("invalid response for %s: %s", query.question[0].name, error)
+            return None
+        response = dns.message.make_response(query, recursion_available=True)
+        response.set_rcode(dns.rcode.Rcode.make(reply.rcode))
+        response.answer, response.authority = decoded.answer, decoded.authority
+        return response
+
+    async def resolve(self, question: bytes) -> tuple[float, upstream.Reply]:
+        """Returns the expiry time and the reply for an encoded question. Without a reply, it is SERVFAIL."""
+        key = upstream.normalized(question)
         cached = self._cache.get(key)
         if cached is not None and cached[0] > self._clock.monotonic():
-            return _copy(query, cached[1])
-        answer = await self._ask(query)
+            return cached
+        reply = await self._ask(question)
         ttl = _FAILURE_TTL
-        if answer is not None and answer.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
-            ttl = min(_MAX_TTL, *(rrset.ttl for rrset in answer.answer)) if answer.answer else _DENIAL_TTL
-        _, replaced = self._cache.pop(key, (0.0, None))
-        self._cache[key] = (self._clock.monotonic() + ttl, answer)
-        self._cache_bytes += _size(answer) - _size(replaced)
+        if reply.rcode in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+            ttl = min(_MAX_TTL, reply.ttl) if reply.answers else _DENIAL_TTL
+        if replaced := self._cache.pop(key, None):
+            self._cache_bytes -= len(key) + replaced[1].size
+        entry = self._cache[key] = (self._clock.monotonic() + ttl, reply)
+        self._cache_bytes += len(key) + reply.size
         while len(self._cache) > limits.DNS_CACHE_ENTRIES or self._cache_bytes > limits.DNS_CACHE_BYTES:
-            _, (_, oldest) = self._cache.popitem(last=False)
-            self._cache_bytes -= _size(oldest)
-        return _copy(query, answer)
+            key, (_, oldest) = self._cache.popitem(last=False)
+            self._cache_bytes -= len(key) + oldest.size
+        return entry
 
-    async def _ask(self, query: dns.message.Message) -> dns.message.Message | None:
-        question = query.question[0]
+    async def _ask(self, question: bytes) -> upstream.Reply:
         for server in self.servers():
-            inner = dns.message.make_query(question.name, question.rdtype, use_edns=0, payload=1232)
             try:
-                answer = await self._exchange(inner, server)
-                if answer.rcode() in _WITHOUT_EDNS:
-                    inner.use_edns(False)
-                    answer = await self._exchange(inner, server)
-            except (dns.exception.DNSException, OSError) as error:
+                reply = await self._exchange(question, server)
+            except OSError as error:
                 log.info("name server %s: %s", server, str(error) or type(error).__name__)
                 self._down[server] = self._clock.monotonic() + _DOWN
                 continue
             self._down.pop(server, None)
-            return answer
-        return None
+            return reply
+        return _FAILURE
 
-    async def _exchange(self, query: dns.message.Message, server: str) -> dns.message.Message:
-        """Only a connected socket is told that nobody listens there."""
-        backend: Any = dns.asyncbackend.get_default_backend()
-        where = (server, self._port)
-        family = dns.inet.af_for_address(server)
-        async with await backend.make_socket(family, socket.SOCK_DGRAM, 0, None, where) as connected:
-            answer, _ = await dns.asyncquery.udp_with_fallback(
-                query, server, timeout=self._timeout, port=self._port, udp_sock=connected
-            )
-        return answer
+    async def _exchange(self, question: bytes, server: str) -> upstream.Reply:
+        return await upstream.ask(question, (server, self._port), self._timeout)
 
 
-def _key(query: dns.message.Message) -> tuple[str, int, bool]:
+def _question(query: dns.message.Message) -> bytes:
     question = query.question[0]
-    return question.name.to_text().lower(), int(question.rdtype), bool(query.ednsflags & dns.flags.DO)
-
-
-def _size(answer: dns.message.Message | None) -> int:
-    return len(answer.wire or b"") if answer is not None else 0
-
-
-def _copy(query: dns.message.Message, answer: dns.message.Message | None) -> dns.message.Message | None:
-    """The answer as a response to this query."""
-    if answer is None:
-        return None
-    response = dns.message.make_response(query, recursion_available=True)
-    response.set_rcode(answer.rcode())
-    response.answer = list(answer.answer)
-    response.authority = list(answer.authority)
-    return response
+    return (question.name.to_wire() or b"") + struct.pack("!HH", question.rdtype, question.rdclass)

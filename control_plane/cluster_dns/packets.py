@@ -16,10 +16,12 @@ from collections.abc import Sequence
 from typing import Final
 
 import dns.message
+import dns.rcode
 import dns.rdata
 import dns.rdatatype
 import msgspec
 
+from control_plane.cluster_dns.upstream import Reply
 from control_plane.cluster_dns.zone import Record
 
 UDP_LIMIT: Final = 512
@@ -43,6 +45,9 @@ _FLAGS_AND_COUNTS: Final = struct.Struct("!5H")
 _POINTER: Final = 0xC000
 #: QR, AA and RA.
 _AUTHORITATIVE: Final = 0x8480
+#: QR and RA.
+_RECURSIVE: Final = 0x8080
+_RCODES: Final = tuple(dns.rcode.to_text(dns.rcode.Rcode.make(code)) for code in range(16))
 _TRUNCATED: Final = 0x0200
 _NXDOMAIN: Final = 3
 
@@ -135,6 +140,16 @@ class Encoder:
         soa = _RECORD.pack(_POINTER | zone_offset, 6, 1, self._soa.ttl, len(self._soa_data)) + self._soa_data
         head = _head(query, 0 if exists else _NXDOMAIN, 0, 1) + soa
         return Response("NOERROR" if exists else "NXDOMAIN", head, (), _RESPONSE_OPT if query.edns else b"")
+
+
+def relayed(query: AddressQuery, reply: Reply, limit: int) -> Response:
+    """Encodes an upstream server's reply. Above ``limit`` bytes, it has no records and the TC flag."""
+    flags = _RECURSIVE | query.recursion_desired << 8 | reply.rcode
+    tail = _RESPONSE_OPT if query.edns else b""
+    if _HEADER_BYTES + len(query.question) + reply.size + len(tail) > limit:
+        flags, reply = flags | _TRUNCATED, Reply(reply.rcode)
+    head = _FLAGS_AND_COUNTS.pack(flags, 1, reply.answers, reply.authorities, query.edns) + query.question
+    return Response(_RCODES[reply.rcode], head + reply.before, reply.addresses, reply.after + tail)
 
 
 def _head(query: AddressQuery, flags: int, answers: int, authorities: int) -> bytes:

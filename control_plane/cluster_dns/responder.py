@@ -1,7 +1,7 @@
 """From a query packet to a response packet: the zone's answer, or a forwarded one.
 
 Responses are cached as bytes: the zone's until their Service changes, and forwarded ones until the
-forwarder's answer expires. Ordinary address lookups in the zone bypass dnspython, so a miss is cheap too.
+forwarder's answer expires. Ordinary address lookups bypass dnspython, so a miss is cheap too.
 """
 
 from __future__ import annotations
@@ -70,6 +70,12 @@ class Responder:
 
     async def respond(self, wire: bytes, *, tcp: bool) -> bytes | None:
         """The response, or None for a packet that gets none."""
+        lookup = packets.parse(wire)
+        if lookup is not None and self._forwarder is not None and not self._zone.covers(lookup.name):
+            expires, reply = await self._forwarder.resolve(lookup.question)
+            relayed = packets.relayed(lookup, reply, packets.MAX_TCP if tcp else lookup.udp_limit)
+            self._forwarded.put(wire, tcp, relayed, expires=expires)
+            return _counted(relayed, wire, tcp)
         known = self.immediate(wire, tcp=tcp)
         if known is not None:
             return known

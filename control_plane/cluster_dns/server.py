@@ -129,12 +129,14 @@ class DnsServer:
         task = asyncio.get_running_loop().create_task(self._answer_udp(transport, data, addr))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: self._queries.release(addr[0]))
 
     async def _answer_udp(
         self, transport: asyncio.DatagramTransport, data: bytes, addr: tuple[str, int]
     ) -> None:
-        response = await self._respond(data, tcp=False)
+        try:
+            response = await self._respond(data, tcp=False)
+        finally:
+            self._queries.release(addr[0])
         if response is not None and not transport.is_closing():
             transport.sendto(response, addr)
 

@@ -14,7 +14,7 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from control_plane.cluster_dns import limits
+from control_plane.cluster_dns import limits, packets
 from control_plane.cluster_dns.forward import Forwarder
 from control_plane.cluster_dns.responder import Responder
 from control_plane.cluster_dns.server import AccessList, DnsServer
@@ -49,6 +49,11 @@ class Upstream(asyncio.DatagramProtocol):
             response.set_rcode(dns.rcode.FORMERR)
             self.transport.sendto(response.to_wire(), addr)
             return
+        if name == "stray.example.com.":
+            other = dns.message.make_query("other.example.com.", "A", id=query.id)
+            wrong_id = (query.id ^ 1).to_bytes(2) + response.to_wire()[2:]
+            for stray in (b"x", data, wrong_id, dns.message.make_response(other).to_wire()):
+                self.transport.sendto(stray, addr)
         if name.lower() == "www.example.com.":
             response.answer.append(dns.rrset.from_text(query.question[0].name, 60, "IN", "A", "192.0.2.80"))
         else:
@@ -98,7 +103,9 @@ async def setup() -> AsyncIterator[Setup]:
     )
     clock = FakeClock()
     forwarder = Forwarder(("127.0.0.1", NOBODY), clock, port=upstream_port, timeout=0.3)
-    responder = Responder(Zone("cluster.local", sources), forwarder.forward, ready=lambda: made.ready)
+    responder = Responder(
+        Zone("cluster.local", sources), forwarder.forward, ready=lambda: made.ready, forwarder=forwarder
+    )
     server = DnsServer(responder, AccessList([]))
     from tests.component.netns import free_udp_and_tcp_port
 
@@ -184,6 +191,19 @@ async def test_a_name_server_that_does_not_know_edns_is_asked_again_without(setu
     answer = await setup.ask("www.example.com")
     assert (answer.rcode(), len(answer.answer)) == (dns.rcode.NOERROR, 1)
     assert setup.upstream.asked == ["www.example.com."] * 2
+
+
+async def test_packets_that_do_not_match_the_forwarded_query_are_ignored(setup: Setup) -> None:
+    assert (await setup.ask("stray.example.com")).rcode() == dns.rcode.NXDOMAIN
+
+
+async def test_a_truncated_upstream_response_is_fetched_again_over_tcp(setup: Setup) -> None:
+    forwarder = Forwarder(("127.0.0.1",), setup.clock, port=setup.port)
+    query = dns.message.make_query("many.default.svc.cluster.local.", "A")
+    assert values(await forwarder.forward(query)) == sorted(MANY)
+    _, reply = await forwarder.resolve(query.to_wire()[12:])
+    short = packets.relayed(packets.parse(query.to_wire()), reply, packets.UDP_LIMIT).packet(query.to_wire())
+    assert dns.message.from_wire(short).flags & dns.flags.TC and len(short) <= packets.UDP_LIMIT
 
 
 async def test_a_silent_upstream_is_a_server_failure_for_a_while(setup: Setup) -> None:

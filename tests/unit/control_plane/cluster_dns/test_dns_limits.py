@@ -18,6 +18,7 @@ from control_plane.cluster_dns import __main__ as program
 from control_plane.cluster_dns import limits
 from control_plane.cluster_dns.forward import Forwarder
 from control_plane.cluster_dns.responder import Responder
+from control_plane.cluster_dns.upstream import Reply, parse
 from control_plane.cluster_dns.zone import Sources, Zone
 from control_plane.component_base.clock import FakeClock
 
@@ -74,11 +75,12 @@ async def test_the_cache_of_forwarded_names_is_bounded_in_bytes(monkeypatch: pyt
     asked = []
 
     class LargeAnswers(Forwarder):
-        async def _exchange(self, query: dns.message.Message, server: str) -> dns.message.Message:
+        async def _exchange(self, question: bytes, server: str) -> Reply:
+            query = dns.message.from_wire(b"\0\0\0\0\0\1" + bytes(6) + question)
             asked.append(name := query.question[0].name)
             response = dns.message.make_response(query)
             response.answer.append(dns.rrset.from_text(name, 30, "IN", "TXT", f"{'x' * 200} " * 4))
-            return dns.message.from_wire(response.to_wire())
+            return parse(response.to_wire(), len(question))
 
     forwarder = LargeAnswers(("127.0.0.1",), FakeClock())
     for name in "abcca":

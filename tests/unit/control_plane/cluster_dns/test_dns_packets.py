@@ -11,6 +11,7 @@ import pytest
 from control_plane.cluster_dns import packets
 from control_plane.cluster_dns.forward import Forwarder
 from control_plane.cluster_dns.responder import Responder
+from control_plane.cluster_dns.upstream import MalformedResponse, parse
 from control_plane.cluster_dns.zone import Sources, Zone
 from control_plane.component_base.clock import FakeClock
 
@@ -30,7 +31,8 @@ NAMES = [
 class Upstream(Forwarder):
     asked = 0
 
-    async def _exchange(self, query, server):
+    async def _exchange(self, question, server):
+        query = dns.message.from_wire(b"\0\0\0\0\0\1" + bytes(6) + question)
         self.asked += 1
         response = dns.message.make_response(query)
         response.answer = [
@@ -38,7 +40,7 @@ class Upstream(Forwarder):
             dns.rrset.from_text("cdn.example.net.", 10, "IN", "A", "192.0.2.1", "192.0.2.2", "192.0.2.3"),
         ]
         response.authority = [dns.rrset.from_text("example.net.", 60, "IN", "NS", "ns.cdn.example.net.")]
-        return dns.message.from_wire(response.to_wire())
+        return parse(response.to_wire(), len(question))
 
 
 def responder(forwarder=None):
@@ -119,6 +121,24 @@ async def test_a_forwarded_response_rotates_outlives_cluster_changes_and_expires
     assert server.known(query, tcp=False) is None
     await server.respond(query, tcp=False)
     assert upstream.asked == 2
+
+
+@pytest.mark.parametrize("edns", [False, 0])
+async def test_a_relayed_response_equals_the_one_that_dnspython_encodes(edns):
+    forwarder = Upstream(("127.0.0.1",), FakeClock())
+    for name in ("www.example.com.", "WWW.Example.com."):
+        query = dns.message.make_query(name, "A", use_edns=edns)
+        relayed = await responder(forwarder).respond(query.to_wire(), tcp=False)
+        assert contents(relayed) == contents((await forwarder.forward(query)).to_wire())
+    assert forwarder.asked == 1
+
+
+async def test_an_upstream_response_that_is_cut_short_or_points_forward_is_rejected():
+    query = dns.message.make_query("www.example.com.", "A")
+    wire = (await Upstream(("127.0.0.1",), FakeClock()).forward(query)).to_wire()
+    for damaged in (*(wire[:end] for end in range(len(wire))), wire.replace(b"\xc0\x0c", b"\xc0\x50")):
+        with pytest.raises(MalformedResponse):
+            parse(damaged, len(query.to_wire()) - 12)
 
 
 async def test_a_change_drops_only_the_responses_that_can_depend_on_it():

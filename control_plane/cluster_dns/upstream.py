@@ -1,0 +1,169 @@
+"""Sends one question to an upstream name server and finds the records in its response.
+
+The records stay encoded. Their compression pointers are valid behind any header and the same question, so
+they can be relayed without being decoded.
+
+Source: RFC 1035 section 4, RFC 5452 section 9 (random ports and IDs), RFC 6891 section 7, RFC 7766.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import struct
+from typing import Final
+
+import msgspec
+
+_HEADER_BYTES: Final = 12
+#: Recursion desired and one question, without and with an additional record.
+_PLAIN_HEADER: Final = b"\1\0\0\1\0\0\0\0\0\0"
+_EDNS_HEADER: Final = b"\1\0\0\1\0\0\0\0\0\1"
+#: EDNS version 0 with a UDP payload size of 1,232 bytes.
+_OPT: Final = b"\0\0\x29\x04\xd0\0\0\0\0\0\0"
+#: FORMERR and NOTIMP, which servers return if they do not support EDNS.
+_WITHOUT_EDNS: Final = (1, 4)
+#: Those, SERVFAIL and REFUSED. Such a response may omit the question.
+_ERRORS: Final = (1, 2, 4, 5)
+#: The type and data length of A and AAAA records.
+_ADDRESSES: Final = ((1, 4), (28, 16))
+_COUNTS: Final = struct.Struct("!3H")
+_RECORD: Final = struct.Struct("!HHiH")
+_POINTER: Final = 0xC0
+
+
+class MalformedResponse(OSError):
+    """The response is cut short or is not DNS."""
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The answer and authority sections: ``before``, then ``addresses`` in any order, then ``after``.
+
+    ``ttl`` is the lowest one in the answer section, in seconds.
+    """
+
+    rcode: int
+    answers: int = 0
+    authorities: int = 0
+    ttl: int = 0
+    before: bytes = b""
+    addresses: tuple[bytes, ...] = ()
+    after: bytes = b""
+    size: int = 0
+
+
+async def ask(question: bytes, server: tuple[str, int], timeout: float) -> Reply:
+    """Sends an encoded question section. Raises: OSError if there is no valid response in time."""
+    query = os.urandom(2) + _EDNS_HEADER + question + _OPT
+    wire = await _over_udp(query, question, server, timeout)
+    if wire[3] & 15 in _WITHOUT_EDNS:
+        query = os.urandom(2) + _PLAIN_HEADER + question
+        wire = await _over_udp(query, question, server, timeout)
+    if wire[2] & 2:  # truncated
+        async with asyncio.timeout(timeout):
+            wire = await _over_tcp(query, server)
+        if not _is_response(wire, query, question):
+            raise MalformedResponse("the response belongs to another query")
+    return parse(wire, len(question))
+
+
+def normalized(question: bytes) -> bytes:
+    """Returns the question with its name in lower case."""
+    return question[:-4].lower() + question[-4:]
+
+
+def parse(wire: bytes, question_bytes: int) -> Reply:
+    """Raises: MalformedResponse."""
+    first = position = run_start = run_end = _HEADER_BYTES + question_bytes
+    addresses: list[bytes] = []
+    ttls = []
+    try:
+        questions, answers, authorities = _COUNTS.unpack_from(wire, 4)
+        if not questions:
+            return Reply(wire[3] & 15)
+        for index in range(answers + authorities):
+            start, fields = position, _skip_name(wire, position)
+            kind, _, ttl, length = _RECORD.unpack_from(wire, fields)
+            position = fields + _RECORD.size + length
+            if index >= answers:
+                continue
+            ttls.append(ttl)
+            # Only records whose names are pointers can move, because no other name points into them.
+            if wire[start] >= _POINTER and (kind, length) in _ADDRESSES:
+                if not addresses or start != run_end or not wire.startswith(addresses[0][:6], start):
+                    addresses, run_start = [], start
+                addresses.append(wire[start:position])
+                run_end = position
+    except (IndexError, struct.error) as error:
+        raise MalformedResponse("the response ends inside a record") from error
+    if position > len(wire):
+        raise MalformedResponse("the response ends inside a record")
+    before, after = wire[first:run_start], wire[run_end:position]
+    ttl = min(ttls) if ttls else 0
+    return Reply(wire[3] & 15, answers, authorities, ttl, before, tuple(addresses), after, position - first)
+
+
+def _skip_name(wire: bytes, position: int) -> int:
+    while 0 < (length := wire[position]) < 64:
+        position += 1 + length
+    if not length:
+        return position + 1
+    if not _HEADER_BYTES <= (length - _POINTER << 8) + wire[position + 1] < position:
+        raise MalformedResponse("the response has an invalid name")
+    return position + 2
+
+
+def _is_response(wire: bytes, query: bytes, question: bytes) -> bool:
+    if len(wire) < _HEADER_BYTES or wire[:2] != query[:2] or wire[2] & 0xF8 != 0x80:
+        return False
+    if wire[4:6] != b"\0\1":
+        return wire[4:6] == b"\0\0" and wire[3] & 15 in _ERRORS
+    echoed = wire[_HEADER_BYTES : _HEADER_BYTES + len(question)]
+    return echoed == question or normalized(echoed) == normalized(question)
+
+
+async def _over_udp(query: bytes, question: bytes, server: tuple[str, int], timeout: float) -> bytes:
+    """Each query gets a new socket, and with it a source port that is hard to guess."""
+    loop = asyncio.get_running_loop()
+    response: asyncio.Future[bytes] = loop.create_future()
+
+    def fail(error: type[OSError] | OSError) -> None:
+        if not response.done():
+            response.set_exception(error)
+
+    def receive() -> None:
+        try:
+            wire = connection.recv(65535)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            fail(error)
+            return
+        if not response.done() and _is_response(wire, query, question):
+            response.set_result(wire)
+
+    family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as connection:
+        # A connected socket receives only from the server, and reports when nothing listens there.
+        # Only getaddrinfo keeps the interface of a link-local address.
+        connection.connect(socket.getaddrinfo(*server)[0][4] if "%" in server[0] else server)
+        connection.send(query)
+        loop.add_reader(connection.fileno(), receive)
+        timer = loop.call_later(timeout, fail, TimeoutError)
+        try:
+            return await response
+        finally:
+            timer.cancel()
+            loop.remove_reader(connection.fileno())
+
+
+async def _over_tcp(query: bytes, server: tuple[str, int]) -> bytes:
+    reader, writer = await asyncio.open_connection(*server)
+    try:
+        writer.write(len(query).to_bytes(2) + query)
+        return await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+    except asyncio.IncompleteReadError as error:
+        raise MalformedResponse("the connection closed before the response was complete") from error
+    finally:
+        writer.close()
