@@ -17,7 +17,7 @@ from kubeforge.preflight import checks, ssh
 from kubeforge.shared import machines
 
 _SERVICES = {
-    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "cluster-dns"),
+    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
     "etcd": ("etcd",),
     "workers": (),
     "load_balancer": ("haproxy",),
@@ -58,6 +58,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         units += ["log-shipper"] if inventory.settings.logs.store else []
         units += [bgp.UNIT] if inventory.settings.network.bgp.peers_of(machine.labels) else []
     if machine in inventory.control_plane:
+        units += ["cluster-dns"] if inventory.settings.dns.provider == "kubeforge" else []
         units += ["metrics-server"] if inventory.settings.metrics_server else []
         units += ["cloud-controller-manager"] if inventory.cloud_provider else []
     script = f"{shlex.join(['systemctl', 'is-active', *units])}\n{_RELEASE}\n{_SESSIONS}"

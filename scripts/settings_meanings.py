@@ -209,6 +209,36 @@ SECTIONS = (
         bgp.BgpPeer,
     ),
     Section(
+        "Cluster DNS",
+        {
+            "dns.provider": (
+                "`kubeforge` runs `cluster-dns` on the control plane, `coredns` deploys CoreDNS, and "
+                "`external` leaves DNS and its Service to you."
+            ),
+            "dns.address": (
+                "The name server that pods use; by default the tenth address of `service_cidr`. An "
+                "address in `service_cidr` also becomes the cluster IP of `kube-dns`."
+            ),
+            "dns.upstream_servers": "The servers for external names, instead of those in `/etc/resolv.conf`.",
+            "dns.stub_domains": "Domains that have their own servers: `{corp.example: [192.0.2.53]}`.",
+            "dns.hosts": "Static names with their addresses: `{git.example: [192.0.2.7]}`.",
+            "dns.image": "The image of CoreDNS, with `provider: coredns`.",
+            "dns.replicas": "The number of CoreDNS pods, with `provider: coredns`.",
+        },
+        text="See [Cluster DNS](services.md#cluster-dns).",
+    ),
+    Section(
+        "HTTP proxy",
+        {
+            "http_proxy.url": "The proxy for apt and containerd, such as `http://proxy.example.org:3128`.",
+            "http_proxy.https_url": "The proxy for HTTPS requests, if it is not `url`.",
+            "http_proxy.username": "The user name for the proxy.",
+            "http_proxy.password": "The password for the proxy. Encrypt it with `ansible-vault`.",
+            "http_proxy.no_proxy": "Hosts, domains and CIDRs to reach directly, besides the cluster's own.",
+        },
+        text="See [HTTP proxy](install.md#http-proxy).",
+    ),
+    Section(
         "Ingresses",
         {
             "gateway.enabled": (

@@ -69,6 +69,17 @@ all:
       # Client packages to install on the nodes for NFS and iSCSI volumes.
       # volume_tools: []            # nfs, iscsi
 
+      # dns:
+      #   provider: kubeforge       # or coredns, or external
+      #   upstream_servers: []      # instead of the machines' /etc/resolv.conf
+      #   stub_domains: {}          # corp.example.org: [192.0.2.53]
+      #   hosts: {}                 # git.example.org: [192.0.2.7]
+
+      # A proxy for apt and containerd. The cluster's own networks are reached directly.
+      # http_proxy:
+      #   url: ""                   # http://proxy.example.org:3128
+      #   no_proxy: []
+
       # Ingress and Gateway API, served on every node. Ports 80 and 443 must be free.
       gateway:
         enabled: true

@@ -10,11 +10,13 @@ from collections.abc import Iterable
 from control_plane import GIT_VERSION
 from control_plane.api import validation_names
 from control_plane.api.meta import Object, labels_of, name_of, namespace_of
+from control_plane.api.name_servers import server as parse_server
 from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.cluster_dns.forward import Forwarder, read_resolv_conf
+from control_plane.cluster_dns.overrides import Overrides
 from control_plane.cluster_dns.responder import Responder
 from control_plane.cluster_dns.server import AccessList, DnsServer, Network
 from control_plane.cluster_dns.zone import SERVICE_NAME, Sources, Zone
@@ -46,6 +48,11 @@ FLAG_SET = FlagSet(
             "allow-cidrs", "strings", (), "additional client networks, besides pods and the nodes' addresses"
         ),
         Flag("resolv-conf", "string", "/etc/resolv.conf", "upstream name servers for all other names"),
+        Flag(
+            "upstream-servers", "strings", (), "name servers (address[:port]) to use instead of --resolv-conf"
+        ),
+        Flag("stub-domains", "strings", (), "domain=address[:port] pairs for domains with their own servers"),
+        Flag("hosts", "strings", (), "name=address pairs to answer without forwarding"),
         Flag("register", "bool", True, "maintain an EndpointSlice for the kube-dns Service"),
         Flag("healthz-bind-address", "string", "127.0.0.1:10262", "address for health checks and metrics"),
     ),
@@ -127,10 +134,23 @@ def upstream_servers(values: Values) -> tuple[str, ...]:
     return read_resolv_conf(values.string("resolv-conf"), frozenset((*listening, *name_servers_of(values))))
 
 
+def overrides_of(values: Values) -> Overrides:
+    """Checks the configured servers and hosts. Raises UsageError."""
+    own = {(address, values.integer("port")) for address in values.strings("bind-address")}
+    own |= {(address, 53) for address in name_servers_of(values)}
+    try:
+        for text in (*values.strings("upstream-servers"), *values.strings("stub-domains")):
+            if parse_server(text.rpartition("=")[2]) in own:
+                raise ValueError(f"{text} is cluster DNS itself, so queries would loop")
+        return Overrides(values.strings("stub-domains"), values.strings("hosts"))
+    except ValueError as error:
+        raise UsageError(f"--upstream-servers, --stub-domains or --hosts: {error}") from error
+
+
 def validate(values: Values) -> None:
     """For ``--validate-only``. Raises UsageError."""
     networks_of(values)
-    name_servers_of(values)
+    overrides_of(values)
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
@@ -143,7 +163,8 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         raise UsageError("--bind-address is required: set the addresses to listen on")
     clock = RealClock()
     fixed, name_servers = networks_of(values), name_servers_of(values)
-    forwarder = Forwarder(upstream_servers(values), clock)
+    servers = values.strings("upstream-servers") or upstream_servers(values)
+    forwarder = Forwarder(servers, clock, overrides=overrides_of(values))
     async with Client(config, f"cluster-dns/{GIT_VERSION}") as client:
         informers = SharedInformerFactory(client, clock)
         listers = Listers(informers)

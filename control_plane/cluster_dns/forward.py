@@ -9,6 +9,7 @@ Source: CoreDNS' plugins forward and cache (success up to 30 s, as kubeadm confi
 from __future__ import annotations
 
 import contextlib
+import functools
 import ipaddress
 import logging
 import math
@@ -22,7 +23,9 @@ import dns.inet
 import dns.message
 import dns.rcode
 
+from control_plane.api import name_servers
 from control_plane.cluster_dns import limits, upstream
+from control_plane.cluster_dns.overrides import Overrides
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError
 
@@ -96,9 +99,16 @@ class Forwarder:
     """
 
     def __init__(
-        self, servers: tuple[str, ...], clock: Clock, *, port: int = 53, timeout: float = 2.0
+        self,
+        servers: tuple[str, ...],
+        clock: Clock,
+        *,
+        port: int = 53,
+        timeout: float = 2.0,
+        overrides: Overrides | None = None,
     ) -> None:
         self._servers = servers
+        self._overrides = overrides or Overrides()
         self._clock = clock
         self._port = port
         self._timeout = timeout
@@ -106,9 +116,9 @@ class Forwarder:
         self._cache_bytes = 0
         self._cache: OrderedDict[bytes, tuple[float, upstream.Reply]] = OrderedDict()
 
-    def servers(self) -> list[str]:
-        """In the order in which they are asked now."""
-        servers = list(self._servers)
+    def servers(self, question: bytes = b"") -> list[str]:
+        """The servers of the question's stub domain, or else the upstream servers, in the order to try."""
+        servers = list(self._overrides.servers(question) or self._servers)
         random.shuffle(servers)
         if not self._down:
             return servers
@@ -147,7 +157,7 @@ class Forwarder:
         cached = self._cache.get(key)
         if cached is not None and cached[0] > self._clock.monotonic():
             return cached
-        reply = await self._ask(question)
+        reply = self._overrides.answer(question) or await self._ask(question)
         ttl = _FAILURE_TTL
         if reply.rcode in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
             ttl = min(_MAX_TTL, reply.ttl) if reply.answers else _DENIAL_TTL
@@ -161,7 +171,7 @@ class Forwarder:
         return entry
 
     async def _ask(self, question: bytes) -> upstream.Reply:
-        for server in self.servers():
+        for server in self.servers(question):
             try:
                 reply = await self._exchange(question, server)
             except OSError as error:
@@ -173,7 +183,13 @@ class Forwarder:
         return _FAILURE
 
     async def _exchange(self, question: bytes, server: str) -> upstream.Reply:
-        return await upstream.ask(question, (server, self._port), self._timeout)
+        return await upstream.ask(question, _endpoint(server, self._port), self._timeout)
+
+
+@functools.cache
+def _endpoint(server: str, default_port: int) -> tuple[str, int]:
+    """Only resolv.conf can name a link-local server, and it has no ports."""
+    return (server, default_port) if "%" in server else name_servers.server(server, default_port)
 
 
 def _question(query: dns.message.Message) -> bytes:

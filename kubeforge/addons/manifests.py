@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
 from kubeforge.addons import csi, definitions
 from kubeforge.bundle import images
-from kubeforge.config import node_storage
+from kubeforge.config import dns, node_storage
 from kubeforge.inventory import hybrid, model
 
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
@@ -29,6 +30,7 @@ MANAGED_BY = dict([MARK])
 ADDON_LABEL = "kubeforge.io/addon"
 _ADDONS = {
     "40-dns.yaml.j2": "cluster-dns",
+    "41-coredns.yaml.j2": "cluster-dns",
     "64-group-snapshots.yaml.j2": "node-storage",
     "64-snapshots.yaml.j2": "node-storage",
     "65-node-storage.yaml.j2": "node-storage",
@@ -113,7 +115,11 @@ def values(
     storage = settings.node_storage
     has_storage = node_storage.is_on(storage, settings.provider)
     has_cloud_class = settings.cloud.csi and csi.of(settings) is not None
+    corefile = dns.corefile(settings.dns, settings.cluster_domain)
     optional = {
+        "cluster_dns": True,
+        # With an external provider, CoreDNS belongs to the user even if KubeForge once deployed it.
+        "coredns": settings.dns.provider != "external",
         "csi": csi.of(settings),
         "metrics_server": True,
         "pod_security": "baseline",
@@ -128,6 +134,11 @@ def values(
         "pod_cidr": str(settings.pod_cidr),
         "service_cidr": str(settings.service_cidr),
         "dns_address": str(inventory.dns_address),
+        "dns": settings.dns,
+        "cluster_dns": settings.dns.provider == "kubeforge",
+        "coredns": settings.dns.provider == "coredns",
+        "corefile": corefile,
+        "corefile_sha256": hashlib.sha256(corefile.encode()).hexdigest(),
         "api_host": inventory.api_host,
         "api_port": settings.api.port,
         "api_url": inventory.api_url,

@@ -231,7 +231,22 @@ async def _apply(
             for one in classes
             if manifests.is_ours(one) and one["metadata"]["name"] not in inventory.settings.runtimes
         ]
+    if removes and inventory.settings.dns.provider == "coredns":
+        changes += await _remove_dns_slices(api, dry_run=dry_run)
     return changes + await _remove_all(api, leftovers, dry_run=dry_run)
+
+
+async def _remove_dns_slices(api: rest.Client, *, dry_run: bool) -> list[Change]:
+    """Delete the EndpointSlices of cluster-dns, which no controller maintains once CoreDNS replaces it."""
+    selector = "endpointslice.kubernetes.io/managed-by=cluster-dns.kubeforge.io"
+    slices = await api.list(api_resources.ENDPOINT_SLICES, "kube-system", label_selector=selector)
+    names = [one["metadata"]["name"] for one in slices.items]
+    for name in () if dry_run else names:
+        await api.delete(api_resources.ENDPOINT_SLICES, name, "kube-system")
+    return [
+        Change(name=f"EndpointSlice kube-system/{name}", action="delete", addon="cluster-dns")
+        for name in names
+    ]
 
 
 async def _remove_all(api: rest.Client, objects: Iterable[Object], *, dry_run: bool) -> list[Change]:
@@ -300,7 +315,15 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
 
 
 def _fixed(obj: Object, actual: Object) -> Object:
-    """What is otherwise in a class and can only be so in a new one."""
+    """Return the differences that require the object to be recreated."""
+    if (
+        obj["kind"] == "Service"
+        and "selector" in actual["spec"]
+        and "selector" not in obj["spec"]
+        and _addon(obj) == "cluster-dns"
+    ):
+        # A Service that only lost its selector would keep the EndpointSlices of its former pods.
+        return {"spec": {"selector": None}}
     if obj["kind"] != "StorageClass":
         return {}
     return {key: obj.get(key) for key in _OF_CLASSES if (obj.get(key) or None) != (actual.get(key) or None)}

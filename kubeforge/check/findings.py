@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from control_plane.api.errors import StatusError
 from kubeforge.check.documents import Manifest
 from kubeforge.check.model import Finding, Severity
-from kubeforge.check.server import Answer
+from kubeforge.check.server import Answer, is_custom_group
 
 _STRICT = "strict decoding error: "
 _UNKNOWN_FIELD = re.compile(r'unknown field "([^"]+)"')
@@ -39,6 +39,10 @@ def of(manifest: Manifest, answer: Answer) -> Iterator[Finding]:
         kind = f'no kind "{manifest.kind}" in version "{manifest.object["apiVersion"]}"'
         if answer.others:
             yield found("unknown-kind", f"{kind}: it is served in {', '.join(answer.others)}", "apiVersion")
+        elif answer.similar:
+            yield found("unknown-kind", f"{kind}: did you mean {answer.similar}?", "kind")
+        elif not is_custom_group(str(manifest.object["apiVersion"])):
+            yield found("unknown-kind", f"{kind}: this version of Kubernetes does not serve it", "kind")
         else:
             hint = "add its CustomResourceDefinition to the checked files"
             yield found("unknown-kind", f"{kind}: {hint}", "kind")

@@ -9,6 +9,7 @@ Source: kubernetes.io/docs/reference/using-api/api-concepts (dry run, field vali
 from __future__ import annotations
 
 import asyncio
+import difflib
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -16,6 +17,7 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
+from control_plane.api import resources
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
@@ -35,6 +37,13 @@ _POLICIES = tuple(
     f"{kind}AdmissionPolicy{part}" for kind in ("Mutating", "Validating") for part in ("", "Binding")
 )
 _REFERRED = ("PriorityClass", "RuntimeClass", "ServiceAccount")
+_BUILT_IN_GROUPS = {one.group for one in vars(resources).values() if isinstance(one, GroupVersionResource)}
+_BUILT_IN_GROUPS |= {"apiextensions.k8s.io", "events.k8s.io", "flowcontrol.apiserver.k8s.io"}
+#: Objects of the simulated cluster, which manifests of the same name must not be merged into.
+_SIMULATED = (
+    "/apis/storage.k8s.io/v1/storageclasses/standard",
+    "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io",
+)
 _ENFORCE, _WARN = "pod-security.kubernetes.io/enforce", "pod-security.kubernetes.io/warn"
 
 
@@ -47,6 +56,8 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     unknown: bool = False
     others: tuple[str, ...] = ()
     enforced: bool = False
+    similar: str = ""
+    """A kind of the same group that an unknown kind may be a misspelling of."""
 
 
 Kinds = dict[tuple[str, str], GroupVersionResource]
@@ -78,6 +89,8 @@ class _Server:
 
     async def check(self, manifests: Sequence[Manifest]) -> list[Answer]:
         answers: dict[int, Answer] = {}
+        for path in _SIMULATED:
+            await self._request("DELETE", path)
         await self._discover()
 
         async def send(chosen: Iterable[int], *, real: bool) -> None:
@@ -147,8 +160,7 @@ class _Server:
         obj = manifest.object
         resource = self._kinds.get((str(obj["apiVersion"]), manifest.kind))
         if resource is None:
-            others = (version for version, kind in self._kinds if kind == manifest.kind)
-            return Answer(unknown=True, others=tuple(others))
+            return self._unknown(str(obj["apiVersion"]), manifest.kind)
         if manifest.kind == _NAMESPACE:
             obj = self._told_of_pods(obj)
         namespace = (manifest.namespace or "default") if resource.namespaced else ""
@@ -161,6 +173,17 @@ class _Server:
             status, warnings, body = await self._request("PATCH", path, obj, params)
         error = rest.error_of(status, body) if status >= 300 else None
         return Answer(warnings=warnings, error=error, enforced=namespace in self._enforced)
+
+    def _unknown(self, api_version: str, kind: str) -> Answer:
+        """Suggests served kinds. A custom group's kind is unrelated to others of the same name."""
+        group = api_version.rpartition("/")[0].lower()
+        is_custom = is_custom_group(api_version)
+        related = [one for one in self._kinds.values() if one.group == group or not is_custom]
+        names = {one.kind.lower(): one.kind for one in related if one.group == group}
+        # A custom group often has similar kinds, whose CRDs may not all be among the files.
+        close = difflib.get_close_matches(kind[:100].lower(), names, n=1, cutoff=1.0 if is_custom else 0.8)
+        others = tuple(one.api_version for one in related if one.kind == kind)
+        return Answer(unknown=True, others=others, similar=names[close[0]] if close else "")
 
     def _told_of_pods(self, namespace: Object) -> Object:
         """Enforced are only the rules for pods: the server warns of templates whose pods would be refused."""
@@ -191,6 +214,12 @@ class _Server:
         async with self._pool.exchange(method, target, headers, data) as answer:
             warnings = tuple(_warning(text) for text in answer.headers.getall("Warning", []))
             return answer.status, warnings, await answer.body()
+
+
+def is_custom_group(api_version: str) -> bool:
+    """Whether a CustomResourceDefinition could provide this apiVersion."""
+    group = api_version.rpartition("/")[0].lower()
+    return "." in group and group not in _BUILT_IN_GROUPS
 
 
 def _parameters(manifests: Iterable[Manifest]) -> Iterable[str]:

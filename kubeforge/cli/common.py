@@ -40,6 +40,16 @@ def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.Cluste
     return inventory, states.ClusterState.beside(inventory.path, inventory.settings.name)
 
 
+def warn_unread(inventory: model.Inventory) -> None:
+    """Warn about variables that the inventory sets and KubeForge does not read."""
+    lines = [f"{name}: {advice}" for name, advice in inventory.unread.items() if advice]
+    if others := sorted(name for name, advice in inventory.unread.items() if not advice):
+        lines.append(", ".join(others))
+    if lines:
+        title = "warning: the inventory sets variables that KubeForge does not read:"
+        stderr.print("\n  ".join([title, *lines]), markup=False, highlight=False, soft_wrap=True)
+
+
 def complete_machine(context: typer.Context, incomplete: str) -> list[str]:
     """Names of the inventory's machines, for the shell; none when the inventory cannot be read."""
     try:

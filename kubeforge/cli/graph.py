@@ -23,6 +23,7 @@ def graph(
     from kubeforge.plan import topology
 
     loaded, state = common.open_cluster(inventory)
+    common.warn_unread(loaded)
     outputs = clouds.read_outputs(state)
     picture = topology.draw(loaded, outputs.machines if outputs else ())
     if output is None:

@@ -38,10 +38,19 @@ def init(
         typer.Option(
             "--from",
             metavar="KIND",
-            help="Convert FILE from kubespray, kubeadm or k0sctl.",
+            help="Convert FILE from kubespray, kubeadm, k3s-ansible or k0sctl.",
             show_default=False,
         ),
     ] = "",
+    corefile: Annotated[
+        Path | None,
+        typer.Option(
+            "--corefile",
+            metavar="FILE",
+            help="With --from, also import DNS settings from a Corefile or CoreDNS's ConfigMap.",
+            show_default=False,
+        ),
+    ] = None,
     output: Annotated[
         Path | None,
         typer.Option(
@@ -53,8 +62,12 @@ def init(
     """Write a commented inventory for your own machines or a cloud, or convert another installer's file."""
     if provider and provider not in providers.CLOUDS:
         raise errors.ConfigError([f"provider {provider} is not one of {', '.join(providers.CLOUDS)}"])
+    if corefile and not origin:
+        raise errors.ConfigError(
+            ["--corefile requires --from"], hint="run: kubeforge init --from KIND FILE --corefile FILE"
+        )
     if origin:
-        init_from.write(origin, file, output or Path("inventory.yml"), force=force)
+        init_from.write(origin, file, output or Path("inventory.yml"), force=force, corefile=corefile)
         return
     target = output or file or Path("inventory.yml")
     init_from.refuse_existing(target, force=force)

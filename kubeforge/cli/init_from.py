@@ -7,7 +7,7 @@ from pathlib import Path
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import decode
-from kubeforge.inventory import bring, examples, load, model
+from kubeforge.inventory import conversion, examples, load, model
 
 
 def refuse_existing(target: Path, *, force: bool) -> None:
@@ -24,19 +24,21 @@ def save(target: Path, content: str) -> None:
         raise errors.ConfigError([f"{target} cannot be written: {error.strerror}"]) from error
 
 
-def write(kind: str, source: Path | None, target: Path, *, force: bool) -> None:
+def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile: Path | None = None) -> None:
     """Write the inventory, and tell what has no counterpart and what is still to do in it.
 
     Raises: errors.ConfigError when the source cannot be read or the target not be written.
     """
-    if kind not in bring.KINDS:
-        raise errors.ConfigError([f"--from {kind}: {decode.nearest(kind, bring.KINDS)}"])
+    if kind not in conversion.KINDS:
+        raise errors.ConfigError([f"--from {kind}: {decode.nearest(kind, conversion.KINDS)}"])
     if source is None:
         raise errors.ConfigError(
             [f"--from {kind} needs the file to convert"], hint=f"run: kubeforge init --from {kind} FILE"
         )
     refuse_existing(target, force=force)
-    found = bring.bring(kind, model.Sources(paths=(str(source),)))
+    found = conversion.convert(kind, model.Sources(paths=(str(source),)))
+    if corefile is not None:
+        conversion.add_corefile(corefile, found)
     save(target, found.to_yaml(f"{source.name} of {kind}"))
     common.console.print(f"Wrote {target} from {source}.", soft_wrap=True, markup=False)
     _tell("Not imported, because KubeForge has no equivalent:", found.left_out())

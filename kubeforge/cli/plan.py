@@ -28,6 +28,7 @@ def plan(
     """Show what `up` would change on each machine. Exits with 0 if there is nothing to do, otherwise with
     2."""
     loaded, state = common.open_cluster(inventory)
+    common.warn_unread(loaded)
     common.offer_engine(loaded)
     common.refresh(loaded, state)
     view = progress.Plain(sys.stderr) if form is output.Format.JSON else common.reporter()

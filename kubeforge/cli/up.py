@@ -33,6 +33,7 @@ def up(
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
     loaded, state = common.open_cluster(inventory)
+    common.warn_unread(loaded)
     common.offer_engine(loaded)
     stages = pipeline.up_to(until) if until else pipeline.STAGES
     with common.working(loaded, state, "up") as held:

@@ -16,7 +16,7 @@ from control_plane.api import quantity
 
 _WORDS = {name: key for key, name in upstream.FIELDS.items()}
 """Upstream's words for those of our fields that mean the same."""
-_FIXED = (
+FIXED = (
     *("address", "apiVersion", "authentication", "authorization", "cgroupDriver", "clusterDNS"),
     *("clusterDomain", "containerRuntimeEndpoint", "healthzBindAddress", "healthzPort", "kind", "port"),
     *("providerID", "registerNode", "resolvConf", "rotateCertificates", "serverTLSBootstrap"),
@@ -226,7 +226,7 @@ def _further(settings: KubeletSettings) -> Problems:
     """What stands there in upstream's words."""
     for key, value in settings.config.items():
         own = upstream.FIELDS.get(key, "")
-        if key in _FIXED:
+        if key in FIXED:
             yield ("config", key), "this is derived from the cluster's settings; remove it"
         elif own in KubeletSettings.__struct_fields__:
             yield ("config", key), f"use the setting {own} instead, next to config"

@@ -15,8 +15,10 @@ from kubeforge.config import (
     addons,
     backups,
     bgp,
+    dns,
     families,
     gateway,
+    http_proxy,
     logs,
     machines,
     metal,
@@ -137,6 +139,8 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
         str, msgspec.Meta(pattern=r"^[0-9]{1,5}-[0-9]{1,5}$", description="a range like 30000-32767")
     ] = "30000-32767"
     network: NetworkSettings = NetworkSettings()
+    dns: dns.DnsSettings = dns.DnsSettings()
+    http_proxy: http_proxy.HttpProxySettings = http_proxy.HttpProxySettings()
     metal_load_balancer: metal.MetalLoadBalancerSettings = metal.MetalLoadBalancerSettings()
     node_storage: disks.NodeStorageSettings = disks.NodeStorageSettings()
     volume_tools: tuple[volume_tools.Tool, ...] = ()

@@ -28,7 +28,7 @@ from kubeforge.config import (
 )
 from kubeforge.config import machines as sizes
 from kubeforge.config import node_storage as disks
-from kubeforge.converge import backups, clouds
+from kubeforge.converge import backups, clouds, proxy
 from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory import connection, hybrid, members, model
 
@@ -117,6 +117,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **({"kubeforge_node_cidr_mask_size_ipv6": settings.node_cidr_mask_size_ipv6} if is_dual else {}),
         "kubeforge_service_cidr": str(settings.service_cidr),
         "kubeforge_dns_address": str(inventory.dns_address),
+        **_dns(settings),
         "kubeforge_node_port_range": settings.node_port_range,
         "kubeforge_api_host": inventory.api_host,
         "kubeforge_api_port": settings.api.port,
@@ -152,6 +153,22 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **_scheduler(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},
     }
+
+
+def _dns(settings: schema.ClusterSettings) -> dict[str, Any]:
+    dns = settings.dns
+    found = {
+        "kubeforge_dns_provider": dns.provider if dns.provider != "kubeforge" else "",
+        "kubeforge_pod_name_server": str(dns.address or ""),
+        "kubeforge_dns_upstream_servers": list(dns.upstream_servers),
+        "kubeforge_dns_stub_domains": [
+            f"{name}={one}" for name, servers in dns.stub_domains.items() for one in servers
+        ],
+        "kubeforge_dns_hosts": [
+            f"{name}={one}" for name, addresses in dns.hosts.items() for one in addresses
+        ],
+    }
+    return {name: value for name, value in found.items() if value}
 
 
 def _scheduler(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
@@ -276,6 +293,7 @@ def host_variables(
             else {}
         ),
         "kubeforge_node_name": machine.name,
+        **proxy.variables(inventory, machine),
     }
     if inventory.settings.network.bgp.peers and machine in inventory.cluster:
         result["kubeforge_bgp"] = bgp.of_node(inventory.settings.network.bgp, machine.labels)

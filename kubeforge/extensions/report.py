@@ -65,7 +65,9 @@ async def _own(api: rest.Client, inventory: model.Inventory) -> list[Row]:
         for one in part.get("endpoints") or ()
         if (one.get("conditions") or {}).get("ready") is not False
     ]
-    found = [_row("cluster-dns", "" if ready else "Service kube-dns has no endpoints")]
+    found = []
+    if inventory.settings.dns.provider != "external":
+        found.append(_row("cluster-dns", "" if ready else "Service kube-dns has no endpoints"))
     if inventory.settings.metrics_server:
         metrics = objects.Key(_API_SERVICES.group, "APIService", "", "v1beta1.metrics.k8s.io")
         found.append(_row("metrics-server", _told(await waiting.unready(api, [(_API_SERVICES, metrics)]))))

@@ -22,7 +22,6 @@ from kubeforge import errors
 from kubeforge import state as states
 from kubeforge.config import decode, families, kubelets, network_plugins, schema
 from kubeforge.inventory import (
-    brought,
     clouds,
     connection,
     hybrid,
@@ -36,6 +35,8 @@ from kubeforge.inventory import (
     validate,
     validate_made,
 )
+from kubeforge.inventory.importers import kubespray as kubespray_importer
+from kubeforge.inventory.importers import result, ssh, tracking
 
 if typing.TYPE_CHECKING:
     from kubeforge.inventory import reading as readings
@@ -96,7 +97,7 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
     if not reader.problems:
         reader.problems += validate.problems(inventory, reader.where)
     settings = network_plugins.complete(inventory.settings)
-    return msgspec.structs.replace(inventory, settings=settings, counts=counts)
+    return msgspec.structs.replace(inventory, settings=settings, counts=counts, unread=reader.unread)
 
 
 def _with_pools(reader: Reader, inventory: model.Inventory) -> model.Inventory:
@@ -123,6 +124,13 @@ def open_reader(sources: model.Sources) -> Reader:
             [f"{path}: the inventory does not exist" for path in missing],
             hint="create one with `kubeforge init`, or name yours with -i",
         )
+    for path in map(Path, sources.paths):
+        suffix = path.suffix.lower()
+        if suffix in (".yml", ".yaml", ".json") and suffix != path.suffix and path.is_file():
+            raise errors.ConfigError(
+                [f"{path}: Ansible does not recognize the extension {path.suffix}, only {suffix}"],
+                hint=f"rename the file to {path.with_suffix(suffix).name}",
+            )
     from kubeforge.inventory import reading
 
     return Reader(reading.Reading(sources))
@@ -182,6 +190,8 @@ class Reader:
         self._reading = reading
         self.problems: list[str] = []
         self.hint = ""
+        self.unread: dict[str, str] = {}
+        """Variables that are set and have no effect, with advice."""
         self.where = reading.places.where
         self._seen: set[str] = set()
         self._variables_of: dict[str, Variables] = {}
@@ -192,8 +202,9 @@ class Reader:
         if self._from_kubespray:
             reading.derive(kubespray.DERIVED)
             self.hint = "KubeForge's settings belong under `kubeforge` in group_vars/all/kubeforge.yml"
+        self.hosts = reading.hosts
         others = []
-        for name, groups in reading.hosts.items():
+        for name, groups in self.hosts.items():
             ours = tuple(dict.fromkeys(g for g in map(kubespray.our_group, groups) if g in model.GROUPS))
             if ours or (not groups and name != "localhost"):
                 self.machines[name] = ours
@@ -249,10 +260,45 @@ class Reader:
         shared = self._reading.variables()
         self._refuse_misspelt(shared, ("all", "vars"))
         raw = self._block(shared)
-        if self._from_kubespray and isinstance(raw, dict | None):
-            one = self._of(next(iter(self.machines))) if self.machines else shared
-            return brought.merged(kubespray.settings(self._evaluated(one, kubespray.KNOWN)), raw or {})
+        if self._from_kubespray and self.machines and isinstance(raw, dict | None):
+            return result.merged(self._kubespray_settings(), raw or {})
         return raw
+
+    def tracked(self, host: str, without: Collection[str]) -> tracking.Tracked:
+        """Return a host's variables for an importer. Only those that it reads are evaluated."""
+        variables = self._of(host)
+        content = {}
+        for name in variables:
+            if name not in without and variables.raw(name) is not None:
+                written = variables.unopened(name)
+                content[name] = "(not evaluated)" if written is None else written
+        return tracking.Tracked(
+            content, evaluate=lambda name: self._value(variables, name, ("all", "vars", name))
+        )
+
+    def _kubespray_settings(self) -> result.Settings:
+        """Import the variables of the first control-plane machine, and note all that have no effect."""
+
+        def is_read_elsewhere(name: str) -> bool:
+            return name.startswith(("ansible_", "kubeforge")) or name in (
+                *OUR_VARIABLES,
+                *kubespray.MACHINE_VARIABLES,
+            )
+
+        first = min(self.machines, key=lambda name: "control_plane" not in self.machines[name])
+        used = self._of(first)
+        imported = kubespray_importer.convert(self.tracked(first, set(filter(is_read_elsewhere, used))))
+        self.unread = imported.unsupported | self.unread
+        for host in self.machines:
+            variables = self._of(host)
+            for name in variables:
+                if name in self.unread or is_read_elsewhere(name):
+                    continue
+                if name not in used:
+                    self.unread[name] = ""
+                elif variables.raw(name) is not used.raw(name) and variables.raw(name) != used.raw(name):
+                    self.unread[name] = f"{host} has another value than {first}, whose value applies to all"
+        return imported.settings
 
     def _block(self, shared: Variables) -> Any:
         """The value of `kubeforge`: at whatever group it stands, the cluster has one."""
@@ -282,6 +328,8 @@ class Reader:
             if name in known or name in self._seen:
                 continue
             self._seen.add(name)
+            if name != name.lower() and name.lower().startswith(("ansible_", "kube_")):
+                self.unread[name] = f"variable names are case-sensitive; did you mean {name.lower()}?"
             if name.startswith("kubeforge_"):
                 self._value(variables, name, (*keys, name))
                 self.problem((*keys, name), f"unknown variable; {decode.nearest(name, OUR_VARIABLES)}")
@@ -296,7 +344,7 @@ class Reader:
             if name in OUR_VARIABLES or name.startswith("ansible_"):
                 found[name] = self._value(variables, name, (*place, name))
             elif self._from_kubespray:
-                if name in (*kubespray.ADDRESSES, "node_labels", "node_taints"):
+                if name in kubespray.MACHINE_VARIABLES:
                     found[name] = self._value(variables, name, (*place, name))
             elif name != "kubeforge" and (value := variables.unopened(name)) is not None:
                 found[name] = value
@@ -335,7 +383,7 @@ class Reader:
             addresses = kubespray.address(merged)
             if addresses:
                 merged.setdefault("kubeforge_address", addresses)
-            if kubespray.BASTION in self._reading.hosts and "ansible_ssh_common_args" not in merged:
+            if kubespray.BASTION in self.hosts and "ansible_ssh_common_args" not in merged:
                 merged["ansible_ssh_common_args"] = self._through_bastion(merged)
         labels = self._labels(merged.pop("kubeforge_node_labels", None), place)
         taints = self._taints(merged.pop("kubeforge_node_taints", None), place)
@@ -378,7 +426,7 @@ class Reader:
         bastion = self._of(kubespray.BASTION)
         names = [name for name in ("ansible_host", "ansible_user", "ansible_port") if name in bastion]
         host = {name: self._value(bastion, name, (*self.place(kubespray.BASTION), name)) for name in names}
-        return brought.through(
+        return ssh.through_bastion(
             str(host.get("ansible_host") or kubespray.BASTION),
             str(host.get("ansible_user") or "root"),
             host.get("ansible_port"),

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from kubeforge.config import families, kubelets, providers, schema
+from kubeforge.config import dns, families, kubelets, providers, schema
 
 GROUPS = ("etcd", "control_plane", "workers", "load_balancer")
 CONTROL_PLANE_TAINT = {"key": "node-role.kubernetes.io/control-plane", "value": "", "effect": "NoSchedule"}
@@ -68,6 +68,8 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     machines: tuple[Machine, ...]
     others: tuple[str, ...] = ()
     counts: Mapping[str, int] = {}
+    unread: Mapping[str, str] = {}
+    """Variables that are set and have no effect, with advice that may be empty."""
 
     def group(self, name: str) -> tuple[Machine, ...]:
         return tuple(machine for machine in self.machines if name in machine.groups)
@@ -169,7 +171,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def dns_address(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
         """The address of Service kube-system/kube-dns."""
-        return self.settings.service_cidr.first[10]
+        return dns.service_address(self.settings.dns, self.settings.service_cidr.first)
 
     def node_taints(self, machine: Machine) -> tuple[Mapping[str, str], ...]:
         """Taints a node registers with: its own, else the control plane's where workers exist to run pods."""

@@ -13,6 +13,8 @@ from kubeforge.config import (
     bgp,
     component_flags,
     decode,
+    dns,
+    http_proxy,
     logs,
     network_plugins,
     plain_text,
@@ -62,6 +64,8 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         _bgp,
         _backups,
         _logs,
+        _dns,
+        _http_proxy,
         load_balancing.problems,
         kubelets.problems,
     )
@@ -78,6 +82,17 @@ def _setting(*keys: str) -> tuple[str, ...]:
 def _backups(inventory: model.Inventory) -> Found:
     for name, problem in backups.problems(inventory.settings.backup):
         yield _setting("backup", name), problem
+
+
+def _dns(inventory: model.Inventory) -> Found:
+    settings = inventory.settings
+    for keys, problem in dns.problems(settings.dns, settings.service_cidr.first, settings.cluster_domain):
+        yield _setting("dns", *keys), problem
+
+
+def _http_proxy(inventory: model.Inventory) -> Found:
+    for name, problem in http_proxy.problems(inventory.settings.http_proxy):
+        yield _setting("http_proxy", name), problem
 
 
 def _logs(inventory: model.Inventory) -> Found:

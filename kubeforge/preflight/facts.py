@@ -54,7 +54,9 @@ done
 fixed='cluster-cidr|service-cluster-ip-range|cluster-domain|datastore|etcd-servers'
 units=/etc/systemd/system
 echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserver.service \
-  $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u)
+  $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u
+  $as sed -nE -e 's/^clusterDomain: /cluster-domain=/p' -e '/^clusterDNS:$/{n;s/^ *- /cluster-dns=/p}' \
+    /var/lib/kubelet/config.yaml 2>/dev/null)
 # What another Kubernetes leaves where it runs or ran.
 while read -r name path; do
   $as test -e "$path" && echo "foreign=$name $path"

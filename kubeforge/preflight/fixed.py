@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Iterator
 
 from kubeforge.config import network_plugins
@@ -32,6 +33,13 @@ def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
     if machine_has := network_plugins.kept(settings, fact.network_plugin, fact.network):
         yield machine_has
     own = {name for flags in settings.component_flags.values() for name in flags}
+    if "cluster-dns" not in own and _moves_dns_service(
+        inventory, address := fact.flags.get("cluster-dns", "")
+    ):
+        yield (
+            f"cluster DNS has the address {address}, not {inventory.dns_address}, and cannot change it "
+            f"because existing pods use it; set dns.address: {address}, or create a new cluster"
+        )
     for name, runs in _running(fact, own).items():
         if name in _NETWORKS and wanted[name].startswith(f"{runs},"):
             continue  # The second IP family joins the first.
@@ -46,6 +54,16 @@ def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
                 f"the cluster runs with {name}: {runs}, not {wanted[name]}, and cannot change it: "
                 f"{_REASONS[name]}; put {runs} back into the inventory, or create a new cluster"
             )
+
+
+def _moves_dns_service(inventory: model.Inventory, running: str) -> bool:
+    settings = inventory.settings
+    try:
+        address = ipaddress.ip_address(running)
+    except ValueError:
+        return False
+    is_managed = settings.dns.provider != "external" and address in settings.service_cidr.first
+    return is_managed and address != inventory.dns_address
 
 
 def moves(inventory: model.Inventory, fact: facts.Facts) -> bool:

@@ -35,6 +35,8 @@ def awaited(names: Collection[str]) -> str:
 
 def hint(settings: schema.ClusterSettings) -> str:
     """Say where to look when pods do not reach each other."""
+    if settings.dns.provider != "kubeforge":
+        return "check the DNS pods: kubectl -n kube-system describe pods -l k8s-app=kube-dns"
     if not settings.kube_proxy:
         return (
             "kube_proxy is false; check that its replacement is running, and see: kubeforge logs -u "

@@ -23,7 +23,7 @@ kubeforge_units: >-
      + (['log-shipper'] if kubeforge_logs is defined and inventory_hostname in groups.cluster else []) }}
 
 kubeforge_controller_units: >-
-  {{ ['kube-controller-manager', 'kube-scheduler', 'cluster-dns']
+  {{ ['kube-controller-manager', 'kube-scheduler'] + (['cluster-dns'] if cluster_dns_state == 'present' else [])
      + (['metrics-server'] if kubeforge_metrics_server else []) + kubeforge_cloud_units }}
 kubeforge_cloud_units: "{{ ['cloud-controller-manager'] if kubeforge_cloud_provider | default('') else [] }}"
 # With another network plug-in, kube-network is there only to announce addresses.
@@ -58,6 +58,7 @@ base_firewall_gateway_ports: >-
      if kubeforge_gateway is defined and inventory_hostname in groups.cluster else [] }}
 base_firewall_without_metadata: "{{ kubeforge_pod_cidr if kubeforge_hardened and inventory_hostname in groups.cluster else '' }}"
 base_volume_packages: "{{ kubeforge_volume_packages | default([]) if inventory_hostname in groups.cluster else [] }}"
+base_apt_proxy: "{{ kubeforge_apt_proxy | default({}) }}"
 base_identity: "{{ kubeforge_identity | default({}) }}"
 
 python_services_bundle: "{{ kubeforge_bundle_dir }}"
@@ -75,6 +76,7 @@ containerd_images: >-
      | map('regex_replace', '^', kubeforge_bundle_dir ~ '/images/'))) | dict2items(key_name='name', value_name='tar') }}
 containerd_registries: "{{ kubeforge_registries }}"
 containerd_registry_logins: "{{ kubeforge_registry_logins }}"
+containerd_proxy_environment: "{{ kubeforge_proxy_environment | default({}) }}"
 containerd_runtimes: "{{ kubeforge_runtimes | default([]) }}"
 containerd_runtime_packages: "{{ kubeforge_runtime_packages | default([]) }}"
 containerd_systemd_cgroup: "{{ kubeforge_cgroup_driver == 'systemd' }}"
@@ -162,6 +164,10 @@ cloud_controller_manager_log_verbosity: "{{ kubeforge_log_verbosity }}"
 cloud_controller_manager_extra_flags: "{{ kubeforge_flags['cloud-controller-manager'] | default({}) }}"
 
 cluster_dns_files: "{{ kubeforge_own_files }}"
+cluster_dns_state: "{{ 'absent' if kubeforge_dns_provider is defined else 'present' }}"
+cluster_dns_upstream_servers: "{{ kubeforge_dns_upstream_servers | default([]) }}"
+cluster_dns_stub_domains: "{{ kubeforge_dns_stub_domains | default([]) }}"
+cluster_dns_hosts: "{{ kubeforge_dns_hosts | default([]) }}"
 cluster_dns_node_name: "{{ kubeforge_node_name }}"
 cluster_dns_address: "{{ kubeforge_address }}"
 cluster_dns_cluster_domain: "{{ kubeforge_cluster_domain }}"
@@ -198,7 +204,7 @@ kubelet_node_name: "{{ kubeforge_node_name }}"
 kubelet_node_ip: "{{ kubeforge_address }}{{ ',' ~ kubeforge_second_address if kubeforge_second_address is defined else '' }}"
 kubelet_node_labels: "{{ kubeforge_node_labels | default({}) }}"
 kubelet_node_taints: "{{ kubeforge_node_taints | default([]) }}"
-kubelet_cluster_dns: "{{ kubeforge_dns_address }}"
+kubelet_cluster_dns: "{{ kubeforge_pod_name_server | default(kubeforge_dns_address) }}"
 kubelet_cluster_domain: "{{ kubeforge_cluster_domain }}"
 kubelet_resolver: "{{ kubeforge_machine.resolver }}"
 kubelet_cgroup_driver: "{{ kubeforge_cgroup_driver }}"

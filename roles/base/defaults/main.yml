@@ -20,3 +20,4 @@ base_needs: [/proc/sys/net/bridge]
 base_systems:
   debian: ["12", "13"]
   ubuntu: ["22.04", "24.04"]
+base_apt_proxy: {}

@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: Kernel settings, firewall rules and packages that every machine needs
     options:
+      base_apt_proxy:
+        description: apt's proxy options, such as C(Acquire::http::Proxy), with their values.
+        type: dict
+        default: {}
       base_packages:
         description: The packages to install on every machine.
         type: list

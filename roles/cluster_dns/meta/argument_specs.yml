@@ -39,3 +39,23 @@ argument_specs:
         description: The path of the executable.
         type: path
         default: /opt/kubeforge/venv/bin/cluster-dns
+      cluster_dns_state:
+        description: With C(absent), the service is stopped and its credentials are removed.
+        type: str
+        choices: [present, absent]
+        default: present
+      cluster_dns_upstream_servers:
+        description: The name servers to use instead of those in /etc/resolv.conf.
+        type: list
+        elements: str
+        default: []
+      cluster_dns_stub_domains:
+        description: Pairs of the form C(domain=server).
+        type: list
+        elements: str
+        default: []
+      cluster_dns_hosts:
+        description: Pairs of the form C(name=address).
+        type: list
+        elements: str
+        default: []

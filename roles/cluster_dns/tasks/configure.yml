@@ -1,7 +1,10 @@
 ---
 - name: Configure cluster DNS
   kubeforge.machine.files:
-    files:
+    files: "{{ __cluster_dns_written if cluster_dns_state == 'present' else [] }}"
+    absent: "{{ [__cluster_dns_kubeconfig] if cluster_dns_state == 'absent' else [] }}"
+  vars:
+    __cluster_dns_written:
       - copy: "{{ cluster_dns_files }}/cluster-dns.conf"
         dest: "{{ __cluster_dns_kubeconfig }}"
         mode: "0600"

@@ -7,6 +7,9 @@ __cluster_dns_flags:
   cluster-domain: "{{ cluster_dns_cluster_domain }}"
   cluster-dns: "{{ cluster_dns_service_address }}"
   cluster-cidr: "{{ cluster_dns_cluster_cidr }}"
+  upstream-servers: "{{ cluster_dns_upstream_servers }}"
+  stub-domains: "{{ cluster_dns_stub_domains }}"
+  hosts: "{{ cluster_dns_hosts }}"
   v: "{{ cluster_dns_log_verbosity }}"
 __cluster_dns_unit:
   description: Kubernetes cluster DNS

@@ -11,3 +11,4 @@ containerd_disable_hugetlb_controller: true
 containerd_cni_bin_dir: /usr/lib/cni
 containerd_cni_conf_dir: /etc/cni/net.d
 containerd_registry_config: /etc/containerd/certs.d
+containerd_proxy_environment: {}

@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: containerd, the container runtime
     options:
+      containerd_proxy_environment:
+        description: The values of C(HTTP_PROXY), C(HTTPS_PROXY) and C(NO_PROXY) for containerd.
+        type: dict
+        default: {}
       containerd_packages:
         description: The packages to install.
         type: list

@@ -6,3 +6,6 @@
     files: "{{ __containerd_written + __containerd_hosts + __containerd_authorities }}"
     tidy: ["{{ containerd_registry_config }}/*/hosts.toml", "{{ containerd_registry_config }}/*/ca.crt"]
   register: __containerd_files
+
+- name: Proxy
+  ansible.builtin.import_tasks: proxy.yml

@@ -262,3 +262,34 @@ def test_paths_without_manifests_are_refused(tmp_path: Path) -> None:
         run.check([tmp_path])
     with pytest.raises(errors.DevError, match="does not exist"):
         run.check([tmp_path / "none.yaml"])
+
+
+def test_simulated_objects_do_not_clash_and_hints_stay_within_the_group(tmp_path: Path) -> None:
+    (tmp_path / "all.yaml").write_text("""
+{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: standard}, provisioner: example.org}
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1beta1.metrics.k8s.io}
+spec:
+  group: metrics.k8s.io
+  version: v1beta1
+  groupPriorityMinimum: 100
+  versionPriority: 100
+  insecureSkipTLSVerify: true
+  service: {namespace: monitoring, name: metrics}
+---
+{apiVersion: apps/v1, kind: DEPLOYMENT, metadata: {name: a}}
+---
+{apiVersion: policy.example.org/v3, kind: NetworkPolicy, metadata: {name: a}}
+---
+{apiVersion: extensions/v1beta1, kind: Ingress, metadata: {name: a}}
+---
+{apiVersion: policy/v1beta1, kind: PodSecurityPolicy, metadata: {name: a}}
+""")
+    assert [one.message.partition(": ")[2] for one in run.check([tmp_path]).findings] == [
+        "did you mean Deployment?",
+        "add its CustomResourceDefinition to the checked files",
+        "it is served in networking.k8s.io/v1",
+        "this version of Kubernetes does not serve it",
+    ]

@@ -23,7 +23,15 @@ ENCRYPTION = {
     *(f"{kind} kubeforge:encryption" for kind in ("ClusterRole", "ClusterRoleBinding")),
     *(f"ValidatingAdmissionPolicy{end} kubeforge-encryption" for end in ("", "Binding")),
 }
-"""Clusters without encrypted pod traffic are rid of its rights, should they have had them."""
+COREDNS = {
+    *(f"{kind} system:coredns" for kind in ("ClusterRole", "ClusterRoleBinding")),
+    *(
+        f"{kind} kube-system/coredns"
+        for kind in ("ServiceAccount", "ConfigMap", "PodDisruptionBudget", "Deployment")
+    ),
+}
+OFF_BY_DEFAULT = ENCRYPTION | COREDNS
+"""These objects are removed from a cluster that once had the feature."""
 
 
 def test_every_template_renders_to_objects_that_the_stage_knows() -> None:
@@ -142,7 +150,7 @@ def test_an_add_on_that_is_switched_off_is_what_is_left_over() -> None:
     def left(provider: str, **switches: bool) -> set[str]:
         found = manifests.leftovers(FOLDER, values(provider, **switches))
         assert all(manifests.is_ours(obj) for obj in found)
-        return {manifests.title(obj) for obj in found} - ENCRYPTION
+        return {manifests.title(obj) for obj in found} - OFF_BY_DEFAULT
 
     assert left("aws") == left("local") == left("local", csi=False) == set()
     driver = left("aws", csi=False)
@@ -157,7 +165,7 @@ def test_new_namespaces_get_the_level_that_hardening_names_and_none_without() ->
         values = manifests.values(msgspec.structs.replace(INVENTORY, settings=settings), b"CA", "", "")
         made = [obj for obj in manifests.render(FOLDER, values) if obj["kind"] == "MutatingAdmissionPolicy"]
         texts = [obj["spec"]["mutations"][0]["applyConfiguration"]["expression"] for obj in made]
-        return texts, {manifests.title(obj) for obj in manifests.leftovers(FOLDER, values)} - ENCRYPTION
+        return texts, {manifests.title(obj) for obj in manifests.leftovers(FOLDER, values)} - OFF_BY_DEFAULT
 
     (text,), left = policy("restricted")
     assert '"pod-security.kubernetes.io/enforce": "restricted"' in text and not left
@@ -231,4 +239,4 @@ def test_switched_off_it_leaves_nothing_of_its_own_in_the_cluster() -> None:
     assert {"StorageClass node-storage", "CSIDriver node-storage.kubeforge.io"} <= left
     # With these the snapshots of all drivers would go.
     assert not any(name.startswith("CustomResourceDefinition") for name in left)
-    assert {manifests.title(obj) for obj in manifests.leftovers(FOLDER, _storage("aws"))} == ENCRYPTION
+    assert {manifests.title(obj) for obj in manifests.leftovers(FOLDER, _storage("aws"))} == OFF_BY_DEFAULT

@@ -106,9 +106,9 @@ def converted(
     source.write_text(textwrap.dedent(content).lstrip())
     assert main.run(["init", "--from", kind, str(source), "-o", str(target)]) == 0
     told = capsys.readouterr().out
-    assert all(
-        f"#   {line.strip()}" in target.read_text() for line in told.splitlines() if line.startswith("  ")
-    )
+    comments = "".join(target.read_text().replace("#", "").split())
+    listed = told.partition("Still to do:")[0].splitlines()
+    assert all("".join(line.split()) in comments for line in listed if line.startswith("  "))
     return load.load(target), told
 
 
@@ -117,7 +117,12 @@ def test_k0sctls_hosts_and_settings_come_over(tmp_path: Path, capsys: pytest.Cap
     settings = inventory.settings
     assert [one.name for one in inventory.machines] == ["cp1", "both", "cp3", "w1"]
     one, both, _, worker = inventory.machines
-    assert (one.ssh_user, one.taints, both.taints, both.address) == ("root", None, (), "10.1.0.2")
+    assert (one.ssh_user, one.taints, both.taints, both.address) == (
+        "root",
+        None,
+        (model.CONTROL_PLANE_TAINT,),
+        "10.1.0.2",
+    )
     assert worker.variables["ansible_ssh_common_args"] == "-o ProxyJump=jump@10.0.0.9:2222"
     assert dict(worker.labels) == {"disk": "fast", "tier": "web"}
     assert worker.taints == ({"key": "dedicated", "value": "gpu", "effect": "NoSchedule"},)
@@ -130,7 +135,7 @@ def test_k0sctls_hosts_and_settings_come_over(tmp_path: Path, capsys: pytest.Cap
     assert settings.component_flags == {"kube-controller-manager": {"node-monitor-period": "2s"}}
     for name in (
         "spec.hosts[3].openSSH.options",
-        "spec.hosts[4].installFlags --debug",
+        "spec.hosts[4].installFlags.debug",
         "spec.network.provider",
     ):
         assert name in told
@@ -143,7 +148,7 @@ def test_charts_of_k0s_become_add_ons(tmp_path: Path, capsys: pytest.CaptureFixt
     assert (first.chart.repository, first.chart.name) == ("https://charts.example", "proxy")
     assert first.chart.values == {"replicas": 2, "summary": "{{ $labels.pod }}"}
     assert (second.chart.repository, second.chart.name, second.chart.version) == ("", "private/app", "1.2.3")
-    assert "extensions" not in told and "s3cret" not in (tmp_path / "ours.yml").read_text()
+    assert "helm repo add" in told and "s3cret" not in (tmp_path / "ours.yml").read_text()
 
 
 def test_kubeadms_documents_become_one_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -163,8 +168,9 @@ def test_kubeadms_documents_become_one_cluster(tmp_path: Path, capsys: pytest.Ca
         "ecdsa-p384",
         "ipvs",
     )
+    assert first.kubelet.max_pods == 200
     assert settings.component_flags == {
-        "kubelet": {"v": "4", "max-pods": "200"},
+        "kubelet": {"v": "4"},
         "kube-apiserver": {"profiling": "false"},
     }
     for name in (
@@ -201,7 +207,7 @@ def test_kubesprays_inventory_is_written_as_ours_without_its_passwords(
     for name in (
         "ansible_become_password: not copied",
         "kube_network_plugin: ",
-        "KubeForge does not read: docker_version",
+        "docker_version",
     ):
         assert name in told
 

@@ -1,0 +1,120 @@
+"""Cluster DNS settings: the key `dns`."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+from typing import Annotated, Literal
+
+import msgspec
+
+from control_plane.api import name_servers
+from kubeforge.config import families
+
+Problems = Iterator[tuple[tuple[str, ...], str]]
+#: The most that CoreDNS's `forward` plugin accepts.
+MAX_SERVERS = 15
+
+
+class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Who serves DNS for pods, and how names outside the cluster are resolved.
+
+    `stub_domains` maps domains to their name servers, and `hosts` maps names to their addresses.
+    """
+
+    provider: Literal["kubeforge", "coredns", "external"] = "kubeforge"
+    address: families.Address | None = None
+    upstream_servers: tuple[str, ...] = ()
+    stub_domains: dict[str, tuple[str, ...]] = {}
+    hosts: dict[str, tuple[str, ...]] = {}
+    image: str = "registry.k8s.io/coredns/coredns:v1.12.1"
+    replicas: Annotated[int, msgspec.Meta(ge=1, le=100)] = 2
+
+
+def service_address(settings: DnsSettings, services: families.Network) -> families.Address:
+    """Return the cluster IP of kube-dns. An address outside the Service CIDR is a node-local cache."""
+    return settings.address if settings.address and settings.address in services else services[10]
+
+
+def problems(settings: DnsSettings, services: families.Network, cluster_domain: str) -> Problems:
+    """Yield each error with its keys below `dns`."""
+    if settings.address in (services[0], services[min(1, services.num_addresses - 1)]):
+        yield ("address",), f"{settings.address} is reserved in the Service CIDR; choose another address"
+    if settings.provider == "external":
+        for key in ("upstream_servers", "stub_domains", "hosts"):
+            if getattr(settings, key):
+                yield (key,), "has no effect with provider: external; configure your DNS server instead"
+        return
+    own = str(service_address(settings, services)) if services.num_addresses > 10 else ""
+    yield from _servers(("upstream_servers",), settings.upstream_servers, own)
+    for key, entries in (("stub_domains", settings.stub_domains), ("hosts", settings.hosts)):
+        seen = set()
+        for name, values in entries.items():
+            try:
+                domain = name_servers.domain(name)
+            except ValueError as error:
+                yield (key, name), str(error)
+                continue
+            if f".{domain}".endswith(f".{cluster_domain}"):
+                yield (key, name), f"names in {cluster_domain} come from Services; create a Service instead"
+            elif domain in seen:
+                yield (key, name), f"{domain} is listed twice; merge the entries"
+            elif not values:
+                yield (key, name), "the list is empty; add an address, or remove the entry"
+            seen.add(domain)
+    for name, servers in settings.stub_domains.items():
+        yield from _servers(("stub_domains", name), servers, own)
+    for name, addresses in settings.hosts.items():
+        for address in addresses:
+            try:
+                name_servers.address(address)
+            except ValueError as error:
+                yield ("hosts", name), str(error)
+
+
+def _servers(keys: tuple[str, ...], servers: tuple[str, ...], own: str) -> Problems:
+    if len(servers) > MAX_SERVERS:
+        yield keys, f"lists {len(servers)} servers; the limit is {MAX_SERVERS}"
+    for server in servers:
+        try:
+            if name_servers.server(server) == (own, 53):
+                yield keys, f"{server} is cluster DNS itself, so queries would loop; remove it"
+        except ValueError as error:
+            yield keys, str(error)
+
+
+def hosts_file(settings: DnsSettings) -> list[str]:
+    """Return the static hosts as lines of a hosts file."""
+    return [
+        f"{ipaddress.ip_address(address)} {name_servers.domain(name)}"
+        for name, addresses in settings.hosts.items()
+        for address in addresses
+    ]
+
+
+def corefile(settings: DnsSettings, cluster_domain: str) -> str:
+    """Return the configuration of CoreDNS, with the plugins that kubeadm enables."""
+    entries = [f"    {line}" for line in hosts_file(settings)]
+    # Without a file, the plugin would also serve the pod's /etc/hosts.
+    hosts = ["hosts /dev/null {", *entries, "    ttl 30", "    fallthrough", "}"] if entries else []
+    shared = ["errors", "prometheus :9153", *hosts, "cache 30", "loadbalance"]
+    blocks = {
+        ".": [
+            *shared,
+            *("health {", "    lameduck 5s", "}", "ready", "loop"),
+            f"kubernetes {cluster_domain} in-addr.arpa ip6.arpa {{",
+            *("    pods insecure", "    fallthrough in-addr.arpa ip6.arpa", "    ttl 30", "}"),
+            f"forward . {' '.join(settings.upstream_servers) or '/etc/resolv.conf'} {{",
+            *("    max_concurrent 1000", "}"),
+        ]
+    }
+    for name, servers in settings.stub_domains.items():
+        domain = name_servers.domain(name)
+        # CoreDNS picks the block with the longest match, so a parent domain must serve the cluster too.
+        is_parent = cluster_domain.endswith(f".{domain}")
+        cluster = [f"kubernetes {cluster_domain} {{", "    pods insecure", "}"] if is_parent else []
+        blocks[domain] = [*shared, *cluster, f"forward . {' '.join(servers)}"]
+    return "".join(
+        f"{zone}:53 {{\n" + "".join(f"    {line}\n" for line in lines) + "}\n"
+        for zone, lines in blocks.items()
+    )

@@ -1,0 +1,48 @@
+"""The proxy variables of a machine; pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from kubeforge.inventory import clouds, model
+
+_HOST = re.compile(r"\w[\w.-]*", re.ASCII)
+
+
+def no_proxy(inventory: model.Inventory, machine: model.Machine) -> list[str]:
+    """Return what the machine reaches directly. CNI plugins inherit this from containerd, and call the API.
+
+    Other workers are left out, so that adding one does not restart containerd on all nodes.
+    """
+    settings = inventory.settings
+    is_cloud = clouds.is_cloud(settings)
+    machines = () if is_cloud else (*inventory.control_plane, *inventory.load_balancer)
+    entries = [
+        *("localhost", "127.0.0.1", "::1", ".svc", f".{settings.cluster_domain}"),
+        *f"{settings.pod_cidr},{settings.service_cidr}".split(","),
+        *(inventory.api_host, str(settings.api.vip or ""), str(settings.cloud.network) if is_cloud else ""),
+        *(text for one in (machine, *machines) for text in (one.name, one.address, one.second)),
+        *settings.http_proxy.no_proxy,
+    ]
+    return list(dict.fromkeys(filter(None, entries)))
+
+
+def variables(inventory: model.Inventory, machine: model.Machine) -> dict[str, Any]:
+    """Return containerd's environment and apt's options, or nothing without a proxy."""
+    urls = inventory.settings.http_proxy.urls()
+    if not urls:
+        return {}
+    direct = no_proxy(inventory, machine)
+    environment = {f"{scheme.upper()}_PROXY": url for scheme, url in urls.items()}
+    apt = {f"Acquire::{scheme}::Proxy": url for scheme, url in urls.items()}
+    # apt's configuration has exceptions only for single hosts.
+    apt |= {
+        f"Acquire::{scheme}::Proxy::{host}": "DIRECT"
+        for scheme in urls
+        for host in filter(_HOST.fullmatch, direct)
+    }
+    return {
+        "kubeforge_proxy_environment": environment | {"NO_PROXY": ",".join(direct)},
+        "kubeforge_apt_proxy": apt,
+    }

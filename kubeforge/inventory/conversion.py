@@ -1,0 +1,132 @@
+"""Reads other installers' files for `kubeforge init --from`, and passes them to the importers."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from kubeforge import errors
+from kubeforge.inventory import connection, kubespray, load, model, source, text
+from kubeforge.inventory.importers import corefile, k0sctl, k3s_ansible, kubeadm
+from kubeforge.inventory.importers.result import NOT_COPIED, Imported, taint
+
+_DOCUMENTS = {"kubeadm": (kubeadm.convert, kubeadm.KINDS), "k0sctl": (k0sctl.convert, k0sctl.KINDS)}
+KINDS = ("kubespray", "k3s-ansible", *_DOCUMENTS)
+_SECRET_KEYS = ("password", "passphrase", "token", "secret_key", "secret_access_key")
+
+
+def convert(kind: str, sources: model.Sources) -> Imported:
+    """Import the file of one of `KINDS`, without its passwords.
+
+    Raises: errors.ConfigError when it cannot be read, or is of another kind.
+    """
+    path = sources.paths[0]
+    if kind in _DOCUMENTS:
+        importer, kinds = _DOCUMENTS[kind]
+        documents = source.read_all(Path(path))
+        present = {str(one.get("kind")).lower() for one in documents if isinstance(one, dict)}
+        if present.isdisjoint(map(str.lower, kinds)):
+            raise errors.ConfigError(
+                [f"{path}: not a {kind} file: none of its documents is a {' or '.join(kinds)}"]
+            )
+        return importer(documents)
+    reader = load.open_reader(sources)
+    result = _kubespray(reader) if kind == "kubespray" else _k3s(reader)
+    if reader.problems:
+        raise errors.ConfigError(list(dict.fromkeys(reader.problems)), hint=reader.hint)
+    if not result.groups["control_plane"]:
+        group = "kube_control_plane" if kind == "kubespray" else "server"
+        raise errors.ConfigError([f"{path}: not a {kind} inventory: no host is in the group {group}"])
+    _remove_secrets(result.settings, "kubeforge", result)
+    _share_variables(result)
+    return result
+
+
+def add_corefile(path: Path, result: Imported) -> None:
+    """Add a Corefile, or CoreDNS's ConfigMap. Raises: errors.ConfigError when it cannot be read."""
+    try:
+        content = text.decode(path.read_bytes(), str(path))
+    except OSError as error:
+        raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
+    if re.search(r'kind"?: "?ConfigMap', content):
+        for document in source.read_all(path):
+            for config_map in (document.get("items") if isinstance(document, dict) else None) or [document]:
+                corefile.add_config_map(config_map, result)
+    else:
+        corefile.add(content, result)
+
+
+def _kubespray(reader: load.Reader) -> Imported:
+    result = Imported(settings=reader.raw_settings())
+    result.unsupported = dict(reader.unread)
+    result.groups = {group: {} for group in model.GROUPS}
+    for name, groups in reader.machines.items():
+        variables = _variables(reader.machine(name, lambda _: "")) | reader.evaluated(name, ("kubelet",))
+        ordered = sorted(groups, key=lambda group: (group == "etcd", group))
+        for group in ordered:
+            result.groups[group][name] = variables if group == ordered[0] else {}
+    if result.groups["etcd"].keys() == result.groups["control_plane"].keys():
+        del result.groups["etcd"]  # Stacked etcd is the default.
+    for name in reader.hosts:
+        if not reader.machines.get(name) and name != kubespray.BASTION:
+            result.unsupported[f"host {name}"] = "it is in none of the cluster's groups"
+    return result
+
+
+def _variables(machine: model.Machine) -> dict[str, Any]:
+    own = dict(machine.variables)
+    addresses = ",".join(filter(None, (machine.address, machine.second)))
+    if addresses and addresses != own.get("ansible_host", machine.name):
+        own["kubeforge_address"] = addresses
+    if machine.labels:
+        own["kubeforge_node_labels"] = dict(machine.labels)
+    if machine.taints is not None:
+        own["kubeforge_node_taints"] = [taint(one) for one in machine.taints]
+    return own
+
+
+def _k3s(reader: load.Reader) -> Imported:
+    hosts, others = {}, {}
+    for name, groups in reader.hosts.items():
+        ssh = [one for one in reader.names(name) if one.startswith("ansible_")]
+        variables = reader.tracked(name, without=ssh)
+        server, agent = (variables[f"{role}_group"].text() or role for role in ("server", "agent"))
+        if server in groups or agent in groups:
+            hosts[name] = k3s_ansible.Host(
+                server in groups, connection.normalised(reader.evaluated(name, ssh)), variables
+            )
+        else:
+            others[f"host {name}"] = "it is neither a server nor an agent"
+    result = k3s_ansible.convert(hosts)
+    result.unsupported |= others
+    return result
+
+
+def _remove_secrets(value: Any, path: str, result: Imported) -> None:
+    """Remove passwords, which may have come from a vault and must not be written as plain text."""
+    if isinstance(value, list):
+        for number, item in enumerate(value, start=1):
+            _remove_secrets(item, f"{path}[{number}]", result)
+    elif isinstance(value, dict):
+        for key in list(value):
+            if key in _SECRET_KEYS and value.pop(key):
+                result.unsupported[f"{path}.{key}"] = NOT_COPIED
+            _remove_secrets(value.get(key), f"{path}.{key}", result)
+
+
+def _share_variables(result: Imported) -> None:
+    """Move the connection variables that all machines share to the group `all`, and remove passwords."""
+    machines: dict[str, dict[str, Any]] = {}
+    for hosts in result.groups.values():
+        machines |= {name: variables for name, variables in hosts.items() if not machines.get(name)}
+    for variables in machines.values():
+        for secret in connection.SECRETS:
+            if variables.pop(secret, None) is not None:
+                result.unsupported[secret] = NOT_COPIED
+    for key, value in list(next(iter(machines.values())).items()):
+        is_shared = all(key in one and one[key] == value for one in machines.values())
+        if is_shared and key.startswith("ansible_") and key != "ansible_host":
+            result.variables[key] = value
+            for variables in machines.values():
+                del variables[key]

@@ -1,0 +1,174 @@
+"""Imports upstream servers, stub domains and static hosts from CoreDNS's Corefile; pure.
+
+Source: CoreDNS's manual and the READMEs of its plugins `forward`, `hosts` and `kubernetes`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from control_plane.api import name_servers
+from kubeforge.inventory.importers.result import Imported, merged
+from kubeforge.inventory.importers.tracking import Tracked
+
+_TOKEN = re.compile(r'#[^\n]*|\n|"(?:[^"\\]|\\.)*+"|\S+')
+_MAX_DEPTH = 8
+#: Plugins that operate the server without changing its answers.
+_OPERATIONAL = ("errors", "health", "ready", "prometheus", "loop", "reload")
+#: Directives and options that describe what cluster DNS does anyway.
+_BUILT_IN = (
+    *("cache", "cache 30", "loadbalance", "loadbalance round_robin", "kubernetes pods insecure"),
+    *("kubernetes fallthrough in-addr.arpa ip6.arpa", "kubernetes ttl 30", "forward max_concurrent 1000"),
+    *("forward prefer_udp", "forward policy random", "hosts fallthrough", "hosts ttl 30"),
+)
+
+
+class _Directive(NamedTuple):
+    line: int
+    words: list[str]
+    block: list[_Directive]
+
+
+def convert(text: str) -> Imported:
+    """Return the `dns` settings of a Corefile. All other directives are listed by line number."""
+    result = Imported()
+    try:
+        servers = _parse(text.removeprefix("\ufeff"))
+    except ValueError as error:
+        result.unsupported["Corefile"] = str(error)
+        return result
+    for server in servers:
+        for directive, reason in _server(server, result):
+            # Arguments are left out, because those of some plugins are credentials.
+            result.unsupported[f"Corefile line {directive.line} ({directive.words[0]})"] = reason
+    return result
+
+
+def add(text: str, result: Imported) -> None:
+    """Add a Corefile to an import. It describes the running cluster, so its DNS settings take precedence."""
+    found = convert(text)
+    for path in ("dns.upstream_servers", "cluster_domain"):
+        if found.get(path) and result.get(path) not in (None, found.get(path)):
+            result.unsupported[f"{path} {result.get(path)}"] = "replaced by the Corefile's value"
+    result.settings = merged(result.settings, found.settings)
+    result.unsupported |= found.unsupported
+
+
+def add_config_map(config_map: Any, result: Imported) -> None:
+    """Add the Corefile in CoreDNS's ConfigMap, and list the ConfigMap's other files."""
+    data = Tracked(config_map, "ConfigMap")["data"]
+    add(data["Corefile"].text(), result)
+    result.list_unread(data, {})
+
+
+def _parse(text: str) -> list[_Directive]:
+    """Raises: ValueError."""
+    blocks: list[list[_Directive]] = [[]]
+    line, continues = 1, False
+    for token in _TOKEN.findall(text):
+        block = blocks[-1]
+        if token == "\n":
+            continues = continues and block[-1].words[-1].endswith(",")
+        elif token == "{" and block and len(blocks) < _MAX_DEPTH:
+            blocks.append(block[-1].block)
+            continues = False
+        elif token == "}" and len(blocks) > 1:
+            blocks.pop()
+            continues = False
+        elif token in ("{", "}"):
+            raise ValueError(f"line {line} has an unexpected {token}")
+        elif not token.startswith("#"):
+            if not continues:
+                block.append(_Directive(line, [], []))
+            block[-1].words.append(token.strip('"'))
+            continues = True
+        line += token.count("\n")
+    if len(blocks) > 1:
+        raise ValueError(f"the block that starts on line {blocks[-2][-1].line} is not closed")
+    return blocks[0]
+
+
+def _zone(word: str) -> str:
+    """Raises: ValueError."""
+    name = word.removeprefix("dns://").removesuffix(":53")
+    return "." if name in (".", "") else name_servers.domain(name)
+
+
+def _server(server: _Directive, result: Imported) -> Iterator[tuple[_Directive, str]]:
+    """Import a server block, and yield the directives that have no equivalent."""
+    try:
+        zones = [_zone(part) for word in server.words for part in word.split(",") if part]
+    except ValueError:
+        zones = []
+    if not zones or not server.block:
+        yield server, "only server blocks for domains on port 53 are imported"
+        return
+    for directive in server.block:
+        plugin, *arguments = directive.words
+        options = directive.block
+        try:
+            if plugin in _OPERATIONAL:
+                continue
+            if plugin == "forward":
+                _forward(zones, arguments, result)
+            elif plugin == "kubernetes":
+                _cluster_domain(arguments or zones, result)
+            elif plugin == "hosts":
+                options = [option for option in options if not add_host(option.words, result)]
+                if arguments not in ([], ["/dev/null"]):
+                    yield directive, "only inline entries are imported; add those of the file to dns.hosts"
+            elif " ".join(directive.words) not in _BUILT_IN:
+                yield directive, ""
+                continue
+        except ValueError as error:
+            yield directive, str(error)
+            continue
+        uncached = result.get("cluster_domain") or "cluster.local"
+        known = (*_BUILT_IN, f"cache disable success {uncached}", f"cache disable denial {uncached}")
+        yield from ((one, "") for one in options if " ".join([plugin, *one.words]) not in known)
+
+
+def _cluster_domain(zones: list[str], result: Imported) -> None:
+    """Raises: ValueError."""
+    domains = [zone for zone in map(_zone, zones) if not zone.endswith(".arpa")]
+    if (
+        len(domains) != 1
+        or "." in domains
+        or result.settings.setdefault("cluster_domain", domains[0]) != domains[0]
+    ):
+        raise ValueError("a cluster has exactly one domain; set cluster_domain")
+
+
+def _forward(zones: list[str], arguments: list[str], result: Imported) -> None:
+    """Raises: ValueError."""
+    if len(arguments) < 2:
+        raise ValueError("it names no server")
+    source, servers = _zone(arguments[0]), [one.removeprefix("dns://") for one in arguments[1:]]
+    domains = zones if source == "." else [source]
+    if domains == ["."] and servers == ["/etc/resolv.conf"]:
+        return
+    for server in servers:
+        name_servers.server(server)
+    settings = result.settings.setdefault("dns", {})
+    for domain in domains:
+        if domain == ".":
+            present = settings.setdefault("upstream_servers", servers)
+        else:
+            present = settings.setdefault("stub_domains", {}).setdefault(domain, servers)
+        if present != servers:
+            raise ValueError(f"an earlier directive already forwards {domain}")
+
+
+def add_host(words: list[str], result: Imported) -> bool:
+    """Import a line of the `hosts` plugin. Returns False if it is not an address with names."""
+    try:
+        address, names = name_servers.address(words[0]), [name_servers.domain(one) for one in words[1:]]
+    except ValueError:
+        return False
+    for name in names:
+        addresses = result.settings.setdefault("dns", {}).setdefault("hosts", {}).setdefault(name, [])
+        if address not in addresses:
+            addresses.append(address)
+    return bool(names)

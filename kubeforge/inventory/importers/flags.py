@@ -1,0 +1,90 @@
+"""Imports the extra arguments of components; pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from kubeforge.config import component_flags
+from kubeforge.inventory.importers.result import Imported
+from kubeforge.inventory.importers.tracking import Tracked
+
+_OF_ONE_MACHINE = (
+    *("advertise-address", "advertise-client-urls", "initial-advertise-peer-urls", "initial-cluster"),
+    *("listen-client-urls", "listen-peer-urls", "name", "hostname-override", "provider-id"),
+)
+
+
+class Argument(NamedTuple):
+    name: str
+    value: str
+    source: Tracked
+
+    def reject(self, reason: str) -> None:
+        self.source.reject(reason if self.name in self.source.name + reason else f"--{self.name}: {reason}")
+
+
+def read(source: Tracked) -> list[Argument]:
+    """Read a mapping, a list of `name=value` strings, or kubeadm's list of names and values."""
+    found = [
+        Argument(name.lstrip("-"), value.text(), value)
+        for name, entry in source.entries().items()
+        for value in entry.items() or [entry]
+        if value.scalar() is not None
+    ]
+    for item in [source] if isinstance(source.value, str) else source.items():
+        if text := item.text():
+            name, equals, value = text.lstrip("-").partition("=")
+            found.append(Argument(name, value if equals else "true", item))
+        elif name := item["name"].text():
+            found.append(Argument(name, item["value"].text(), item))
+    return found
+
+
+def command_line(source: Tracked) -> dict[str, str | list[str]]:
+    """Read shell words as flags by name, without dashes. A repeated flag has a list of values."""
+    try:
+        words = [word for text in source.strings() for word in shlex.split(text)]
+    except ValueError as error:
+        source.reject(f"cannot be split into arguments: {str(error).lower()}")
+        return {}
+    found: dict[str, list[str]] = {}
+    words.reverse()
+    while words:
+        word = words.pop()
+        name, equals, value = word.lstrip("-").partition("=")
+        if not equals:
+            takes_flags = name.endswith(("-arg", "-args"))
+            has_value = word.startswith("-") and words and (takes_flags or not words[-1].startswith("-"))
+            value = words.pop() if has_value else "true"
+        found.setdefault(name, []).append(value)
+    return {name: values if len(values) > 1 else values[0] for name, values in found.items()}
+
+
+def accepted(component: str, arguments: Iterable[Argument]) -> dict[str, Argument]:
+    """Return the arguments that the component supports, with repeated list flags joined by commas."""
+    table = component_flags.TABLES.get(component)
+    found: dict[str, Argument] = {}
+    for argument in arguments:
+        name, value, _ = argument
+        if name in _OF_ONE_MACHINE:
+            argument.reject("KubeForge sets this flag for each machine")
+        elif problem := component_flags.problem(component, name, value):
+            argument.reject(problem)
+        elif name not in found or found[name].value == value:
+            found[name] = argument
+        elif table and name in table.flags and table.flags[name].type in ("strings", "map"):
+            found[name] = argument._replace(value=f"{found[name].value},{value}")
+        else:
+            found[name].reject("the flag is repeated, and only its last value was imported")
+            found[name] = argument
+    return found
+
+
+def carry(result: Imported, component: str, arguments: Iterable[Argument]) -> None:
+    """Add arguments to `component_flags`."""
+    for name, argument in accepted(component, arguments).items():
+        present = result.settings.setdefault("component_flags", {}).setdefault(component, {})
+        if present.setdefault(name, argument.value) != argument.value:
+            argument.reject("the flag already has another value, and applies to the whole cluster")

@@ -1,0 +1,150 @@
+"""Imports k0sctl's configuration; pure. Source: k0sctl's README and k0s's docs/configuration.md."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from kubeforge.config import schema
+from kubeforge.inventory import model
+from kubeforge.inventory.importers import flags, k0s_charts, kubelet
+from kubeforge.inventory.importers.result import PROXY_MODES, VERSION, Imported, put, taint
+from kubeforge.inventory.importers.ssh import through_bastion
+from kubeforge.inventory.importers.tracking import Tracked
+
+KINDS = ("Cluster", "ClusterConfig")
+_ROLES = ("controller", "controller+worker", "single", "worker")
+_COMPONENTS = {
+    "api": "kube-apiserver",
+    "controllerManager": "kube-controller-manager",
+    "scheduler": "kube-scheduler",
+    "storage.etcd": "etcd",
+}
+_ADVICE = {
+    "spec.k0s.version": VERSION,
+    "spec.network.provider": "set network.plugin, or use the built-in network",
+    "spec.network.nodeLocalLoadBalancing": "nodes use the API's shared address",
+    "spec.extensions": "list it under addons",
+    "spec.images": "the components do not run from container images",
+    "uploadBinary": "`up` always sends everything over SSH",
+    "environment": "a proxy is set under http_proxy",
+    "hooks": "run them with ansible",
+    "files": "copy them with ansible",
+}
+
+
+def convert(documents: Sequence[Any]) -> Imported:
+    """Import a k0sctl file. The k0s configuration is either embedded or a separate document."""
+    result = Imported(groups={"control_plane": {}, "workers": {}})
+    tracked: list[Tracked] = []
+    machines = []
+    for number, content in enumerate(documents, start=1):
+        document = Tracked(content)
+        kind = document["kind"].text()
+        if kind.lower() not in map(str.lower, KINDS):
+            if document:
+                result.unsupported[f"document {number} ({kind or 'no kind'})"] = "list it under addons"
+            continue
+        tracked.append(document)
+        document["apiVersion"].text()
+        if kind.lower() == "clusterconfig":
+            _k0s(document, result)
+            continue
+        result.copy("name", document["metadata.name"])
+        _k0s(document["spec.k0s.config"], result)
+        for host in document["spec.hosts"].items():
+            if host["reset"].boolean():
+                host.reject("k0sctl removes this machine, because it has reset: true")
+            else:
+                machines.append(_host(host, result, tracked))
+    kubelet.arguments(machines, result)
+    if len(result.groups["control_plane"]) > 1 and result.settings.pop("datastore", None):
+        result.unsupported["spec.storage.type"] = "several control-plane machines need etcd"
+    for document in tracked:
+        result.list_unread(document, _ADVICE)
+    return result
+
+
+def _k0s(document: Tracked, result: Imported) -> None:
+    for path in ("apiVersion", "kind", "metadata.name"):
+        document[path].text()
+    spec = document["spec"]
+    result.copy("api.host", spec["api.externalAddress"])
+    result.copy("api.port", spec["api.port"])
+    result.extend("api.extra_sans", spec["api.sans"].strings())
+    _network(spec["network"], result)
+    if spec["storage.type"].scalar(only=("etcd", "kine")) == "kine":
+        put(result.settings, "datastore", "sqlite")
+    for path, component in _COMPONENTS.items():
+        flags.carry(result, component, flags.read(spec[f"{path}.extraArgs"]))
+    result.set("addons", k0s_charts.addons(spec["extensions.helm"]), spec["extensions.helm"])
+
+
+def _network(network: Tracked, result: Imported) -> None:
+    is_dual = network["dualStack.enabled"].boolean()
+    for setting, key in (("pod_cidr", "podCIDR"), ("service_cidr", "serviceCIDR")):
+        cidr = network[key].text()
+        if is_dual and (second := network[f"dualStack.IPv6{key}"].text()):
+            cidr = f"{cidr or getattr(schema.ClusterSettings(), setting)},{second}"
+        result.set(setting, cidr, network[key])
+    result.copy("cluster_domain", network["clusterDomain"])
+    result.copy("proxy_mode", network["kubeProxy.mode"], only=PROXY_MODES)
+    if network["kubeProxy.disabled"].boolean():
+        put(result.settings, "kube_proxy", False)
+    is_calico = network["provider"].value == "calico"
+    mtu = network["calico.mtu" if is_calico else "kuberouter.mtu"]
+    result.set("network.mtu", mtu.scalar() or None, mtu)
+    if network["provider"].scalar(only=("custom",)):
+        put(result.settings, "network.plugin", "none")
+    if is_calico:
+        mode = network["calico.mode"].scalar(only=("vxlan", "ipip", "bird"))
+        put(result.settings, "network.mode", "routes" if mode == "bird" else "vxlan")
+        if network["calico.wireguard"].boolean():
+            put(result.settings, "network.encryption", "wireguard")
+    balancing = network["controlPlaneLoadBalancing"]
+    if balancing["enabled"].boolean():
+        balancing["type"].expect("Keepalived")
+        for instance in balancing["keepalived.vrrpInstances"].items():
+            result.copy("api.vip_interface", instance["interface"])
+            for address in instance["virtualIPs"].items():
+                result.set("api.vip", address.text().partition("/")[0], address)
+
+
+def _host(host: Tracked, result: Imported, tracked: list[Tracked]) -> kubelet.Machine:
+    """Import a machine. Its command lines are added to `tracked`."""
+    role = host["role"].scalar(only=_ROLES) or "worker"
+    variables = _connection(host["ssh"] or host["openSSH"])
+    put(variables, "kubeforge_address", host["privateAddress"].text())
+    install = Tracked(flags.command_line(host["installFlags"]), host["installFlags"].name)
+    extra = Tracked(flags.command_line(install["kubelet-extra-args"]), install["kubelet-extra-args"].name)
+    tracked += [install, extra]
+    kubelet.add_labels(variables, install["labels"].separated())
+    kubelet.add_taints(variables, install["taints"].separated())
+    if role == "single":
+        put(result.settings, "datastore", "sqlite")
+    if role == "single" or (
+        role == "controller+worker" and host["noTaints"].boolean() | install["no-taints"].boolean()
+    ):
+        variables.setdefault("kubeforge_node_taints", [])
+    elif role == "controller+worker" or (role == "controller" and install["taints"]):
+        kubelet.add_taints(variables, [taint(model.CONTROL_PLANE_TAINT)])
+    group, prefix = ("workers", "w") if role == "worker" else ("control_plane", "cp")
+    result.add_machine(group, host["hostname"], prefix, variables)
+    return variables, flags.read(extra)
+
+
+def _connection(ssh: Tracked) -> dict[str, Any]:
+    variables: dict[str, Any] = {}
+    put(variables, "ansible_host", ssh["address"].text())
+    put(variables, "ansible_user", ssh["user"].text())
+    put(variables, "ansible_port", ssh["port"].scalar() if ssh["port"].text() != "22" else None)
+    put(variables, "ansible_ssh_private_key_file", ssh["keyPath"].text())
+    bastion = ssh["bastion"]
+    if bastion["address"]:
+        variables["ansible_ssh_common_args"] = through_bastion(
+            bastion["address"].text(),
+            bastion["user"].text() or "root",
+            bastion["port"].scalar(),
+            bastion["keyPath"].text(),
+        )
+    return variables

@@ -1,0 +1,181 @@
+"""Imports kubeadm's configuration; pure.
+
+Source: cmd/kubeadm/app/apis/kubeadm/v1beta3 and v1beta4 (types.go).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from kubeforge.inventory.importers import corefile, flags, kubelet
+from kubeforge.inventory.importers.result import PROXY_MODES, VERSION, Imported, put, taint
+from kubeforge.inventory.importers.tracking import Tracked
+
+#: In the order in which they are imported.
+KINDS = (
+    "ClusterConfiguration",
+    "KubeletConfiguration",
+    "KubeProxyConfiguration",
+    "InitConfiguration",
+    "JoinConfiguration",
+)
+#: Stands in for an address that the file lacks. `up` rejects it. Source: RFC 5737.
+_EXAMPLE_ADDRESS = "192.0.2.11"
+_ALGORITHMS = ("RSA-2048", "RSA-3072", "RSA-4096", "ECDSA-P256", "ECDSA-P384")
+_ENDPOINT = re.compile(r"(?:https://)?(?:\[([^\]]+)\]|([^:/]+))(?::([0-9]+))?/?")
+_COMPONENTS = {
+    "apiServer": "kube-apiserver",
+    "controllerManager": "kube-controller-manager",
+    "scheduler": "kube-scheduler",
+    "etcd.local": "etcd",
+}
+_ADVICE = {
+    "kubernetesVersion": VERSION,
+    "imageRepository": "the components do not run from container images",
+    "extraVolumes": "the components can read the machine's files",
+    "certificatesDir": "the path is always /etc/kubernetes/pki",
+    "etcd.local.dataDir": "the path is always /var/lib/etcd",
+    "KubeProxyConfiguration.mode": "kube-proxy uses nftables, iptables or ipvs",
+    "bootstrapTokens": "`up` creates a token when a machine joins",
+    "certificateKey": "`up` distributes the certificates itself",
+    "discovery": "`up` joins the machines",
+    "caCertPath": "`up` joins the machines",
+}
+_PROXY_BUILT_IN = {
+    "bindAddress": ("0.0.0.0", "::"),
+    "clientConnection.kubeconfig": ("/var/lib/kube-proxy/kubeconfig.conf",),
+    "healthzBindAddress": ("0.0.0.0:10256",),
+    "ipvs.strictARP": (True,),
+    "metricsBindAddress": ("127.0.0.1:10249",),
+}
+#: Fields of KubeProxyConfiguration for which zero or false is not the same as unset.
+_PROXY_POINTERS = (
+    "maxPerCore",
+    "min",
+    "tcpCloseWaitTimeout",
+    "localhostNodePorts",
+    "masqueradeBit",
+    "oomScoreAdj",
+    "featureGates",
+)
+
+
+def import_documents(documents: Sequence[Any]) -> Imported:
+    """Import parsed documents of `KINDS`, and CoreDNS's ConfigMap if it is among them.
+
+    The result has machines only for an InitConfiguration, JoinConfigurations and external etcd.
+    """
+    result = Imported(groups={"control_plane": {}, "workers": {}, "etcd": {}})
+    by_kind: dict[str, list[Tracked]] = {kind: [] for kind in KINDS}
+    for number, content in enumerate(documents, start=1):
+        header = Tracked(content)
+        kind = header["kind"].text()
+        if kind in KINDS:
+            count = len(by_kind[kind])
+            by_kind[kind].append(Tracked(content, f"{kind}[{count + 1}]" if count else kind))
+        elif header["data.Corefile"]:
+            corefile.add_config_map(content, result)
+        elif header:
+            result.unsupported[f"document {number} ({kind or 'no kind'})"] = "this kind is not imported"
+    for document in by_kind["ClusterConfiguration"]:
+        _cluster(document, result)
+    for document in by_kind["KubeletConfiguration"][:1]:
+        put(result.variables, "kubelet", kubelet.configuration(document, result))
+    for document in by_kind["KubeProxyConfiguration"]:
+        _proxy(document, result)
+    machines = [_machine(one, one, result) for one in by_kind["InitConfiguration"]]
+    machines += [_machine(one, one["controlPlane"], result) for one in by_kind["JoinConfiguration"]]
+    kubelet.arguments(machines, result)
+    for variables, _ in machines:
+        if "kubeforge_address" in variables:
+            variables.setdefault("ansible_host", variables["kubeforge_address"].partition(",")[0])
+    for document in (one for same in by_kind.values() for one in same):
+        document["kind"].text()
+        document["apiVersion"].text()
+        result.list_unread(document, _ADVICE)
+    return result
+
+
+def convert(documents: Sequence[Any]) -> Imported:
+    """Import a kubeadm file as a complete inventory."""
+    result = import_documents(documents)
+    result.unsupported["other machines"] = (
+        "a kubeadm file describes only one machine; add the others to their groups"
+    )
+    if not result.groups["control_plane"]:
+        result.groups["control_plane"]["cp1"] = {"ansible_host": _EXAMPLE_ADDRESS}
+    return result
+
+
+def _endpoint(source: Tracked) -> tuple[str, int | None]:
+    text = source.text()
+    match = _ENDPOINT.fullmatch(text)
+    return (match[1] or match[2], int(match[3]) if match[3] else None) if match else (text, None)
+
+
+def _cluster(document: Tracked, result: Imported) -> None:
+    for setting, path in {
+        "name": "clusterName",
+        "pod_cidr": "networking.podSubnet",
+        "service_cidr": "networking.serviceSubnet",
+        "cluster_domain": "networking.dnsDomain",
+        "pki.ca_lifetime": "caCertificateValidityPeriod",
+        "pki.leaf_lifetime": "certificateValidityPeriod",
+    }.items():
+        result.copy(setting, document[path])
+    endpoint, algorithm = document["controlPlaneEndpoint"], document["encryptionAlgorithm"]
+    host, port = _endpoint(endpoint)
+    result.set("api.host", host, endpoint)
+    result.set("api.port", port, endpoint)
+    result.extend("api.extra_sans", document["apiServer.certSANs"].strings())
+    result.set("pki.algorithm", (algorithm.scalar(only=_ALGORITHMS) or "").lower(), algorithm)
+    for path, component in _COMPONENTS.items():
+        flags.carry(result, component, flags.read(document[f"{path}.extraArgs"]))
+    if document["proxy.disabled"].boolean():
+        put(result.settings, "kube_proxy", False)
+    if document["dns.disabled"].boolean():
+        put(result.settings, "dns.provider", "external")
+    document["kubernetesVersion"].expect("v1.37.0", "1.37.0", "stable-1.37")
+    document["imageRepository"].expect("registry.k8s.io")
+    document["certificatesDir"].expect("/etc/kubernetes/pki")
+    document["etcd.local.dataDir"].expect("/var/lib/etcd")
+    members = result.groups["etcd"]
+    for url in document["etcd.external.endpoints"].items():
+        host, port = _endpoint(url)
+        members[f"etcd{len(members) + 1}"] = {"ansible_host": host}
+        if port != 2379:
+            url.reject("the machine was imported, but etcd always serves HTTPS on port 2379")
+
+
+def _machine(document: Tracked, control_plane: Tracked, result: Imported) -> kubelet.Machine:
+    group, prefix = ("workers", "w") if control_plane.value is None else ("control_plane", "cp")
+    registration, port = document["nodeRegistration"], control_plane["localAPIEndpoint.bindPort"]
+    variables: dict[str, Any] = {}
+    put(variables, "ansible_host", control_plane["localAPIEndpoint.advertiseAddress"].text())
+    if port.scalar() != 6443:
+        result.copy("api.port", port)
+    kubelet.runtime(registration["criSocket"], result)
+    if isinstance(registration["taints"].value, list):
+        variables["kubeforge_node_taints"] = [
+            taint({key: one[key].text() for key in ("key", "value", "effect")})
+            for one in registration["taints"].items()
+        ]
+    result.add_machine(group, registration["name"], prefix, variables)
+    return variables, flags.read(registration["kubeletExtraArgs"])
+
+
+def _proxy(document: Tracked, result: Imported) -> None:
+    result.copy("proxy_mode", document["mode"], only=PROXY_MODES)
+    result.copy("pod_cidr", document["clusterCIDR"])
+    for path, values in _PROXY_BUILT_IN.items():
+        document[path].expect(*values)
+    _read_unset(document)
+
+
+def _read_unset(document: Tracked) -> None:
+    for key, entry in document.entries().items():
+        if key not in _PROXY_POINTERS:
+            entry.expect(0, "0", "0s")
+            _read_unset(entry)

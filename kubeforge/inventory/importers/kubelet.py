@@ -1,0 +1,148 @@
+"""Imports a KubeletConfiguration and the kubelet flags of each machine; pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from control_plane import kubelet_configuration as upstream
+from control_plane.command_lines import kubelet as command_line
+from kubeforge.config import kubelets, schema
+from kubeforge.inventory.importers import flags
+from kubeforge.inventory.importers.result import Imported, Settings, merged, put
+from kubeforge.inventory.importers.tracking import Tracked
+
+CONTAINERD = tuple(
+    f"{scheme}{directory}/containerd/containerd.sock"
+    for scheme in ("unix://", "")
+    for directory in ("/run", "/var/run")
+)
+#: The values that every KubeForge kubelet has.
+_BUILT_IN: dict[str, tuple[Any, ...]] = {
+    "address": ("0.0.0.0",),
+    "authentication.anonymous.enabled": (False,),
+    "authentication.webhook.cacheTTL": ("0s", "2m0s"),
+    "authentication.webhook.enabled": (True,),
+    "authentication.x509.clientCAFile": ("/etc/kubernetes/pki/ca.crt",),
+    "authorization.mode": ("Webhook",),
+    "authorization.webhook.cacheAuthorizedTTL": ("0s", "5m0s"),
+    "authorization.webhook.cacheUnauthorizedTTL": ("0s", "30s"),
+    "healthzBindAddress": ("127.0.0.1",),
+    "healthzPort": (10248,),
+    "port": (10250,),
+    "registerNode": (True,),
+    "resolvConf": ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"),
+    "rotateCertificates": (True,),
+    "serverTLSBootstrap": (True,),
+    "staticPodPath": ("/etc/kubernetes/manifests",),
+    "tlsMinVersion": ("VersionTLS12",),
+}
+Machine = tuple[dict[str, Any], list[flags.Argument]]
+"""A machine's variables and the arguments of its kubelet."""
+
+
+def configuration(document: Tracked, result: Imported) -> Settings:
+    """Return the variable `kubelet` for a KubeletConfiguration, and set its cluster-wide settings."""
+    result.copy("cgroup_driver", document["cgroupDriver"], only=("systemd", "cgroupfs"))
+    result.copy("cluster_domain", document["clusterDomain"])
+    runtime(document["containerRuntimeEndpoint"], result)
+    for server in document["clusterDNS"].items()[:1]:
+        dns_address(server, result)
+    for path, values in _BUILT_IN.items():
+        document[path].expect(*values)
+    found: Settings = {}
+    for key, entry in document.entries().items():
+        name = upstream.FIELDS.get(key, "")
+        if key in kubelets.FIXED or not entry:
+            continue
+        if entry.value == "0s" or (key == "logging" and is_unset(entry.value)):
+            entry.whole()
+        elif key == "reservedMemory":
+            nodes = {node["numaNode"].text() or "0": node["limits"].whole() for node in entry.items()}
+            put(found, name, nodes)
+        elif name in kubelets.KubeletSettings.__struct_fields__:
+            found[name] = entry.whole()
+        elif problems := list(kubelets.problems(kubelets.KubeletSettings(config={key: entry.value}))):
+            entry.reject(problems[0][1])
+        else:
+            found.setdefault("config", {})[key] = entry.whole()
+    return found
+
+
+def is_unset(value: Any) -> bool:
+    """Return whether a value holds only the zero values that kubeadm writes for unset fields."""
+    return (
+        all(map(is_unset, value.values())) if isinstance(value, dict) else not value or value in ("0", "0s")
+    )
+
+
+def runtime(socket: Tracked, result: Imported) -> None:
+    path = socket.text()
+    if path and path not in CONTAINERD:
+        result.set("container_runtime.endpoint", f"unix://{path.removeprefix('unix://')}", socket)
+
+
+def dns_address(source: Tracked, result: Imported) -> None:
+    """Keep the address of the DNS Service. The Service CIDR must have been imported."""
+    cidr = str(result.get("service_cidr") or schema.ClusterSettings().service_cidr).partition(",")[0]
+    try:
+        address, services = ipaddress.ip_address(source.text()), ipaddress.ip_network(cidr)
+    except ValueError:
+        source.reject("this is not an address in the Service CIDR")
+        return
+    if address not in services:
+        source.reject("this is outside the Service CIDR; set dns.address if you run a node-local cache")
+    elif address != services.network_address + 10:
+        result.set("dns.address", str(address), source)
+
+
+def add_labels(variables: dict[str, Any], labels: Iterable[str]) -> None:
+    for label in filter(None, labels):
+        key, _, value = label.partition("=")
+        variables.setdefault("kubeforge_node_labels", {})[key] = value
+
+
+def add_taints(variables: dict[str, Any], taints: Iterable[str]) -> None:
+    for taint in filter(None, taints):
+        variables.setdefault("kubeforge_node_taints", []).append(taint)
+
+
+def arguments(machines: Sequence[Machine], result: Imported) -> None:
+    """Import kubelet flags. A flag becomes cluster-wide only if every machine has it."""
+    remaining = [_of_machine(variables, given, result) for variables, given in machines]
+    pairs = [{(one.name, one.value) for one in given} for given in remaining]
+    shared = set.intersection(*pairs) if pairs else set()
+    for argument in (one for given in remaining for one in given):
+        if (argument.name, argument.value) in shared:
+            flags.carry(result, "kubelet", [argument])
+        else:
+            argument.reject("only some machines have this flag, and component_flags applies to all")
+
+
+def _of_machine(
+    variables: dict[str, Any], given: list[flags.Argument], result: Imported
+) -> list[flags.Argument]:
+    """Turn flags into variables of the machine, and return those that have no such variable."""
+    others, remaining = [], []
+    for argument in given:
+        if argument.name == "node-labels":
+            add_labels(variables, argument.value.split(","))
+        elif argument.name == "register-with-taints":
+            add_taints(variables, argument.value.split(","))
+        elif argument.name != "node-ip":
+            others.append(argument)
+        elif variables.setdefault("kubeforge_address", argument.value) != argument.value:
+            argument.reject("the machine already has another address")
+    own: Settings = {}
+    for name, argument in flags.accepted("kubelet", others).items():
+        fields = Tracked(
+            command_line.configuration(command_line.FLAG_SET.parse([f"--{name}={argument.value}"]))
+        )
+        own = merged(own, configuration(fields, result))
+        if not fields or any(fields.unread()):
+            remaining.append(argument)
+    if own:
+        # Ansible replaces a variable of the group with the machine's, instead of merging them.
+        variables["kubelet"] = merged(result.variables.get("kubelet", {}), own)
+    return remaining

@@ -1,0 +1,206 @@
+"""Imports kubespray's variables as settings; pure.
+
+Source: kubespray's inventory/sample, docs/ansible/vars.md and roles/kubespray_defaults.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kubeforge.config import metal, schema
+from kubeforge.inventory.importers import corefile, flags, proxy
+from kubeforge.inventory.importers.result import PROXY_MODES, VERSION, Imported, put
+from kubeforge.inventory.importers.tracking import Tracked
+
+_SCALARS = {
+    "dns_domain": "cluster_domain",
+    "cluster_name": "cluster_domain",
+    "kube_network_node_prefix": "node_cidr_mask_size",
+    "kube_apiserver_node_port_range": "node_port_range",
+    "kube_log_level": "log_verbosity",
+    "metrics_server_enabled": "metrics_server",
+    "calico_mtu": "network.mtu",
+}
+#: The setting, the variable, and kubespray's default for IPv6.
+_NETWORKS = (
+    ("pod_cidr", "kube_pods_subnet", "fd85:ee78:d8a6:8607::1:0/112"),
+    ("service_cidr", "kube_service_addresses", "fd85:ee78:d8a6:8607::1000/116"),
+)
+#: The variable, the component, its flag, and the flag's default.
+_FLAGS = (
+    ("kubelet_max_pods", "kubelet", "max-pods", "110"),
+    ("event_ttl_duration", "kube-apiserver", "event-ttl", "1h0m0s"),
+)
+_EXTRA_FLAGS = {
+    "kube_kubeadm_apiserver_extra_args": "kube-apiserver",
+    "kube_kubeadm_controller_extra_args": "kube-controller-manager",
+    "kube_kubeadm_scheduler_extra_args": "kube-scheduler",
+}
+_OIDC = {
+    "kube_oidc_url": "oidc-issuer-url",
+    "kube_oidc_client_id": "oidc-client-id",
+    "kube_oidc_username_claim": "oidc-username-claim",
+    "kube_oidc_username_prefix": "oidc-username-prefix",
+    "kube_oidc_groups_claim": "oidc-groups-claim",
+    "kube_oidc_groups_prefix": "oidc-groups-prefix",
+}
+ADVICE = {
+    "kube_version": VERSION,
+    "kube_network_plugin": "KubeForge uses its built-in pod network unless you set network.plugin",
+    "kube_proxy_mode": "kube-proxy uses nftables, iptables or ipvs",
+    "kube_proxy_remove": "set kube_proxy: false if your CNI plugin replaces kube-proxy",
+    "cilium_encryption_enabled": "pod traffic is not encrypted unless you set network.encryption",
+    "calico_wireguard_enabled": "pod traffic is not encrypted unless you set network.encryption",
+    "container_manager": "use containerd, or set container_runtime.endpoint for another runtime",
+    "crun_enabled": "list it under runtimes",
+    "gvisor_enabled": "list its shim under runtimes",
+    "kata_containers_enabled": "list its shim under runtimes",
+    "containerd_registry_auth": "put the credentials under registries, encrypted with ansible-vault",
+    "helm_enabled": "list charts under addons",
+    "ingress_nginx_enabled": "set gateway.enabled and gateway.nginx_class",
+    "cert_manager_enabled": "list its chart under addons",
+    "kubernetes_audit": "set audit flags under component_flags.kube-apiserver",
+    "enable_nodelocaldns": "list the cache under addons, and set dns.address",
+    "system_reserved": "set kubelet.system_reserved",
+    "kube_reserved": "set kubelet.kube_reserved",
+    "kubelet_config_extra_args": "set kubelet.config",
+    "etcd_data_dir": "the path is always /var/lib/etcd; mount the disk there",
+}
+
+
+def convert(variables: Tracked) -> Imported:
+    """Import the variables of a control-plane machine."""
+    result = Imported()
+    for name, setting in _SCALARS.items():
+        result.copy(setting, variables[name])
+    result.extend("api.extra_sans", variables["supplementary_addresses_in_ssl_keys"].strings())
+    result.copy("proxy_mode", variables["kube_proxy_mode"], only=PROXY_MODES)
+    if variables["kube_encrypt_secret_data"].boolean():
+        algorithm = variables["kube_encryption_algorithm"].scalar(only=("aescbc", "secretbox"))
+        put(result.settings, "encryption_at_rest", algorithm or "secretbox")
+    for part in (_networks, _flags, _api, _metallb, _registries, _dns):
+        part(variables, result)
+    if variables["http_proxy"] or variables["https_proxy"]:
+        proxy.carry(
+            result,
+            *(variables[name] for name in ("http_proxy", "https_proxy", "no_proxy", "additional_no_proxy")),
+        )
+    # These are not evaluated, since they may refer to defaults of kubespray's roles.
+    for name, entry in variables.entries().items():
+        if name in ADVICE:
+            entry.expect(False, "false", "containerd", "/var/lib/etcd")
+    result.list_unread(variables, ADVICE)
+    return result
+
+
+def _networks(variables: Tracked, result: Imported) -> None:
+    is_dual = variables["ipv6_stack"].boolean() | variables["enable_dual_stack_networks"].boolean()
+    for setting, name, default in _NETWORKS:
+        cidr = variables[name].text()
+        if is_dual:
+            first = cidr or getattr(schema.ClusterSettings(), setting)
+            cidr = f"{first},{variables[f'{name}_ipv6'].text() or default}"
+        put(result.settings, setting, cidr)
+    if is_dual:
+        put(
+            result.settings,
+            "node_cidr_mask_size_ipv6",
+            variables["kube_network_node_prefix_ipv6"].scalar() or 120,
+        )
+    # Kubespray uses tunnels unless Calico speaks BGP, so the machines may be in several subnets.
+    backend = variables["calico_network_backend"].scalar(only=("bird", "vxlan"))
+    put(result.settings, "network.mode", "routes" if backend == "bird" else "vxlan")
+
+
+def _flags(variables: Tracked, result: Imported) -> None:
+    single = list(_FLAGS)
+    if variables["kube_oidc_auth"].boolean():
+        single += [(name, "kube-apiserver", flag, "") for name, flag in _OIDC.items()]
+    for name, component, flag, default in single:
+        if (value := variables[name].text()) not in ("", default):
+            flags.carry(result, component, [flags.Argument(flag, value, variables[name])])
+    for name, component in _EXTRA_FLAGS.items():
+        flags.carry(result, component, flags.read(variables[name]))
+
+
+def _api(variables: Tracked, result: Imported) -> None:
+    """Import the API's address. Kubespray's sample also names kube-vip's address as the load balancer."""
+    balancer = variables["loadbalancer_apiserver"]
+    address = balancer["address"].text()
+    if variables["kube_vip_enabled"].boolean() and address in ("", variables["kube_vip_address"].value):
+        result.copy("api.vip", variables["kube_vip_address"])
+        result.copy("api.vip_interface", variables["kube_vip_interface"])
+        for name in ("kube_vip_controlplane_enabled", "kube_vip_arp_enabled"):
+            variables[name].expect(True, "true")
+    if address:
+        host = variables["apiserver_loadbalancer_domain_name"].text()
+        put(result.settings, "api.host", host or (None if result.get("api.vip") else address))
+        result.copy("api.port", balancer["port"])
+        if host and not result.get("api.vip"):
+            balancer["address"].reject(f"KubeForge does not edit /etc/hosts, so {host} must resolve in DNS")
+
+
+def _metallb(variables: Tracked, result: Imported) -> None:
+    if not variables["metallb_enabled"].boolean():
+        return
+    config = variables["metallb_config"]
+    pools = []
+    for name, source in config["address_pools"].entries().items():
+        pool: dict[str, Any] = {"addresses": source["ip_range"].strings()}
+        if source["avoid_buggy_ips"].boolean():
+            pool["avoid_buggy_addresses"] = True
+        if name == metal.POOL:
+            source["auto_assign"].expect(True)
+            put(result.settings, "metal_load_balancer", pool)
+        else:
+            pools.append({"name": name, **pool, "auto_assign": source["auto_assign"].boolean(default=True)})
+    put(result.settings, "metal_load_balancer.pools", pools)
+    names = list(config["address_pools"].entries())
+    if config["layer2"]:
+        for announced in config["layer2"].items():
+            announced.expect(*names)
+        config["layer3"].reject("all pools are announced on layer 2; set network.bgp to use BGP instead")
+        return
+    peers = []
+    for source in config["layer3.metallb_peers"].entries().values():
+        peer = {"address": source["peer_address"].text(), "asn": source["peer_asn"].scalar()}
+        put(peer, "port", (source["peer_port"] or config["layer3.defaults.peer_port"]).scalar())
+        put(peer, "password", source["password"].text())
+        result.copy("network.bgp.asn", source["my_asn"])
+        if set(source["address_pool"].strings()) != set(names):
+            source["address_pool"].reject("every pool is announced to every peer")
+        peers.append(peer)
+    put(result.settings, "network.bgp.peers", peers)
+
+
+def _registries(variables: Tracked, result: Imported) -> None:
+    registries: dict[str, dict[str, Any]] = {}
+    for entry in variables["containerd_registries_mirrors"].items():
+        for mirror in entry["mirrors"].items():
+            name, url = entry["prefix"].text(), mirror["host"].text()
+            host = url.partition("://")[2].partition("/")[0]
+            mirror["capabilities"].expect(["pull", "resolve"], ["resolve", "pull"])
+            if mirror["skip_verify"].boolean():
+                registries.setdefault(host, {})["insecure"] = True
+            if url.rstrip("/") not in (f"https://{name}", f"https://registry-1.{name}"):
+                registries.setdefault("*" if name == "_default" else name, {}).setdefault(
+                    "mirrors", []
+                ).append(url)
+    put(result.settings, "registries", registries)
+
+
+def _dns(variables: Tracked, result: Imported) -> None:
+    result.extend("dns.upstream_servers", variables["upstream_dns_servers"].strings())
+    domains: dict[str, list[str]] = {}
+    for entry in variables["coredns_external_zones"].items():
+        for zone in entry["zones"].items():
+            name = zone.text().removesuffix(":53")
+            if ":" in name or "/" in name:
+                zone.reject("only domains on port 53 are imported")
+            else:
+                domains.setdefault(name, []).extend(entry["nameservers"].strings())
+    put(result.settings, "dns.stub_domains", domains)
+    for line in variables["dns_etchosts"].text().splitlines():
+        words = line.partition("#")[0].split()
+        if words and not corefile.add_host(words, result):
+            variables["dns_etchosts"].reject("some lines are not an address followed by names")

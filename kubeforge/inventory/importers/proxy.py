@@ -1,0 +1,25 @@
+"""Imports the conventional proxy variables as `http_proxy` settings; pure."""
+
+from __future__ import annotations
+
+from urllib.parse import unquote
+
+from kubeforge.inventory.importers.result import Imported
+from kubeforge.inventory.importers.tracking import Tracked
+
+
+def carry(result: Imported, http: Tracked, https: Tracked, *no_proxy: Tracked) -> None:
+    for setting, source in (("url", http), ("https_url", https)):
+        scheme, _, rest = source.text().rpartition("://")
+        login, _, host = rest.rpartition("@")
+        username, _, password = login.partition(":")
+        url = f"{scheme or 'http'}://{host}"
+        if host and not scheme.startswith("socks"):
+            if url != result.get("http_proxy.url"):
+                result.set(f"http_proxy.{setting}", url, source)
+            result.set("http_proxy.username", unquote(username), source)
+            result.set("http_proxy.password", unquote(password), source)
+        elif host:
+            source.reject("only HTTP proxies are supported")
+    if result.get("http_proxy"):
+        result.extend("http_proxy.no_proxy", [entry for one in no_proxy for entry in one.separated()])

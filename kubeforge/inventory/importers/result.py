@@ -1,0 +1,119 @@
+"""The result of an import, and the inventory file that it becomes; pure."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Collection, Mapping
+from typing import Any
+
+import msgspec
+import yaml
+
+from kubeforge.inventory.importers.tracking import Tracked, is_empty
+
+Settings = dict[str, Any]
+PROXY_MODES = ("nftables", "iptables", "ipvs")
+NOT_COPIED = "not copied; encrypt it with ansible-vault encrypt_string"
+VERSION = "this release installs Kubernetes 1.37"
+
+
+class Imported(msgspec.Struct, kw_only=True):
+    """`settings` go under `kubeforge`, and `variables` apply to all machines. `groups` has each machine's
+    variables by group and name. `unsupported` maps what was not imported to advice, which may be empty."""
+
+    settings: Settings = {}
+    variables: dict[str, Any] = {}
+    groups: dict[str, dict[str, dict[str, Any]]] = {}
+    unsupported: dict[str, str] = {}
+
+    def get(self, path: str) -> Any:
+        return Tracked(self.settings)[path].value
+
+    def set(self, path: str, value: Any, source: Tracked) -> None:
+        """Set a setting. If it already has another value, that one stays and `source` is listed."""
+        present = self.get(path)
+        if present is None:
+            put(self.settings, path, value)
+        elif not is_empty(value) and present != value and str(present) != str(value):
+            source.reject(f"{path} already has another value, and applies to the whole cluster")
+
+    def copy(self, path: str, source: Tracked, *, only: Collection[Any] = ()) -> None:
+        """Set a setting to a scalar."""
+        self.set(path, source.scalar(only=only), source)
+
+    def extend(self, path: str, values: list[str]) -> None:
+        put(self.settings, path, list(dict.fromkeys([*(self.get(path) or ()), *values])))
+
+    def add_machine(self, group: str, name: Tracked, prefix: str, variables: dict[str, Any]) -> None:
+        """Add a machine. Without a unique name, it is named `prefix` and a number."""
+        chosen, number = name.text(), len(self.groups[group])
+        while not chosen or any(chosen in hosts for hosts in self.groups.values()):
+            if name.text():
+                name.reject("another machine has the same name")
+            number += 1
+            chosen = f"{prefix}{number}"
+        self.groups[group][chosen] = variables
+
+    def list_unread(self, document: Tracked, advice: Mapping[str, str]) -> None:
+        """Record what was not read. The keys of `advice` are the last parts of names."""
+        for name, reason in document.unread():
+            known = (text for end, text in advice.items() if f".{name}".endswith(f".{end}"))
+            self.unsupported[name] = reason or next(known, "")
+
+    def left_out(self) -> list[str]:
+        return [f"{name}: {advice}" if advice else name for name, advice in self.unsupported.items()]
+
+    def to_yaml(self, origin: str) -> str:
+        """Return the text of the inventory."""
+        lines = [f"# Converted from {origin}. docs/settings.md lists the settings under `kubeforge`."]
+        if self.unsupported:
+            lines += ["#", "# Not imported, because KubeForge has no equivalent:"]
+            for line in self.left_out():
+                printable = "".join(one if one.isprintable() else " " for one in line)
+                lines += textwrap.wrap(printable, 105, initial_indent="#   ", subsequent_indent="#     ")
+        children = {name: {"hosts": hosts} for name, hosts in self.groups.items() if hosts}
+        name = {"name": self.settings["name"]} if "name" in self.settings else {}
+        content = {"vars": {**self.variables, "kubeforge": name | self.settings}, "children": children}
+        body = yaml.dump(
+            {"all": _literal(content)},
+            sort_keys=False,
+            default_flow_style=None,
+            width=110,
+            allow_unicode=True,
+        )
+        return "\n".join([*lines, body])
+
+
+def _literal(value: Any) -> Any:
+    """Keep Ansible from evaluating imported text, such as the templates in a chart's values."""
+    if isinstance(value, dict):
+        return {key: _literal(one) for key, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [_literal(one) for one in value]
+    if isinstance(value, str) and any(mark in value for mark in ("{{", "{%", "{#")):
+        return value.replace("{", "{{ '{' }}") if "endraw" in value else f"{{% raw %}}{value}{{% endraw %}}"
+    return value
+
+
+def put(settings: Settings, path: str, value: Any) -> None:
+    """Set `a.b.c` in nested mappings, unless the value is empty."""
+    if is_empty(value):
+        return
+    *parents, last = path.split(".")
+    for key in parents:
+        settings = settings.setdefault(key, {})
+    settings[last] = value
+
+
+def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> Settings:
+    """Merge two nested mappings. `above` takes precedence."""
+    result = dict(below)
+    for key, value in above.items():
+        mine = result.get(key)
+        result[key] = merged(mine, value) if isinstance(mine, dict) and isinstance(value, dict) else value
+    return result
+
+
+def taint(one: Mapping[str, Any]) -> str:
+    value = one.get("value")
+    return f"{one.get('key')}{f'={value}' if value else ''}:{one.get('effect')}"

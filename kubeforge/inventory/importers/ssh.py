@@ -1,0 +1,13 @@
+"""SSH arguments for other installers' bastion hosts; pure."""
+
+from __future__ import annotations
+
+import shlex
+
+
+def through_bastion(address: str, user: str, port: int | None, key: str) -> str:
+    """Return `ansible_ssh_common_args` for machines behind a bastion."""
+    if not key:
+        return f"-o ProxyJump={user}@{address}{f':{port}' if port else ''}"
+    command = ["ssh", "-W", "%h:%p", "-i", key, *(["-p", str(port)] if port else []), f"{user}@{address}"]
+    return f"-o ProxyCommand={shlex.quote(' '.join(command))}"

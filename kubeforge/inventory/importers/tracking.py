@@ -1,0 +1,143 @@
+"""A view of a parsed file that records which values were read; pure.
+
+Importers get values only through this view, and `unread` lists all others. A value of an unexpected type
+stays unread. A collection counts as read only through its items, so an unknown key inside it is listed too.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any
+
+Keys = tuple[str | int, ...]
+_BOOLEANS = {"true": True, "yes": True, "on": True, "1": True}
+_BOOLEANS |= {"false": False, "no": False, "off": False, "0": False}
+
+
+def is_empty(value: Any) -> bool:
+    return value in (None, "", {}, [])
+
+
+def as_text(value: Any) -> str:
+    """Return a scalar as it is written on a command line."""
+    return str(value).lower() if isinstance(value, bool) else "" if value is None else str(value)
+
+
+class Tracked:
+    """One value in a document. `document["a.b"]` is a nested value, which need not exist.
+
+    Args:
+        name: the prefix of the names that `unread` reports.
+        evaluate: returns the real value of a top-level key when it is first used. Ansible's variables are
+            templates, and evaluating one that nobody needs may fail or have side effects.
+    """
+
+    def __init__(self, content: Any, name: str = "", evaluate: Callable[[str], Any] | None = None) -> None:
+        self.value = dict(content) if evaluate else content
+        """The value. Looking at it does not count as reading it."""
+        self._name = name
+        self._evaluate = evaluate
+        self._keys: Keys = ()
+        self._read: set[Keys] = set()
+        self._opened: set[Keys] = {()}
+        self._reasons: dict[Keys, str] = {}
+        self._evaluated: set[str] = set()
+
+    def __getitem__(self, path: str) -> Tracked:
+        found = self
+        for key in path.split("."):
+            found = found._member(key)
+        return found
+
+    def __bool__(self) -> bool:
+        return not is_empty(self.value)
+
+    def _member(self, key: str) -> Tracked:
+        if not isinstance(self.value, Mapping) or key not in self.value:
+            return self._child(key, None)
+        if self._evaluate and isinstance(self.value, dict) and key not in self._evaluated:
+            self._evaluated.add(key)
+            self.value[key] = self._evaluate(key)
+        return self._child(key, self.value[key])
+
+    def _child(self, key: str | int, value: Any) -> Tracked:
+        child = copy.copy(self)
+        child.value, child._keys, child._evaluate = value, (*self._keys, key), None
+        return child
+
+    @property
+    def name(self) -> str:
+        """The path, such as `spec.hosts[1].role`. List items count from 1."""
+        path = "".join(f"[{key}]" if isinstance(key, int) else f".{key}" for key in self._keys)
+        return f"{self._name}{path}".removeprefix(".")
+
+    def items(self) -> list[Tracked]:
+        """Return the items of a list."""
+        values = self.value if isinstance(self.value, list) else ()
+        return [self._child(number, value) for number, value in enumerate(values, start=1)]
+
+    def entries(self) -> dict[str, Tracked]:
+        """Return the entries of a mapping."""
+        values = self.value if isinstance(self.value, Mapping) else {}
+        return {str(key): self._child(str(key), value) for key, value in values.items()}
+
+    def whole(self) -> Any:
+        """Read the value with everything in it. The caller must carry all of it over."""
+        self._read.add(self._keys)
+        self._open()
+        return self.value
+
+    def _open(self) -> None:
+        if self:
+            self._opened.update(self._keys[:length] for length in range(len(self._keys)))
+
+    def scalar(self, *, only: Collection[Any] = ()) -> Any:
+        """Read a string, number or boolean. Anything else, or a value outside `only`, gives None."""
+        if isinstance(self.value, Mapping | list) or (only and self.value not in only):
+            return None
+        return self.whole()
+
+    def text(self) -> str:
+        return as_text(self.scalar())
+
+    def boolean(self, *, default: bool = False) -> bool:
+        """Read a boolean in any of Ansible's spellings."""
+        word = as_text(self.value).lower()
+        if word in _BOOLEANS:
+            self.whole()
+        return _BOOLEANS.get(word, default)
+
+    def strings(self) -> list[str]:
+        """Read a list of strings, or a single string."""
+        return [text for item in self.items() or [self] if (text := item.text())]
+
+    def separated(self) -> list[str]:
+        """Read strings that may each be a comma-separated list."""
+        return [part.strip() for text in self.strings() for part in text.split(",") if part.strip()]
+
+    def expect(self, *values: Any) -> None:
+        """Read the value only if it is one that KubeForge implements without a setting."""
+        if self.value in values:
+            self.whole()
+
+    def reject(self, reason: str) -> None:
+        """List the value as unread, with a reason."""
+        self._reasons[self._keys] = reason
+        self._open()
+
+    def unread(self) -> Iterator[tuple[str, str]]:
+        """Yield the name of each value that was not read, with the reason if one was given."""
+        if self.value is not None and self._keys in self._reasons:
+            yield self.name, self._reasons[self._keys]
+        elif self._keys not in self._read and self._has_content():
+            children = [*self.items(), *self.entries().values()]
+            if children and self._keys in self._opened:
+                for child in children:
+                    yield from child.unread()
+            else:
+                yield self.name, ""
+
+    def _has_content(self) -> bool:
+        entries = self.entries().values()
+        return any(entry._has_content() for entry in entries) if entries else bool(self)

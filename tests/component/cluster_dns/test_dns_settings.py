@@ -1,0 +1,77 @@
+"""Upstream servers, stub domains and static hosts, with the real process and name servers on loopback."""
+
+from __future__ import annotations
+
+import contextlib
+import socketserver
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import dns.exception
+import dns.message
+import dns.query
+import dns.rrset
+import pytest
+
+from control_plane.cluster_dns.__main__ import FLAG_SET, validate
+from control_plane.component_base.flags import UsageError
+from tests import waiting
+from tests.ports import free_port
+
+
+@contextlib.contextmanager
+def name_server(answer: str, address: str = "127.0.0.1") -> Iterator[str]:
+    """Answers every query with one address, and yields where it listens."""
+
+    class Handler(socketserver.DatagramRequestHandler):
+        def handle(self) -> None:
+            query = dns.message.from_wire(self.rfile.read())
+            response = dns.message.make_response(query, recursion_available=True)
+            response.answer.append(dns.rrset.from_text(query.question[0].name, 30, "IN", "A", answer))
+            self.wfile.write(response.to_wire())
+
+    with socketserver.UDPServer((address, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"{address}:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+def test_hosts_come_before_stub_domains_and_those_before_upstream_servers(launch: Any) -> None:
+    port = free_port()
+
+    def ask(name: str, kind: str = "A") -> list[str]:
+        response = dns.query.udp(dns.message.make_query(name, kind), "127.0.0.1", timeout=2, port=port)
+        return [item.to_text() for rrset in response.answer for item in rrset]
+
+    with contextlib.ExitStack() as stack:
+        upstream, corp, lab = (stack.enter_context(name_server(f"192.0.2.{one}")) for one in (1, 2, 3))
+        command = [
+            *(sys.executable, "-m", "control_plane.cluster_dns", f"--kubeconfig={launch().kubeconfig()}"),
+            *("--bind-address=127.0.0.1", f"--port={port}", "--register=false", "--allow-cidrs=127.0.0.0/8"),
+            *(f"--healthz-bind-address=127.0.0.1:{free_port()}", f"--upstream-servers={upstream}"),
+            *(f"--stub-domains=Corp.example.={corp}", f"--stub-domains=lab.corp.example={lab}"),
+            "--hosts=git.corp.example=192.0.2.7,six.example=2001:db8::7",
+        ]
+        process = stack.enter_context(subprocess.Popen(command))
+        stack.callback(process.terminate)
+        waiting.eventually(
+            lambda: ask("kubernetes.default.svc.cluster.local"), passing=(OSError, dns.exception.Timeout)
+        )
+        for _ in ("uncached", "cached"):
+            assert ask("notcorp.example") == ["192.0.2.1"]
+            assert ask("corp.example") == ask("a.CORP.example") == ["192.0.2.2"]
+            assert ask("a.lab.corp.example") == ["192.0.2.3"]
+            assert (ask("Git.corp.example"), ask("git.corp.example", "AAAA")) == (["192.0.2.7"], [])
+            assert ask("six.example", "AAAA") == ["2001:db8::7"]
+            assert ask("7.2.0.192.in-addr.arpa", "PTR") == ["git.corp.example."]
+
+
+@pytest.mark.parametrize("flag", ["--hosts=a", "--stub-domains=a=b", "--upstream-servers=192.0.2.1"])
+def test_malformed_pairs_and_loops_fail_validation(flag: str) -> None:
+    with pytest.raises(UsageError):
+        validate(FLAG_SET.parse(["--bind-address=192.0.2.1", flag]))
