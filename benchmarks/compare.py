@@ -29,7 +29,10 @@ import measure
 from comparison import client
 from comparison.side import MEMORY, Failure, Side, shown
 
-GROUPS = {name: importlib.import_module(f"comparison.{name}") for name in ("api", "dns")}
+GROUPS = {
+    name: importlib.import_module(f"comparison.{name}")
+    for name in ("api", "controllers", "scheduling", "dns", "proxy", "kubelet")
+}
 SIDES = ("ours", "peer")
 Results = dict[str, Any]
 """The scale, the client, the machine, the peers' versions, and each side's figures by ``group/row``."""
@@ -68,16 +71,19 @@ def measure_side(
         results[who].pop(f"{group}/{row}", None)
     if module.NEEDS_ROOT and os.geteuid() != 0:
         raise Failure("This group needs root.")
-    if who == "ours":
-        program = Path(sys.executable).with_name(module.PROGRAM)
-        command = ["env", f"PYTHONPATH={options.source.resolve()}", str(program)]
-    else:
-        command = [find_peer(module.PEER, options.peers)]
+
+    def program(name: str) -> list[str]:
+        if who == "peer":
+            return [find_peer(name, options.peers)]
+        return ["env", f"PYTHONPATH={options.source.resolve()}", str(Path(sys.executable).with_name(name))]
+
+    command = program(module.PROGRAM if who == "ours" else module.PEER)
+    if who == "peer":
         for used in filter(None, (command[0], group == "api" and shutil.which("etcd"))):
             version = subprocess.run([used, "--version"], capture_output=True, text=True, check=True)
             results["peers"][Path(used).name] = version.stdout.splitlines()[0]
     profiles = options.profile / group if options.profile and who == "ours" else None
-    side = Side(who == "ours", command, rows, options.scale, profiles)
+    side = Side(who == "ours", command, program, rows, options.scale, profiles)
     try:
         with tempfile.TemporaryDirectory(prefix="bench-") as name, contextlib.redirect_stdout(sys.stderr):
             module.run(side, Path(name))

@@ -36,10 +36,14 @@ def cpu_seconds(pid: int) -> float:
 
 @dataclass
 class Side:
-    """``command`` starts the measured program, and ``pid`` is its process while it runs."""
+    """``command`` starts the measured program, and ``pid`` is its process while it runs.
+
+    ``program`` returns the command of another program of the same side.
+    """
 
     is_ours: bool
     command: list[str]
+    program: Callable[[str], list[str]]
     rows: Collection[str]
     scale: float
     profiles: Path | None = None
@@ -62,18 +66,19 @@ class Side:
         self.record(row, measure.memory_mib(self.pid))
 
     @contextlib.contextmanager
-    def measuring(self, row: str, operations: float) -> Iterator[None]:
+    def measuring(self, row: str, operations: float, *other_pids: int) -> Iterator[None]:
         """Records the program's CPU time during the block, divided by ``operations``."""
         with self._profiling(row):
-            before = cpu_seconds(self.pid)
+            pids = (self.pid, *other_pids)
+            before = sum(map(cpu_seconds, pids))
             yield
-            self.record(row, (cpu_seconds(self.pid) - before) / operations)
+            self.record(row, (sum(map(cpu_seconds, pids)) - before) / operations)
 
     @contextlib.contextmanager
-    def running(self, arguments: Sequence[str], log: Path, prefix: Sequence[str] = ()) -> Iterator[None]:
+    def running(self, arguments: Sequence[str], log: Path) -> Iterator[None]:
         """Runs the program during the block. An error gets the end of its log as a note."""
         with log.open("wb") as output:
-            process = subprocess.Popen([*prefix, *self.command, *arguments], stdout=output, stderr=output)
+            process = subprocess.Popen([*self.command, *arguments], stdout=output, stderr=output)
         self._process, self.pid = process, process.pid
         try:
             yield

@@ -1,0 +1,94 @@
+"""The controller manager with all default controllers. This script reports pods as Ready, like a kubelet."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from comparison import cluster
+from comparison.api import creations, path_of, status_patches
+from comparison.client import MERGE, Job, Send, write
+from comparison.side import Side
+from tests import dataset
+from tests.component.apiserver.running_server import RunningServer
+
+TITLE, PROGRAM, PEER = "Controller manager", "kube-controller-manager", "kube-controller-manager"
+NEEDS_ROOT = False
+ROWS = {
+    "deployment": "A new Deployment of 10 pods, until it is available",
+    "endpoints": "One change among 1,000 endpoints",
+    "memory": "RSS with 1,500 pods",
+}
+REPLICAS = 10
+DEPLOYMENTS = f"/apis/apps/v1/namespaces/{cluster.NAMESPACE}/deployments"
+SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{cluster.NAMESPACE}/endpointslices"
+ENDPOINTS = f"/api/v1/namespaces/{cluster.NAMESPACE}/endpoints"
+
+
+def run(side: Side, directory: Path) -> None:
+    with cluster.api_server() as (server, send):
+        send(Job(creations(map(cluster.node, range(side.scaled(20))))))
+        arguments = [
+            f"--kubeconfig={server.kubeconfig('system:kube-controller-manager', 'bench')}",
+            f"--service-account-private-key-file={server.folder / 'sa.key'}",
+            f"--root-ca-file={server.authority.cafile}",
+            *("--use-service-account-credentials=true", "--leader-elect=false", "--secure-port=0"),
+            *("--node-monitor-grace-period=1h", *cluster.UNTHROTTLED),
+            f"--flex-volume-plugin-dir={directory}",
+        ]
+        with side.running(arguments, directory / "log"):
+            _roll_out(side, server, send, "warm-up", 1)
+            if side.wants("deployment", "memory"):
+                count = side.scaled(50)
+                with side.measuring("deployment", count):
+                    _roll_out(side, server, send, "web", count)
+            if side.wants("endpoints", "memory"):
+                _change_endpoints(side, server, send)
+            side.record_memory()
+
+
+def _roll_out(side: Side, server: RunningServer, send: Send, prefix: str, count: int) -> None:
+    (pod,) = cluster.pods(1, prefix)
+
+    def deployment(name: str) -> dataset.Object:
+        labels = {"app": name}
+        template = {"metadata": {"labels": labels}, "spec": pod["spec"]}
+        spec = {"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template}
+        return {"metadata": {"name": name}, "spec": spec}
+
+    def are_available() -> bool:
+        pending = cluster.listed(server, f"{cluster.PODS}?fieldSelector=status.phase%3DPending")
+        send(Job(status_patches({**pod, "metadata": item["metadata"]} for item in pending), clients=2))
+        statuses = [item["status"] for item in cluster.listed(server, DEPLOYMENTS)]
+        return all(status.get("availableReplicas") == REPLICAS for status in statuses)
+
+    send(Job([write("POST", DEPLOYMENTS, deployment(f"{prefix}-{n}")) for n in range(count)], clients=1))
+    side.wait(are_available, "the Deployments are available")
+    side.settle()
+
+
+def _change_endpoints(side: Side, server: RunningServer, send: Send) -> None:
+    pods = cluster.pods(side.scaled(dataset.ENDPOINTS), dataset.SERVICE_NAME)
+    send(Job(creations(pods)))
+    send(Job(status_patches(pods)))
+    service = next(dataset.Dataset().service_with_endpoints())
+    service["spec"]["selector"] = {"app": dataset.SERVICE_NAME}
+    send(Job(creations([service])))
+
+    def wait_for_ready(count: int) -> None:
+        def is_published() -> bool:
+            if server.admin.get(SLICES).body.count(b'"ready":true') != count:
+                return False
+            subsets = [one for item in cluster.listed(server, ENDPOINTS) for one in item.get("subsets", ())]
+            return sum(len(subset.get("addresses", ())) for subset in subsets) == count
+
+        side.wait(is_published, f"{count} endpoints are ready", 0.1)
+
+    wait_for_ready(len(pods))
+    side.settle()
+    changed = pods[::33]
+    not_ready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+    with side.measuring("endpoints", len(changed)):
+        for number, pod in enumerate(changed, 1):
+            send(Job([write("PATCH", f"{path_of(pod)}/status", not_ready, MERGE)]))
+            wait_for_ready(len(pods) - number)
+        side.settle()

@@ -1,0 +1,155 @@
+"""A kubelet with 110 pods on a private containerd, whose CPU time is not counted.
+
+Each pod has a readiness probe and a service account token. The exec rows are the sum of the kubelet and the
+API server, so each side uses its own API server here. ``kubectl cp`` is an exec of ``tar``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shlex
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import measure
+
+from comparison import cluster
+from comparison.client import Job, write
+from comparison.side import Failure, Side
+from kubeforge.bundle import cache, images, wheels
+from tests import dataset
+from tests.component import netns
+from tests.component.apiserver.running_server import RunningServer, find_kubectl
+from tests.component.kubelet.node_machine import NODE, Containerd, Node, is_ready
+
+TITLE, PROGRAM, PEER = "Kubelet", "kubelet", "kubelet"
+NEEDS_ROOT = True
+ROWS = {
+    "pods-start": "Start one of 110 pods",
+    "pods-idle": "One second with 110 running pods",
+    "exec-spdy-out": "1 MiB from `exec` or `cp`, SPDY, with the API server",
+    "exec-spdy-in": "1 MiB into `exec` or `cp`, SPDY, with the API server",
+    "exec-websocket-out": "1 MiB from `exec` or `cp`, WebSocket, with the API server",
+    "exec-websocket-in": "1 MiB into `exec` or `cp`, WebSocket, with the API server",
+    "memory": "RSS with 110 pods",
+}
+#: Upstream's kubelet sets these for the whole host.
+_SYSCTLS = (
+    *("vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops"),
+    *("kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"),
+)
+
+
+def run(side: Side, directory: Path) -> None:
+    for image in images.IMAGES:  # Building them may need the network.
+        images.make(image, wheels.own_arch(), cache.Cache(measure.ROOT / ".cache/bundle"), lambda _: None)
+    with contextlib.ExitStack() as stack:
+        cgroup = stack.enter_context(_cgroup(directory.name))
+        stack.enter_context(cluster.isolated())
+        server, send = stack.enter_context(cluster.api_server(shlex.join(side.program("kube-apiserver"))))
+        runtime = stack.enter_context(contextlib.closing(Containerd(directory)))
+        _hide_host_state(directory)
+        config = Node(directory, runtime, server).config
+        config |= {"cgroupRoot": cgroup, "imageGCHighThresholdPercent": 100, "maxPods": 250}
+        config["address"] = cluster.NODE_ADDRESS
+        serving = server.authority.issue("kubelet", usage="server", addresses=(cluster.NODE_ADDRESS,))
+        config["tlsCertFile"], config["tlsPrivateKeyFile"] = serving
+        (directory / "kubelet.json").write_text(json.dumps(config))
+        arguments = [
+            *(f"--config={directory / 'kubelet.json'}", f"--root-dir={directory / 'kubelet'}"),
+            *(f"--hostname-override={NODE}", f"--node-ip={cluster.NODE_ADDRESS}"),
+            f"--kubeconfig={server.kubeconfig(f'system:node:{NODE}', 'system:nodes')}",
+            *(f"--cert-dir={directory / 'pki'}", f"--volume-plugin-dir={directory / 'plugins'}"),
+        ]
+        stack.enter_context(side.running(arguments, directory / "log"))
+        ca = {
+            "metadata": {"name": "kube-root-ca.crt"},
+            "data": {"ca.crt": server.authority.cafile.read_text()},
+        }
+        send(Job([write("POST", f"/api/v1/namespaces/{cluster.NAMESPACE}/configmaps", ca)]))
+        side.wait(lambda: any(map(is_ready, cluster.listed(server, "/api/v1/nodes"))), "the node is Ready")
+
+        def start(numbers: range) -> None:
+            send(Job([write("POST", cluster.PODS, _pod(number)) for number in numbers]))
+            side.wait(lambda: all(map(is_ready, cluster.listed(server, cluster.PODS))), "pods are Ready", 1)
+
+        start(range(1))
+        for row in ROWS:
+            if row.startswith("exec") and side.wants(row):
+                _stream(side, server, row)
+        if side.wants("pods", "memory"):
+            others = range(1, min(side.scaled(110, 2), config["maxPods"]))
+            with side.measuring("pods-start", len(others)):
+                start(others)
+            time.sleep(5)
+            seconds = side.scaled(30, 10)
+            with side.measuring("pods-idle", seconds):
+                time.sleep(seconds)
+            side.record_memory()
+
+
+def _pod(number: int) -> dataset.Object:
+    container = {
+        "name": "web",
+        "image": images.BUSYBOX,
+        "imagePullPolicy": "Never",
+        "command": ["httpd", "-f", "-p", "8080", "-h", "/etc"],
+        "readinessProbe": {"httpGet": {"path": "/hostname", "port": 8080}, "timeoutSeconds": 10},
+        "resources": {"requests": {"cpu": "5m", "memory": "8Mi"}},
+    }
+    spec = {"nodeName": NODE, "serviceAccountName": "workload", "containers": [container]}
+    return {"metadata": {"name": f"web-{number}"}, "spec": spec}
+
+
+def _stream(side: Side, server: RunningServer, row: str) -> None:
+    if (kubectl := find_kubectl()) is None:
+        raise Failure("kubectl was not found. `make bench` installs it.")
+    command = [kubectl, f"--kubeconfig={server.kubeconfig()}", f"--cache-dir={server.folder / 'cache'}"]
+    command += ["exec", "-i", f"--namespace={cluster.NAMESPACE}", "web-0", "--", "sh", "-c"]
+    environment = {**os.environ, "KUBECTL_REMOTE_COMMAND_WEBSOCKETS": str("websocket" in row).lower()}
+
+    def transfer(mebibytes: int) -> None:
+        data = bytes(mebibytes << 20)
+        if row.endswith("-in"):
+            script, sent, expected = "cat >/dev/null && echo done", data, b"done\n"
+        else:
+            script, sent, expected = f"dd if=/dev/zero bs=1M count={mebibytes}", b"", data
+        done = subprocess.run(
+            [*command, script], input=sent, env=environment, capture_output=True, timeout=300
+        )
+        if done.stdout != expected:
+            raise Failure(f"{row} returned {len(done.stdout)} of {len(expected)} bytes: {done.stderr!r}")
+
+    transfer(1)
+    size = side.scaled(128, 32)
+    with side.measuring(row, size, server.process.pid):
+        transfer(size)
+
+
+def _hide_host_state(directory: Path) -> None:
+    """Covers the host-wide paths that a kubelet writes to, in this mount namespace only."""
+    for path in ("/var/log", "/var/lib"):
+        netns.run("mount", "-t", "tmpfs", "tmpfs", path)
+    for sysctl in (Path("/proc/sys", name) for name in _SYSCTLS):
+        (directory / sysctl.name).write_text(sysctl.read_text())
+        netns.run("mount", "--bind", str(directory / sysctl.name), str(sysctl))
+
+
+@contextlib.contextmanager
+def _cgroup(name: str) -> Iterator[str]:
+    """Creates a cgroup in each hierarchy, and removes it with its children afterwards."""
+    mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
+    roots = [Path(point, name) for _, point, kind, *_ in mounts if kind in ("cgroup", "cgroup2")]
+    roots = [root for root in roots if root.is_relative_to("/sys/fs/cgroup")]
+    try:
+        for root in roots:
+            root.mkdir()
+        yield f"/{name}"
+    finally:
+        for root in roots:
+            for path, _, _ in os.walk(root, topdown=False):
+                os.rmdir(path)

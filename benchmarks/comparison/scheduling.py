@@ -1,0 +1,48 @@
+"""The scheduler fills 500 nodes with four pods each. Then each pod of a higher priority preempts one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from comparison import cluster
+from comparison.api import creations
+from comparison.client import Job, write
+from comparison.side import Side
+
+TITLE, PROGRAM, PEER = "Scheduler", "kube-scheduler", "kube-scheduler"
+NEEDS_ROOT = False
+ROWS = {
+    "bind": "Schedule a pod on one of 500 nodes",
+    "preempt": "Schedule a pod by preemption",
+    "memory": "RSS with 2,000 pods",
+}
+UNSCHEDULED = f"{cluster.PODS}?fieldSelector=spec.nodeName%3D&limit=1"
+
+
+def run(side: Side, directory: Path) -> None:
+    with cluster.api_server() as (server, send):
+
+        def schedule(row: str, count: int, **spec: str) -> None:
+            pods = cluster.pods(count, row)
+            for pod in pods:
+                container = {**pod["spec"]["containers"][0], "resources": {"requests": {"cpu": "1"}}}
+                pod["spec"] |= {"containers": [container], "terminationGracePeriodSeconds": 0, **spec}
+                del pod["spec"]["nodeName"]
+            job = Job(creations(pods), clients=4)
+            with side.measuring(row, count):
+                send(job)
+                side.wait(lambda: not cluster.listed(server, UNSCHEDULED), "all pods are scheduled", 0.5)
+                side.settle()
+
+        nodes = side.scaled(500)
+        send(Job(creations(map(cluster.node, range(nodes)))))
+        high = {"metadata": {"name": "high"}, "value": 1000}
+        send(Job([write("POST", "/apis/scheduling.k8s.io/v1/priorityclasses", high)]))
+        kubeconfig = server.kubeconfig("system:kube-scheduler", "bench")
+        arguments = [f"--kubeconfig={kubeconfig}", "--leader-elect=false", "--secure-port=0"]
+        with side.running([*arguments, *cluster.UNTHROTTLED], directory / "log"):
+            schedule("warm-up", 1)
+            schedule("bind", 4 * nodes - 1)
+            if side.wants("preempt", "memory"):
+                schedule("preempt", side.scaled(100), priorityClassName="high")
+            side.record_memory()
