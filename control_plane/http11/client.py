@@ -34,6 +34,9 @@ _READ_AHEAD = 1 << 20
 #: TLS handshakes at the same time. A component opens dozens of connections when it starts: on a busy
 #: machine all of them together would miss the deadline that a few at a time keep.
 _HANDSHAKES = 4
+#: While that many connections are being opened, a request waits this many seconds for a free connection
+#: before it opens another. A handshake costs both sides as much as several requests.
+_REUSE_WAIT = 0.1
 _DEAD_PEER_MS = 15_000
 _IDEMPOTENT = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS"))
 
@@ -241,6 +244,8 @@ class Pool:
         self.authority = shown if port == (443 if tls else 80) else f"{shown}:{port}"
         self._idle: list[Connection] = []
         self._open: set[Connection] = set()
+        self._connecting = 0
+        self._waiting: dict[asyncio.Event, None] = {}
         self._handshakes = asyncio.Semaphore(_HANDSHAKES)
         self._patience = CONNECT_TIMEOUT
         self._closed = False
@@ -271,6 +276,9 @@ class Pool:
                 connection.idle_since = asyncio.get_running_loop().time()
                 connection.used = True
                 self._idle.append(connection)
+                if self._waiting:
+                    del self._waiting[first := next(iter(self._waiting))]
+                    first.set()
             else:
                 self._open.discard(connection)
                 connection.abort()
@@ -278,9 +286,15 @@ class Pool:
     async def _begin(self, method: str, head: bytes, body: bytes | None) -> Connection:
         while True:
             connection = self._take()
+            if connection is None and self._connecting >= _HANDSHAKES:
+                connection = await self._wait_for_idle()
             fresh = connection is None
             if connection is None:
-                connection = await self._connect()
+                self._connecting += 1
+                try:
+                    connection = await self._connect()
+                finally:
+                    self._connecting -= 1
                 self._open.add(connection)
             try:
                 connection.send(method, head, body)
@@ -316,6 +330,20 @@ class Pool:
             self._open.discard(connection)
             connection.abort()
         return None
+
+    async def _wait_for_idle(self) -> Connection | None:
+        """Returns None after ``_REUSE_WAIT``, so that slow requests cannot hold up the others."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_REUSE_WAIT):
+                while not self._idle:
+                    self._waiting[released := asyncio.Event()] = None
+                    try:
+                        await released.wait()
+                    finally:
+                        self._waiting.pop(released, None)
+        if self._closed:
+            raise ConnectionBroken("the client was closed")
+        return self._take()
 
     async def _connect(self) -> Connection:
         if self._dial is not None:

@@ -69,6 +69,26 @@ async def test_requests_follow_one_another_on_one_connection() -> None:
         assert len(server.connections) == 1
 
 
+async def test_a_burst_of_requests_shares_a_few_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_client, "_REUSE_WAIT", 60)
+    async with serving(echo) as (server, pool, _):
+        responses = await asyncio.gather(*(ask(pool, "GET", f"/{number}") for number in range(50)))
+        assert all(b'"/%d"' % number in body for number, (_, body) in enumerate(responses))
+        assert len(server.connections) == 4
+
+
+async def test_a_burst_of_slow_requests_gets_more_connections() -> None:
+    everyone = asyncio.Barrier(12)
+
+    async def slow(request: http.Request) -> http.Response:
+        await everyone.wait()
+        return await echo(request)
+
+    async with serving(slow) as (server, pool, _), asyncio.timeout(60):
+        await asyncio.gather(*(ask(pool, "GET", "/") for _ in range(12)))
+        assert len(server.connections) == 12
+
+
 async def test_requests_at_the_same_time_use_connections_of_their_own() -> None:
     waiting = asyncio.Barrier(3)
 
