@@ -49,18 +49,23 @@ def metadata(obj: Mapping[str, Any]) -> Mapping[str, Any]:
     return obj.get("metadata") or {}
 
 
-def _without_empty(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: kept for key, item in value.items() if (kept := _without_empty(item))}
-    if isinstance(value, list):
-        return [_without_empty(item) for item in value]
-    return value
+def _is_empty(value: Any) -> bool:
+    return not value or (isinstance(value, dict) and all(map(_is_empty, value.values())))
 
 
 def equivalent(one: Any, other: Any) -> bool:
     """Whether two values say the same, whichever zeros and empty fields they name: the API server writes or
     leaves those out as their types say, so that what it answers may not equal what was sent."""
-    return bool(one == other or _without_empty(one) == _without_empty(other))
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(equivalent, one, other))
+    if one == other:
+        return True
+    if not (isinstance(one, dict) and isinstance(other, dict)):
+        return False
+    return all(
+        equivalent(one.get(key), other.get(key)) or (_is_empty(one.get(key)) and _is_empty(other.get(key)))
+        for key in one.keys() | other.keys()
+    )
 
 
 def name_of(obj: Mapping[str, Any]) -> str:

@@ -269,8 +269,11 @@ class Informer:
 
     def _put(self, obj: Object) -> None:
         present = self.lister.by_key(key_of(obj))
-        if present is not None and _is_newer(resource_version_of(present), resource_version_of(obj)):
-            return
+        if present is not None:
+            known, version = resource_version_of(present), resource_version_of(obj)
+            # The watch repeats what ``learn`` has stored.
+            if _is_newer(known, version) or (known == version and present == obj):
+                return
         old = self.lister.put(obj)
         if old is not None and uid_of(old) != uid_of(obj):
             # Another object of that name: the end of the first one went unseen.

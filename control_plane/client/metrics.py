@@ -5,6 +5,7 @@ Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientg
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Hashable
 from typing import Final
 
@@ -62,13 +63,15 @@ _LONGEST: Final = Gauge(
     "How many seconds has the longest running processor for workqueue been running.",
     ["name"],
 )
+_requests: Final = functools.cache(REQUESTS.labels)
+_request_seconds: Final = functools.cache(REQUEST_SECONDS.labels)
 
 
 def request(host: str, method: str, code: str, seconds: float | None) -> None:
     """An observer of ``rest``'s requests."""
-    REQUESTS.labels(code, host, method).inc()
+    _requests(code, host, method).inc()
     if seconds is not None:
-        REQUEST_SECONDS.labels(host, method).observe(seconds)
+        _request_seconds(host, method).observe(seconds)
 
 
 def informers_of(component: str) -> Callable[[Informer], None]:

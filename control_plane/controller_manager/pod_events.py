@@ -11,6 +11,7 @@ from control_plane.api.meta import Object, ObjectKey, controller_of, is_deleting
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.ownership import Ownership
+from control_plane.controller_manager.pods import is_pod_terminated
 
 
 class PodEvents:
@@ -19,6 +20,7 @@ class PodEvents:
     Args:
         expectations: where creations and deletions count as seen.
         unowned: is told of pods without an owner of this kind.
+        status_changed: replaces ``enqueue`` for updates that cannot change which pods are active.
     """
 
     def __init__(
@@ -27,7 +29,9 @@ class PodEvents:
         enqueue: Callable[[ObjectKey], None],
         expectations: Expectations[ObjectKey] | None = None,
         unowned: Callable[[Object], None] = lambda _: None,
+        status_changed: Callable[[ObjectKey], None] | None = None,
     ) -> None:
+        self._status_changed = status_changed or enqueue
         self._ownership = ownership
         self._enqueue = enqueue
         self._expectations = expectations
@@ -56,7 +60,8 @@ class PodEvents:
         if before is not None and before != key:
             self._enqueue(before)
         if key is not None:
-            self._enqueue(key)
+            stays = before == key and labels_of(old) == labels_of(new) and not is_pod_terminated(new)
+            (self._status_changed if stays else self._enqueue)(key)
         elif labels_of(old) != labels_of(new) or controller_of(old) != controller_of(new):
             self._orphan(new)
 

@@ -6,6 +6,7 @@ Source: k8s.io/kubernetes/pkg/controller/endpointslice, k8s.io/endpointslice/rec
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
@@ -19,6 +20,7 @@ from control_plane.api.meta import (
     name_of,
     namespace_of,
     new_controller_reference,
+    uid_of,
 )
 from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.controller_manager.context import ControllerContext
@@ -31,7 +33,15 @@ from control_plane.controller_manager.service.topology import Slot
 KIND = GroupVersionKind("", "v1", "Service")
 
 
-class EndpointSliceController(ServiceController):
+class _Member(NamedTuple):
+    """One pod of a Service, with its endpoints by address family."""
+
+    uid: str
+    ports: tuple[util.Port, ...]
+    endpoints: dict[str, Object]
+
+
+class EndpointSliceController(ServiceController[_Member]):
     source = "endpoint-slice-controller"
     workers = "concurrent-service-endpoint-syncs"
 
@@ -42,7 +52,9 @@ class EndpointSliceController(ServiceController):
         self._slices = context.informers.informer(ENDPOINT_SLICES)
         self._pods.add_index("nodeName", index_by_node)
         self._slices.add_index("service", _index_by_service)
-        # An added one may be of a write that seemed to fail, and was done again.
+        #: True while the informer reports this controller's own write, which needs no further reconciliation.
+        self._is_own_update = False
+        # An added slice can come from a write that appeared to fail and was repeated.
         self._slices.add_handler(
             on_add=self._on_slice, on_update=self._on_slice_updated, on_delete=self._on_slice
         )
@@ -66,6 +78,8 @@ class EndpointSliceController(ServiceController):
             self._controller.enqueue(ObjectKey(namespace_of(item), service))
 
     def _on_slice_updated(self, old: Object, new: Object) -> None:
+        if self._is_own_update:
+            return
         self._on_slice(new)
         if labels_of(old) != labels_of(new):
             self._on_slice(old)
@@ -92,23 +106,22 @@ class EndpointSliceController(ServiceController):
     async def reconcile(self, key: ObjectKey) -> float | None:
         service = self._services.lister.by_key(key)
         if service is None:
-            self._triggers.forget(key)
+            self._forget(key)
             self._auto.discard(key)
             self._shared_out -= {(key, family) for family in ("IPv4", "IPv6")}
             return None
         if service["spec"].get("type") == "ExternalName" or not service["spec"].get("selector"):
+            self._forget(key)
             return None
         existing = [
             item
             for item in self._slices.lister.by_index("service", str(key))
             if labels_of(item).get(util.MANAGED_BY) == util.CONTROLLER_NAME and not is_deleting(item)
         ]
-        selected = self._pods_of(service)
-        trigger = self._triggers.changed(key, service, selected)
-        pods = [pod for pod in selected if util.should_be_in(pod, include_terminating=True)]
+        members, trigger = self._members(key, service)
         for family in util.families(service):
             own = [item for item in existing if item.get("addressType") == family]
-            planned = slice_plan.plan(service, self._wanted(service, pods, family), own, self._most)
+            planned = slice_plan.plan(service, _wanted(members, family), own, self._most)
             self._hint(service, family, planned.slots)
             for slot in planned.slots:
                 await self._write(service, family, slot, trigger)
@@ -119,15 +132,13 @@ class EndpointSliceController(ServiceController):
                 await self._delete(item)
         return None
 
-    def _wanted(self, service: Object, pods: Iterable[Object], family: str) -> slice_plan.Endpoints:
-        wanted: dict[tuple[util.Port, ...], dict[str, Object]] = {}
-        for pod in pods:
-            node = self._nodes.lister.get(str((pod.get("spec") or {}).get("nodeName") or ""))
-            if not util.pod_ips(pod, family) or not util.is_published(service, node):
-                continue
-            endpoint = util.endpoint_for(service, pod, family, node)
-            wanted.setdefault(util.ports_for(service, pod), {})[endpoint["targetRef"]["uid"]] = endpoint
-        return wanted
+    def _member(self, service: Object, pod: Object) -> _Member | None:
+        node = self._nodes.lister.get(str((pod.get("spec") or {}).get("nodeName") or ""))
+        if not util.should_be_in(pod, include_terminating=True) or not util.is_published(service, node):
+            return None
+        families = (family for family in util.families(service) if util.pod_ips(pod, family))
+        endpoints = {family: util.endpoint_for(service, pod, family, node) for family in families}
+        return _Member(uid_of(pod), util.ports_for(service, pod), endpoints)
 
     def _hint(self, service: Object, family: str, slots: list[Slot]) -> None:
         """Events tell when sharing out begins and ends, and why it cannot be done."""
@@ -162,9 +173,12 @@ class EndpointSliceController(ServiceController):
                 return
             annotations = util.with_trigger(annotations_of(slot.item), trigger)
             meta = {**slot.item["metadata"], "labels": labels, "annotations": annotations}
-            self._slices.learn(
-                await self._client.update(ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content})
-            )
+            updated = await self._client.update(ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content})
+            self._is_own_update = True
+            try:
+                self._slices.learn(updated)
+            finally:
+                self._is_own_update = False
             return
         if is_deleting(service):
             # The garbage collector would have to run after it.
@@ -196,6 +210,14 @@ class EndpointSliceController(ServiceController):
         except StatusError as error:
             if not is_not_found(error):
                 raise
+
+
+def _wanted(members: Iterable[_Member], family: str) -> slice_plan.Endpoints:
+    wanted: dict[tuple[util.Port, ...], dict[str, Object]] = {}
+    for uid, ports, endpoints in members:
+        if family in endpoints:
+            wanted.setdefault(ports, {})[uid] = endpoints[family].copy()  # Hints are added to the copy.
+    return wanted
 
 
 def _index_by_service(item: Object) -> Iterable[str]:

@@ -14,7 +14,7 @@ from control_plane.controller_manager.service import endpoints_util as util
 from control_plane.controller_manager.service.members import ServiceController
 
 
-class EndpointsController(ServiceController):
+class EndpointsController(ServiceController[util.Address]):
     source = "endpoint-controller"
     workers = "concurrent-endpoint-syncs"
 
@@ -32,17 +32,15 @@ class EndpointsController(ServiceController):
         service = self._services.lister.by_key(key)
         current = self._endpoints.lister.by_key(key)
         if service is None:
-            self._triggers.forget(key)
+            self._forget(key)
             if current is not None and labels_of(current).get("endpoints.kubernetes.io/managed-by"):
                 await self._delete(key)
             return None
         if service["spec"].get("type") == "ExternalName" or not service["spec"].get("selector"):
+            self._forget(key)
             return None
-        selected = self._pods_of(service)
-        trigger = self._triggers.changed(key, service, selected)
-        publish = bool(service["spec"].get("publishNotReadyAddresses"))
-        pods = [pod for pod in selected if util.should_be_in(pod, include_terminating=publish)]
-        subsets, truncated = util.truncate(util.subsets_for(service, pods))
+        addresses, trigger = self._members(key, service)
+        subsets, truncated = util.truncate(util.subsets_of(addresses))
         labels = {
             **{name: value for name, value in labels_of(service).items() if name != util.HEADLESS_LABEL},
             "endpoints.kubernetes.io/managed-by": "endpoint-controller",
@@ -78,6 +76,10 @@ class EndpointsController(ServiceController):
         body = {**current, "metadata": meta, "subsets": subsets}
         self._endpoints.learn(await self._client.update(ENDPOINTS, body))
         return None
+
+    def _member(self, service: Object, pod: Object) -> util.Address | None:
+        publish = bool(service["spec"].get("publishNotReadyAddresses"))
+        return util.address_for(service, pod) if util.should_be_in(pod, include_terminating=publish) else None
 
     async def _delete(self, key: ObjectKey) -> None:
         try:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from operator import attrgetter
+from typing import NamedTuple
 
 from control_plane.api.meta import Object, is_deleting, labels_of, name_of, namespace_of, uid_of
 from control_plane.controller_manager.pods import is_pod_ready, phase_of
@@ -140,41 +142,44 @@ def slice_labels(service: Object) -> dict[str, str]:
     return labels
 
 
-def subsets_for(service: Object, pods: Iterable[Object]) -> list[Object]:
-    """The subsets of an Endpoints object: pods grouped by the ports they serve, then by address."""
-    publish = bool(service["spec"].get("publishNotReadyAddresses"))
+class Address(NamedTuple):
+    """One pod in an Endpoints object. ``order`` is its sort key, and ``entry`` its EndpointAddress."""
+
+    order: str
+    ports: tuple[Port, ...]
+    is_ready: bool
+    entry: Object
+
+
+def address_for(service: Object, pod: Object) -> Address | None:
+    """Returns None if the pod has no address of the primary family, or none of the Service's ports."""
+    ips, ports = pod_ips(pod, families(service)[0]), ports_for(service, pod)
+    if not ips or (not ports and service["spec"].get("ports")):
+        return None
+    spec = pod.get("spec") or {}
+    target = {"kind": "Pod", "namespace": namespace_of(pod), "name": name_of(pod), "uid": uid_of(pod)}
+    entry: Object = {"ip": ips[0], "targetRef": target}
+    if spec.get("nodeName"):
+        entry["nodeName"] = spec["nodeName"]
+    if spec.get("hostname") and spec.get("subdomain") == name_of(service):
+        entry["hostname"] = spec["hostname"]
+    is_ready = bool(service["spec"].get("publishNotReadyAddresses")) or is_pod_ready(pod)
+    return Address(f"{ips[0]} {name_of(pod)}", ports, is_ready, entry)
+
+
+def subsets_of(addresses: Iterable[Address]) -> list[Object]:
+    """Returns the subsets of an Endpoints object: the addresses in order, grouped by their ports."""
     groups: dict[tuple[Port, ...], tuple[list[Object], list[Object]]] = {}
-    family = families(service)[0]
-    for pod in pods:
-        ips = pod_ips(pod, family)
-        if not ips:
-            continue
-        ports = ports_for(service, pod)
-        if not ports and service["spec"].get("ports"):
-            continue
-        ready, waiting = groups.setdefault(ports, ([], []))
-        spec = pod.get("spec") or {}
-        address: Object = {
-            "ip": ips[0],
-            "targetRef": {
-                "kind": "Pod",
-                "namespace": namespace_of(pod),
-                "name": name_of(pod),
-                "uid": uid_of(pod),
-            },
-        }
-        if spec.get("nodeName"):
-            address["nodeName"] = spec["nodeName"]
-        if spec.get("hostname") and spec.get("subdomain") == name_of(service):
-            address["hostname"] = spec["hostname"]
-        (ready if publish or is_pod_ready(pod) else waiting).append(address)
+    for _, ports, is_ready, entry in sorted(addresses, key=attrgetter("order")):
+        ready, waiting = groups.get(ports) or groups.setdefault(ports, ([], []))
+        (ready if is_ready else waiting).append(entry)
     subsets: list[Object] = []
     for ports, (ready, waiting) in sorted(groups.items()):
         subset: Object = {}
         if ready:
-            subset["addresses"] = sorted(ready, key=_by_ip)
+            subset["addresses"] = ready
         if waiting:
-            subset["notReadyAddresses"] = sorted(waiting, key=_by_ip)
+            subset["notReadyAddresses"] = waiting
         if ports:
             subset["ports"] = slice_ports(ports)
             for port in subset["ports"]:
@@ -205,7 +210,3 @@ def truncate(subsets: list[Object]) -> tuple[list[Object], bool]:
             if part:
                 subset[field] = addresses[:part]
     return [subset for subset in result if subset.keys() - {"ports"}], truncated
-
-
-def _by_ip(address: Mapping[str, object]) -> str:
-    return str(address["ip"])

@@ -1,4 +1,7 @@
-"""What the controllers of EndpointSlices and Endpoints have in common: Services and their pods as triggers.
+"""Tracks the pods of each Service for the EndpointSlice and Endpoints controllers.
+
+Each controller derives a member from each selected pod. Members are kept, so a pod change recomputes one
+member instead of all. A change to the Service recomputes all of them.
 
 Source: k8s.io/endpointslice/util/controller_utils.go.
 """
@@ -6,17 +9,39 @@ Source: k8s.io/endpointslice/util/controller_utils.go.
 from __future__ import annotations
 
 import abc
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
-from control_plane.api import selectors
-from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, labels_of, namespace_of, uid_of
+from control_plane.api.meta import (
+    Object,
+    ObjectKey,
+    is_deleting,
+    key_of,
+    labels_of,
+    name_of,
+    namespace_of,
+    uid_of,
+)
 from control_plane.api.resources import PODS, SERVICES
 from control_plane.client.controller import Controller
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_ready
 from control_plane.controller_manager.service.trigger_times import TriggerTimes
 
+Member = TypeVar("Member")
 
-class ServiceController(abc.ABC):
+
+@dataclass
+class _Membership(Generic[Member]):
+    """The members of one version of a Service by pod name, and the pods that have changed since."""
+
+    service: Object
+    members: dict[str, Member] = field(default_factory=dict)
+    changed: set[str] = field(default_factory=set)
+
+
+class ServiceController(abc.ABC, Generic[Member]):
     """Keys are Services."""
 
     source = ""
@@ -33,16 +58,21 @@ class ServiceController(abc.ABC):
             self.source, self.reconcile, workers=context.workers(self.workers), clock=context.clock
         )
         self._triggers = TriggerTimes()
+        self._memberships: dict[ObjectKey, _Membership[Member]] = {}
         self._services = context.informers.informer(SERVICES)
         self._pods = context.informers.informer(PODS)
         self._services.on_change(lambda service: self._controller.enqueue(key_of(service)))
         self._pods.add_handler(on_add=self._on_pod, on_update=self._on_pod_updated, on_delete=self._on_pod)
 
     def _on_pod(self, pod: Object) -> None:
+        labels = labels_of(pod).items()
         for service in self._services.lister.list(namespace_of(pod)):
             selector = service["spec"].get("selector")
-            if selector and _matches(selector, labels_of(pod)):
-                self._controller.queue.add_after(key_of(service), self._batch_period)
+            if selector and selector.items() <= labels:
+                key = key_of(service)
+                if membership := self._memberships.get(key):
+                    membership.changed.add(name_of(pod))
+                self._controller.queue.add_after(key, self._batch_period)
 
     def _on_pod_updated(self, old: Object, new: Object) -> None:
         if not _endpoint_changed(old, new):
@@ -51,18 +81,34 @@ class ServiceController(abc.ABC):
         if labels_of(old) != labels_of(new):
             self._on_pod(old)
 
-    def _pods_of(self, service: Object) -> list[Object]:
-        selector = selectors.from_object({"matchLabels": service["spec"]["selector"]})
-        return [
-            pod for pod in self._pods.lister.list(namespace_of(service)) if selector.matches(labels_of(pod))
-        ]
+    def _members(self, key: ObjectKey, service: Object) -> tuple[Collection[Member], str]:
+        """Returns the Service's current members, and the trigger time of the changes since the last call."""
+        selector = service["spec"]["selector"].items()
+        known = self._memberships.pop(key, None)
+        if known is None or known.service is not service:
+            known, changed, pods = _Membership(service), None, self._pods.lister.list(key.namespace)
+        else:
+            changed, known.changed = sorted(known.changed), set()
+            pods = [pod for name in changed if (pod := self._pods.lister.get(name, key.namespace))]
+            for name in changed:
+                known.members.pop(name, None)
+        selected = [pod for pod in pods if selector <= labels_of(pod).items()]
+        for pod in selected:
+            if (member := self._member(service, pod)) is not None:
+                known.members[name_of(pod)] = member
+        self._memberships[key] = known
+        return known.members.values(), self._triggers.changed(key, service, selected, changed)
+
+    def _forget(self, key: ObjectKey) -> None:
+        self._triggers.forget(key)
+        self._memberships.pop(key, None)
+
+    @abc.abstractmethod
+    def _member(self, service: Object, pod: Object) -> Member | None:
+        """Derives a member. Call ``_on_pod`` when anything else that it depends on changes."""
 
     @abc.abstractmethod
     async def reconcile(self, key: ObjectKey) -> float | None: ...
-
-
-def _matches(selector: Object, labels: object) -> bool:
-    return isinstance(labels, dict) and all(labels.get(name) == value for name, value in selector.items())
 
 
 def _endpoint_changed(old: Object, new: Object) -> bool:
@@ -73,6 +119,7 @@ def _endpoint_changed(old: Object, new: Object) -> bool:
         or is_deleting(old) != is_deleting(new)
         or labels_of(old) != labels_of(new)
         or (old.get("status") or {}).get("podIPs") != (new.get("status") or {}).get("podIPs")
+        or (old.get("status") or {}).get("podIP") != (new.get("status") or {}).get("podIP")
         or (old.get("status") or {}).get("phase") != (new.get("status") or {}).get("phase")
         or (old.get("spec") or {}).get("nodeName") != (new.get("spec") or {}).get("nodeName")
     )

@@ -67,7 +67,7 @@ def _filled(
     for item in items:
         uids = [(one.get("targetRef") or {}).get("uid") for one in item.get("endpoints") or ()]
         slots.append(Slot(item, ports, [left.pop(uid) for uid in uids if uid in left]))
-    for slot in sorted(slots, key=lambda slot: (not is_changed(slot), -len(slot.endpoints))):
+    for slot in sorted(slots, key=lambda slot: (not is_changed(slot), -len(slot.endpoints))) if left else ():
         while left and len(slot.endpoints) < most:
             slot.endpoints.append(left.pop(next(iter(left))))
     free += [slot.item for slot in slots if slot.item is not None and not slot.endpoints]

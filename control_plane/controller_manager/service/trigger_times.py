@@ -20,16 +20,24 @@ class TriggerTimes:
     def __init__(self) -> None:
         self._seen: dict[ObjectKey, dict[str, str]] = {}
 
-    def changed(self, key: ObjectKey, service: Object, pods: Iterable[Object]) -> str:
-        """The earliest moment that was not there at the last look, as in the API; empty for none."""
+    def changed(
+        self, key: ObjectKey, service: Object, pods: Iterable[Object], only: Iterable[str] | None = None
+    ) -> str:
+        """Returns the earliest timestamp that is new since the last call, or an empty string.
+
+        ``only`` names the pods that may have changed. ``pods`` are then those of them that are selected.
+        """
         now = {_SERVICE: str(metadata(service).get("creationTimestamp") or "")}
         for pod in pods:
             ready = get_condition(pod, "Ready")
             if ready is not None:
                 now[name_of(pod)] = str(ready.get("lastTransitionTime") or "")
         before = self._seen.get(key, {})
-        self._seen[key] = now
-        return min((moment for name, moment in now.items() if moment > before.get(name, "")), default="")
+        first = min((moment for name, moment in now.items() if moment > before.get(name, "")), default="")
+        for name in only or ():
+            before.pop(name, None)
+        self._seen[key] = now if only is None else before | now
+        return first
 
     def forget(self, key: ObjectKey) -> None:
         self._seen.pop(key, None)

@@ -52,6 +52,8 @@ from control_plane.controller_manager.pods import (
 log = logging.getLogger(__name__)
 
 BURST = 500
+#: Seconds for which the status changes of starting pods are collected into one status update.
+STATUS_BATCH_PERIOD = 0.1
 
 
 class ReplicaSetController:
@@ -79,7 +81,9 @@ class ReplicaSetController:
             on_update=lambda _, new: self._enqueue(new),
             on_delete=self._on_set_deleted,
         )
-        PodEvents(self._ownership, self._controller.enqueue, self._expectations).follow(self._pods)
+        PodEvents(
+            self._ownership, self._controller.enqueue, self._expectations, status_changed=self._on_pod_status
+        ).follow(self._pods)
 
     async def run(self) -> None:
         await self._sets.wait_for_sync()
@@ -88,6 +92,12 @@ class ReplicaSetController:
 
     def _enqueue(self, obj: Object) -> None:
         self._controller.enqueue(key_of(obj))
+
+    def _on_pod_status(self, key: ObjectKey) -> None:
+        """Batches only while several pods are not ready, so a rollout of one pod at a time never waits."""
+        status = (self._sets.lister.by_key(key) or {}).get("status") or {}
+        starting = (status.get("replicas") or 0) - (status.get("readyReplicas") or 0)
+        self._controller.queue.add_after(key, STATUS_BATCH_PERIOD if starting > 1 else 0)
 
     def _on_set_deleted(self, obj: Object) -> None:
         self._expectations.forget(key_of(obj))
@@ -122,14 +132,15 @@ class ReplicaSetController:
         return next_availability(active, int(current["spec"].get("minReadySeconds") or 0), self._clock.now())
 
     async def _scale(self, key: ObjectKey, owner: Object, active: list[Object]) -> None:
+        """Adds the new pods to ``active``, which saves a status update that would be outdated at once."""
         wanted = owner["spec"].get("replicas")
         difference = len(active) - int(1 if wanted is None else wanted)
         if difference < 0:
-            await self._create(key, owner, min(-difference, BURST))
+            await self._create(key, owner, active, min(-difference, BURST))
         elif difference > 0:
             await self._delete(key, owner, active, min(difference, BURST))
 
-    async def _create(self, key: ObjectKey, owner: Object, count: int) -> None:
+    async def _create(self, key: ObjectKey, owner: Object, active: list[Object], count: int) -> None:
         pod = pod_from_template(owner["spec"].get("template") or {}, owner, self._kind)
         self._expectations.expect(key, creations=count)
         attempted = 0
@@ -145,6 +156,7 @@ class ReplicaSetController:
                     raise
             else:
                 self._pods.learn(made)
+                active.append(made)
 
         try:
             await slow_start(count, create)

@@ -81,9 +81,8 @@ def test_finished_pods_and_those_without_an_address_are_no_endpoints() -> None:
 
 
 def test_subsets_group_by_ports_and_separate_the_unready() -> None:
-    subsets = util.subsets_for(
-        service(), [pod("b", "10.0.0.2"), pod("a"), pod("c", "10.0.0.3", ready=False), pod("d", port=1)]
-    )
+    pods = [pod("b", "10.0.0.2"), pod("a"), pod("c", "10.0.0.3", ready=False), pod("d", port=1)]
+    subsets = util.subsets_of(util.address_for(service(), item) for item in pods)
     assert [[item["ip"] for item in subset.get("addresses", [])] for subset in subsets] == [
         ["10.0.0.1"],
         ["10.0.0.1", "10.0.0.2"],

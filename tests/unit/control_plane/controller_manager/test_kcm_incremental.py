@@ -1,0 +1,103 @@
+"""Controllers do work in proportion to a change, and reach the same result as after a restart."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from control_plane.api.resources import ENDPOINT_SLICES, ENDPOINTS, NODES, PODS, REPLICA_SETS, SERVICES
+from control_plane.controller_manager.service import endpoints_util
+from control_plane.controller_manager.service.endpoint_slices import EndpointSliceController
+from control_plane.controller_manager.service.endpoints import EndpointsController
+from control_plane.controller_manager.workload import replicaset
+from tests.unit.control_plane.controller_manager.world import World
+
+CONTROLLERS = [(EndpointSliceController, ENDPOINT_SLICES), (EndpointsController, ENDPOINTS)]
+
+
+def pod(number, app="web", ready=True, subnet=0):
+    conditions = [{"type": "Ready", "status": str(ready)}]
+    return {
+        "metadata": {"name": f"p{number}", "namespace": "ns", "uid": f"p{number}", "labels": {"app": app}},
+        "spec": {"nodeName": f"n{number % 2}"},
+        "status": {"phase": "Running", "podIP": f"10.0.{subnet}.{number}", "conditions": conditions},
+    }
+
+
+def node(number, zone="a"):
+    return {"metadata": {"name": f"n{number}", "uid": f"n{number}", "labels": {endpoints_util.ZONE: zone}}}
+
+
+def service(app="web", distribution=None):
+    spec = {"selector": {"app": app}, "ports": [{"port": 80}], "trafficDistribution": distribution}
+    return {"metadata": {"name": "web", "namespace": "ns", "uid": "web"}, "spec": spec}
+
+
+def cluster():
+    world = World()
+    for resource, items in (
+        (NODES, map(node, range(2))),
+        (PODS, map(pod, range(6))),
+        (SERVICES, [service()]),
+    ):
+        for item in items:
+            world.store(resource, item)
+    return world
+
+
+def published(world, resource):
+    (item,) = world.all(resource)
+    return sorted(item.get("endpoints") or item.get("subsets") or [], key=str)
+
+
+@pytest.mark.parametrize(("controller", "resource"), CONTROLLERS)
+async def test_endpoints_after_random_changes_equal_those_computed_from_scratch(controller, resource):
+    world, draw = cluster(), random.Random(1)
+    async with world.running(controller):
+        for _ in range(60):
+            for kind in draw.choices(("pod", "node", "service", "delete"), (8, 2, 1, 2), k=2):
+                app = draw.choice(("web", "web", "other"))
+                if kind == "pod":
+                    world.store(PODS, pod(draw.randrange(6), app, draw.random() < 0.7, draw.randrange(2)))
+                elif kind == "node":
+                    world.store(NODES, node(draw.randrange(2), draw.choice("ab")))
+                elif kind == "service":
+                    world.store(SERVICES, service(app, draw.choice((None, "PreferSameZone"))))
+                elif names := world.names(victim := draw.choice((PODS, PODS, NODES))):
+                    world.remove(victim, draw.choice(names), "ns" if victim == PODS else "")
+            await world.clock.advance(0)
+            restarted = World()
+            for source in (NODES, PODS, SERVICES):
+                for item in world.all(source):
+                    restarted.store(source, item)
+            async with restarted.running(controller):
+                assert published(world, resource) == published(restarted, resource)
+
+
+@pytest.mark.parametrize(("controller", "resource"), CONTROLLERS)
+async def test_a_pod_change_recomputes_only_that_pod(controller, resource, monkeypatch):
+    world, seen, ports_for = cluster(), [], endpoints_util.ports_for
+    async with world.running(controller):
+        before = published(world, resource)
+        monkeypatch.setattr(endpoints_util, "ports_for", lambda *both: seen.append(both) or ports_for(*both))
+        await world.change(PODS, "p3", pod(3, ready=False))
+        assert published(world, resource) != before
+    assert len(seen) == 1
+
+
+async def test_pods_that_become_ready_together_cause_one_replica_set_status_update():
+    world, requests, labels = World(), [], {"app": "web"}
+    world.fail = requests.append
+    template = {"metadata": {"labels": labels}, "spec": {}}
+    spec = {"replicas": 5, "selector": {"matchLabels": labels}, "template": template}
+    world.store(REPLICA_SETS, {"metadata": {"name": "web", "namespace": "ns"}, "spec": spec})
+    async with world.running(lambda context: replicaset.ReplicaSetController(context, REPLICA_SETS, "rs")):
+        await world.clock.advance(0)
+        *first, last = world.names(PODS)
+        for name in first:
+            await world.change(PODS, name, {"status": pod(0)["status"]})
+        await world.clock.advance(replicaset.STATUS_BATCH_PERIOD)
+        assert requests.count("status replicasets") == 2
+        await world.change(PODS, last, {"status": pod(0)["status"]})
+        assert world.find(REPLICA_SETS, "web")["status"]["readyReplicas"] == 5
