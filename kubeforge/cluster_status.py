@@ -154,6 +154,7 @@ def _machine(
         "address": machine.address,
         "groups": machine.groups,
         "release": found.release,
+        "upstream": found.upstream,
         "problem": found.problem,
         "services_active": found.count,
         "services_down": found.down,

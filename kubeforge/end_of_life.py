@@ -9,10 +9,10 @@ https://etcd.io/docs/v3.7/op-guide/versioning/, https://etcd.io/blog/2026/etcd-3
 from __future__ import annotations
 
 import datetime
-import re
 from collections.abc import Iterable, Iterator, Mapping
 
 from kubeforge.inventory import model
+from kubeforge.software import installed
 
 LAST_SUPPORTED_DAY = {
     ("etcd", "3.3"): datetime.date(2021, 6, 15),  # the release of 3.5, by etcd's support policy
@@ -35,17 +35,13 @@ ETCD_UNSUPPORTED_ARCH=arm64 timeout 5 etcd --version 2>/dev/null | sed -n 's/^et
 timeout 5 containerd --version 2>/dev/null | awk '{print "version-containerd=" $3}'
 """
 
-_VERSION = re.compile(r"version-(etcd|containerd)=v?(\d+\.\d+)")
-_ALTERNATIVES = {
-    "etcd": "A newer etcd needs a newer distribution release.",
-    "containerd": "For a newer containerd, install Docker's containerd.io package and run `kubeforge up`.",
-}
 _MACHINES_SHOWN = 5
 
 
 def parse(lines: Iterable[str]) -> dict[str, str]:
-    """Return the minor version of each installed program from the output of `SCRIPT`."""
-    return {match[1]: match[2] for line in lines if (match := _VERSION.match(line))}
+    """Return the minor version of each installed program from `SCRIPT` and `installed.SCRIPT`."""
+    found = installed.parse(lines)
+    return {name: found[name].version.rpartition(".")[0] for name in ("etcd", "containerd") if name in found}
 
 
 def warnings(
@@ -55,6 +51,8 @@ def warnings(
 
     `versions` has the result of `parse` by machine name.
     """
+    is_upstream = inventory.settings.software.source == "upstream"
+    remedy = "Raise its version in `software.versions`" if is_upstream else "Set `software.source: upstream`"
     users = {
         "etcd": inventory.etcd,
         "containerd": () if inventory.settings.container_runtime.endpoint else inventory.cluster,
@@ -65,6 +63,5 @@ def warnings(
             more = f" and {len(names) - _MACHINES_SHOWN} more" if len(names) > _MACHINES_SHOWN else ""
             yield (
                 f"{program} {version} on {', '.join(names[:_MACHINES_SHOWN])}{more} reached its upstream end "
-                f"of life on {last_day}. `kubeforge up --packages` installs any fixes that the distribution "
-                f"still provides. {_ALTERNATIVES[program]} See docs/upgrade.md."
+                f"of life on {last_day}. {remedy} and run `kubeforge up`. See docs/software.md."
             )

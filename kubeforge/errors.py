@@ -53,6 +53,10 @@ class ConfigError(KubeforgeError):
         self.problems = tuple(problems)
 
 
+class Unconfirmed(ConfigError):
+    """The inventory asks for a change with risks, listed in `problems`, that the user has not confirmed."""
+
+
 class MachineError(KubeforgeError):
     """Machines are unreachable or not fit for the job; `problems` has one line for each fault found."""
 

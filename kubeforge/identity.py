@@ -26,6 +26,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created: str
     operator: str
     hardened: bool = False
+    portable_containers: bool = False
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,6 +72,15 @@ def read(state: states.ClusterState) -> Cluster | None:
         ) from error
 
 
+def has_portable_containers(state: states.ClusterState) -> bool:
+    """Return whether the cluster's containers have always had the hash that upstream's kubelet expects.
+
+    Older clusters keep the hash of 0.2, because a rollback would otherwise restart their containers.
+    """
+    cluster = read(state)
+    return cluster is None or cluster.portable_containers
+
+
 def own(state: states.ClusterState) -> Own:
     cluster = read(state)
     certificates = [path for path in (state.pki / "ca.crt", state.pki / "etcd/ca.crt") if path.exists()]
@@ -92,6 +102,7 @@ def ensure(
             created=now.astimezone(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             operator=operator(),
             hardened=state.is_new,
+            portable_containers=state.is_new,
         )
         states.write_atomic(state.identity, msgspec.json.format(msgspec.json.encode(found)) + b"\n")
     return found

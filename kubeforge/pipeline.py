@@ -38,8 +38,9 @@ from kubeforge.preflight import checks, facts, fixed, kubelets, ownership
 from kubeforge.preflight import stage as preflight
 from kubeforge.provision import interface
 from kubeforge.rollout import changes as rollouts
-from kubeforge.rollout import nodes, updates, upgrade
+from kubeforge.rollout import etcd, nodes, software, updates, upgrade
 from kubeforge.shared import renewals, session
+from kubeforge.software import stage as releases
 from kubeforge.verify import stage as verify
 
 
@@ -50,6 +51,7 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     reporter: progress.Reporter
     now: datetime.datetime
     held: session.Session | None = None
+    risks_confirmed: bool = False
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +65,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     departing_last: tuple[members.Member, ...] = ()
     facts: dict[str, facts.Facts] = {}
     upgrade: upgrade.Upgrade | None = None
+    software: software.Changes = software.Changes()
     packages: bool = False
     updated: dict[str, int] = {}
     pki: pki.Result | None = None
@@ -104,6 +107,7 @@ def provision(context: Context, outcome: Outcome) -> Outcome:
     provider = provisioning.provider(outcome.inventory, context.state)
     if provider is None:
         return outcome
+    releases.prefetch(outcome.inventory, lambda text: context.reporter.step("", text))
     try:
         before = {machine.name: machine.identity for machine in provider.describe() if machine.running}
         specs = provisioning.specs(outcome.inventory)
@@ -150,7 +154,10 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     first, last = changes.order(outcome.inventory, present)
     inventory = checks.with_second_addresses(outcome.inventory, found)
     outcome = _with(outcome, inventory=inventory, facts=found, departing=first, departing_last=last)
-    return _with(outcome, webhooks=webhooks.find(outcome.sources, context.state))
+    pending = software.prepare(inventory, found, context.state, lambda text: context.reporter.step("", text))
+    if pending.switch.risks and not context.risks_confirmed:
+        raise errors.Unconfirmed(pending.switch.risks, hint="confirm these risks with: kubeforge up --yes")
+    return _with(outcome, software=pending, webhooks=webhooks.find(outcome.sources, context.state))
 
 
 def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
@@ -220,6 +227,15 @@ def targets(outcome: Outcome) -> dict[str, wheels.Target]:
     }
 
 
+def upgrade_etcd(context: Context, outcome: Outcome) -> Outcome:
+    """Take etcd to its new minor version, before any other stage writes its unit."""
+    _publish(context, outcome)
+    # Members may have left since preflight.
+    if steps := etcd.find(outcome.inventory, outcome.facts, lambda text: context.reporter.step("", text)):
+        etcd.run(outcome.inventory, context.state, outcome.bundles, steps, context.reporter, context.now)
+    return outcome
+
+
 def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
     """Bring this release to the machines that run another one, so that the cluster works on."""
     assert outcome.upgrade is not None
@@ -250,9 +266,16 @@ def _roll_out(context: Context, outcome: Outcome) -> converge.Result:
     inventory, state = outcome.inventory, context.state
     # Before the API has first responded, members that have started still wait for the others.
     has_etcd = not state.unborn.exists() and any(
-        found.what == "etcd" for machine in inventory.etcd for found in outcome.facts[machine.name].settings
+        outcome.facts[machine.name].has_etcd_data for machine in inventory.etcd
     )
-    return rollouts.run(inventory, state, outcome.bundles, context.reporter.step, has_etcd=has_etcd)
+    return rollouts.run(
+        inventory,
+        state,
+        outcome.bundles,
+        context.reporter.step,
+        has_etcd=has_etcd,
+        switch=outcome.software.switch,
+    )
 
 
 def _publish(context: Context, outcome: Outcome) -> None:
@@ -385,6 +408,12 @@ STAGES = (
     ),
     Stage("pki", make_pki, lambda o: f"{_count(len(o.pki.changes), 'file')} changed" if o.pki else ""),
     Stage("bundle", make_bundle, lambda o: ", ".join(sorted({b.target.name for b in o.bundles.values()}))),
+    Stage(
+        "etcd",
+        upgrade_etcd,
+        lambda o: f"all members run {o.software.etcd_steps[-1].version}",
+        needed=lambda o: bool(o.software.etcd_steps),
+    ),
     Stage(
         "upgrade",
         run_upgrade,

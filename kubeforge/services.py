@@ -15,6 +15,7 @@ from kubeforge.inventory import model
 from kubeforge.pki import expiry
 from kubeforge.preflight import checks, ssh
 from kubeforge.shared import machines
+from kubeforge.software import installed
 
 _SERVICES = {
     "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
@@ -42,6 +43,7 @@ class Services(msgspec.Struct, frozen=True):
     endings: tuple[expiry.Ending, ...] = ()
     etcd: quorum.Report | None = None
     versions: dict[str, str] = {}
+    upstream: dict[str, str] = {}
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Services:
@@ -62,7 +64,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         units += ["metrics-server"] if inventory.settings.metrics_server else []
         units += ["cloud-controller-manager"] if inventory.cloud_provider else []
     script = f"{shlex.join(['systemctl', 'is-active', *units])}\n{_RELEASE}\n{_SESSIONS}"
-    script += f"{end_of_life.SCRIPT}{expiry.SCRIPT}"
+    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
         script += f"\n{quorum.SCRIPT}"
@@ -80,6 +82,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         endings=tuple(expiry.read(machine.name, lines)),
         etcd=quorum.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
+        upstream=installed.upstream_versions(installed.parse(lines)),
     )
 
 

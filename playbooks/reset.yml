@@ -93,7 +93,7 @@
           - /run/netns/cni-*
         linked:
           /etc/kubernetes: [pki, manifests, "*.conf", "*.yaml", "*.zip"]
-          /opt/kubeforge: [venv, services, packages, releases]
+          /opt/kubeforge: [venv, services, packages, releases, software]
           /var/lib/kubelet: [pki, pods, plugins, plugins_registry, config.yaml, device-plugins, pod-resources, pods-api,
                              checkpoints, image_manager, "*_state", allocation.json, resource-claims.json]
           /var/lib/kube-apiserver: [state.db*]
@@ -111,6 +111,11 @@
           - /etc/systemd/system/keepalived.service.d
           - /opt/containerd/*
           - /opt/containerd
-        written: [/etc/containerd/certs.d/*/hosts.toml, /etc/containerd/certs.d/*/ca.crt]
+        written:
+          - /etc/containerd/certs.d/*/hosts.toml
+          - /etc/containerd/certs.d/*/ca.crt
+          - /etc/systemd/system/containerd.service
+          - /usr/local/bin/ctr
+          - /usr/local/bin/etcd[cu]tl
         users: [kube-apiserver, kube-scheduler, kube-controller-manager, cluster-dns, metrics-server, cloud-controller-manager, gateway]
         group: kubernetes

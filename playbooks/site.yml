@@ -31,6 +31,15 @@
     - name: Python services
       ansible.builtin.import_role: {name: python_services, rolespec_validate: false}
 
+- name: Upstream's components
+  hosts: upstream
+  gather_facts: false
+  strategy: free
+  tasks:
+    - name: Install upstream's binaries
+      kubeforge.machine.software:
+        packages: "{{ kubeforge_upstream | map('extract', kubeforge_software) }}"
+
 - name: Control plane
   hosts: control_plane
   gather_facts: false

@@ -411,6 +411,29 @@ SECTIONS = (
         ),
     ),
     Section(
+        "etcd, containerd, runc and CNI plugins",
+        {
+            "software.source": "Where they come from. `kubeforge init` writes `upstream`.",
+            "software.mirror": "A directory or URL that has the release files.",
+            "software.versions.etcd": "The etcd release: 3.4, 3.5 or 3.6.",
+            "software.versions.containerd": "The containerd release.",
+            "software.versions.runc": "The runc release.",
+            "software.versions.cni_plugins": "The release of the reference CNI plugins.",
+            "software.checksums": "SHA-256 or SHA-512 of other releases, by keys like `etcd-3.6.15-amd64`.",
+        },
+        text="See [etcd and containerd](software.md).",
+    ),
+    Section(
+        "Upstream's binaries",
+        {
+            "upstream.version": "Their Kubernetes version, 1.34 or newer.",
+            "upstream.path": "The directory that has them. Without it, the release archive is downloaded.",
+            "upstream.components": "The components that run upstream's binary.",
+            "upstream.machines": "The same list for single machines, by name. It replaces `components`.",
+        },
+        text="See [upstream's binaries](upstream.md).",
+    ),
+    Section(
         "Upgrades",
         {
             "upgrade.batch": (

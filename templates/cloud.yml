@@ -6,6 +6,13 @@ all:
     kubeforge:
       name: my-cluster
       provider: aws
+
+      # etcd, containerd, runc and the CNI plugins. upstream: supported releases, which this computer downloads and
+      # verifies. distribution: the packages of the machines' distribution, which may be past end of life.
+      software:
+        source: upstream
+        # mirror: ""                # a directory or URL with the release files, for air-gapped sites
+
       cloud:
         region: eu-central-1
         # zones: []                 # defaults to the region's first three zones

@@ -16,6 +16,19 @@ all:
       # local:
       #   pools: []                 # for example [{name: burst, count: 1, max: 3, size: "cpu=1,memory=2Gi"}]
 
+      # etcd, containerd, runc and the CNI plugins. upstream: supported releases, which this computer downloads and
+      # verifies. distribution: the packages of the machines' distribution, which may be past end of life.
+      software:
+        source: upstream
+        # mirror: ""                # a directory or URL with the release files, for air-gapped sites
+
+      # Run upstream's Go binaries instead of KubeForge's services, on all machines or on some.
+      # upstream:
+      #   version: ""               # for example 1.37.0
+      #   path: ""                  # the directory of the binaries; defaults to the release archive
+      #   components: []            # for example [kube-scheduler], or [all]
+      #   machines: {}              # for example {cp1: [kube-apiserver]}
+
       # Kubernetes
       # kubernetes_version: 1.37.0
       # datastore: etcd             # or sqlite, for a cluster with one control-plane machine

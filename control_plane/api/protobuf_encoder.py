@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta, protobuf_table, schema
+from control_plane.api import go_json, meta, protobuf_table, schema
 
 Encode = Callable[[Any], bytes]
 
@@ -282,7 +282,7 @@ def _time(value: str | None) -> bytes:
 
 
 def _raw(value: Any) -> bytes:
-    return b"\x0a" + sized(_to_json(value))
+    return b"\x0a" + sized(go_json.escaped(_to_json(value)))
 
 
 _MAKERS: Final[dict[str, Encode]] = {

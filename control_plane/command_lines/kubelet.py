@@ -404,7 +404,13 @@ _IDLE: Final = (
     *refused("volumes are mounted with the system's mount command", Flag("experimental-mounter-path")),
 )
 
-FLAG_SET: Final = FlagSet(COMMAND, (*_OWN, *(flag for _, flag in KEYS), *_IDLE))
+_LEGACY_HASH: Final = Flag(
+    "legacy-container-hash",
+    "bool",
+    help="give new containers the hash of KubeForge 0.2, so that a rollback does not restart them",
+    group="KubeForge",
+)
+FLAG_SET: Final = FlagSet(COMMAND, (*_OWN, *(flag for _, flag in KEYS), *_IDLE, _LEGACY_HASH))
 
 
 def configuration(values: Values) -> dict[str, Any]:

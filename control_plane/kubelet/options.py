@@ -32,6 +32,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     node_labels: dict[str, str] = {}
     taints: tuple[dict[str, Any], ...] = ()
     external_cloud: bool = False
+    legacy_container_hash: bool = False
     flags: dict[str, str] = {}
     credential_providers: tuple[provider_config.Provider, ...] = ()
     credential_provider_dir: str = ""
@@ -144,6 +145,7 @@ def build(values: flags.Values) -> Options:
         node_ips=values.strings("node-ip"),
         node_labels=values.mapping("node-labels"),
         taints=tuple(taints),
+        legacy_container_hash=values.boolean("legacy-container-hash"),
         external_cloud=values.string("cloud-provider") == "external",
         credential_providers=provider_config.load(providers, programs) if providers or programs else (),
         credential_provider_dir=programs,

@@ -221,7 +221,7 @@ def _sick(
     name = container["name"]
     policy = container.get("restartPolicy") or pod_util.restart_policy(pod)
     restart = policy != "Never"
-    if current.hash and current.hash != labels.container_hash(container):
+    if labels.has_changed(container, current.hash):
         return Kill(current.id, name, f"Container {name} definition changed"), True
     if health.liveness.get(current.id) is False:
         return Kill(current.id, name, f"Container {name} failed liveness probe", liveness=True), restart
@@ -320,7 +320,7 @@ def _sidecar(
         ), True
     if health.startup.get(current.id) is False:
         return Kill(current.id, name, f"Init container {name} failed startup probe", startup=True), True
-    if current.hash and current.hash != labels.container_hash(container):
+    if labels.has_changed(container, current.hash):
         return Kill(current.id, name, f"Init container {name} definition changed"), True
     if health.liveness.get(current.id) is False:
         return Kill(current.id, name, f"Init container {name} failed liveness probe", liveness=True), True

@@ -142,6 +142,15 @@ def declined(what: str) -> NoReturn:
     raise typer.Exit(130)
 
 
+def confirm(risks: errors.Unconfirmed) -> None:
+    """Ask the user to accept the risks. Without a terminal, they are raised as the error."""
+    if not sys.stdin.isatty():
+        raise risks
+    show(risks.problems)
+    if not typer.confirm("Continue?"):
+        declined("nothing was changed")
+
+
 def reporter(*, plain: bool = False) -> progress.Reporter:
     """Return the live view on a terminal, plain lines otherwise."""
     if plain or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":

@@ -52,6 +52,10 @@ def _show(found: cluster_status.Status) -> None:
     for view in (*tables, _endings(found.machines, api)):
         common.console.print(view, soft_wrap=True)
         common.console.print()
+    for name, machine in found.machines.items():
+        if machine.upstream:
+            components = ", ".join(f"{one} {number}" for one, number in machine.upstream.items())
+            common.show([f"{name} runs upstream's {components}."])
     common.show(found.notes)
     common.show(f"Warning: {warning}" for warning in found.warnings)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Annotated
 
 import typer
@@ -28,7 +29,7 @@ def up(
         ),
     ] = False,
     yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Do not ask for confirmation before removing machines.")
+        bool, typer.Option("--yes", "-y", help="Do not ask before removing machines or switching components.")
     ] = False,
 ) -> None:
     """Create the cluster, or update it to match the inventory. It is safe to repeat and to interrupt."""
@@ -40,17 +41,21 @@ def up(
         if held.fetched:
             loaded, _ = common.open_cluster(inventory)  # machines that others have made
         departures.confirm(loaded, state, yes=yes)
-        view = common.reporter(plain=plain)
+
+        def run(*, confirmed: bool) -> pipeline.Outcome:
+            with contextlib.closing(common.reporter(plain=plain)) as view:
+                context = pipeline.Context(
+                    state=state, reporter=view, now=common.now(), held=held, risks_confirmed=confirmed
+                )
+                return replacement.run(
+                    context, loaded, lambda: common.open_cluster(inventory)[0], stages, packages=packages
+                )
+
         try:
-            outcome = replacement.run(
-                pipeline.Context(state=state, reporter=view, now=common.now(), held=held),
-                loaded,
-                lambda: common.open_cluster(inventory)[0],
-                stages,
-                packages=packages,
-            )
-        finally:
-            view.close()
+            outcome = run(confirmed=yes)
+        except errors.Unconfirmed as risks:
+            common.confirm(risks)
+            outcome = run(confirmed=True)
     if not until:
         _summary(outcome, state)
         if loaded.settings.backup.on_operator:

@@ -25,6 +25,8 @@ from kubeforge.config import (
     providers,
     registries,
     runtimes,
+    software,
+    upstream,
     volume_tools,
 )
 from kubeforge.config import cloud as clouds
@@ -127,6 +129,8 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
     cloud: clouds.CloudSettings = clouds.CloudSettings()
     kubernetes_version: str = "1.37.0"
     datastore: Literal["etcd", "sqlite"] = "etcd"
+    software: software.SoftwareSettings = software.SoftwareSettings()
+    upstream: upstream.UpstreamSettings = upstream.UpstreamSettings()
     api: ApiSettings = ApiSettings()
     pod_cidr: families.Networks = families.parse("10.244.0.0/16")
     node_cidr_mask_size: Annotated[int, msgspec.Meta(ge=16, le=28)] = 24

@@ -17,6 +17,7 @@ from kubeforge.bundle import images, release
 from kubeforge.bundle import stage as bundles
 from kubeforge.config import (
     bgp,
+    component_flags,
     hardening,
     kubelets,
     logs,
@@ -30,7 +31,9 @@ from kubeforge.config import machines as sizes
 from kubeforge.config import node_storage as disks
 from kubeforge.converge import backups, clouds, proxy
 from kubeforge.inventory import clouds as inventory_clouds
-from kubeforge.inventory import connection, hybrid, members, model
+from kubeforge.inventory import connection, hybrid, members, model, upstream
+from kubeforge.software import packages
+from kubeforge.software import stage as software
 
 FORBIDDEN_TO_KUBELET = "node-role.kubernetes.io/"
 """Labels that a kubelet may not give itself (NodeRestriction); the stage `addons` sets them."""
@@ -58,16 +61,31 @@ def build(
         "foreign_network": inventory.cluster if network_plugins.is_foreign(inventory.settings) else (),
         "without_kube_proxy": () if inventory.settings.kube_proxy else inventory.cluster,
         "log_shippers": inventory.cluster if has_logs else (),
+        "upstream": tuple(machine for machine in inventory.cluster if upstream.chosen(inventory, machine)),
     }
+    hosts = {m.name: host_variables(inventory, m, state, bundle_of) for m in inventory.machines}
+    for name, found in software.read(state).items():
+        hosts.get(name, {}).update(_software(found))
     return {
         "all": {
             "vars": variables,
-            "hosts": {m.name: host_variables(inventory, m, state, bundle_of) for m in inventory.machines},
+            "hosts": hosts,
             "children": {
                 name: {"hosts": {machine.name: {} for machine in machines}}
                 for name, machines in groups.items()
             },
         }
+    }
+
+
+def _software(found: Mapping[str, packages.Package]) -> dict[str, Any]:
+    return {
+        "kubeforge_software": msgspec.to_builtins(found),
+        "kubeforge_upstream": {
+            name: {"program": f"{package.directory}/{name}", "omitted_flags": upstream.own_flags(name)}
+            for name, package in found.items()
+            if name in component_flags.TABLES
+        },
     }
 
 
@@ -145,6 +163,9 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_hardened": hardening.level(settings, state) != "none",
         "kubeforge_verify_kubelets": state.verify_kubelets.exists(),
         "kubeforge_log_verbosity": settings.log_verbosity,
+        "kubeforge_legacy_container_hash": not (
+            settings.upstream.version or identity.has_portable_containers(state)
+        ),
         **_node_storage(settings, state),
         **_logs(settings, state),
         **volume_tools.variables(settings.volume_tools),

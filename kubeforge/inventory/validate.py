@@ -23,7 +23,7 @@ from kubeforge.config import (
     scheduler,
     schema,
 )
-from kubeforge.inventory import clouds, hybrid, kubelets, load_balancing, model, networks
+from kubeforge.inventory import clouds, hybrid, kubelets, load_balancing, model, networks, upstream
 
 COMPONENTS = (
     "etcd",
@@ -68,6 +68,7 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         _http_proxy,
         load_balancing.problems,
         kubelets.problems,
+        upstream.problems,
     )
     return [f"{where(path)}: {text}" for check in checks for path, text in check(inventory)]
 

@@ -13,7 +13,9 @@ from kubeforge.converge import events
 from kubeforge.rollout.upgrade import Upgrade
 from kubeforge.rollout.waves import lines
 
-Kind = Literal["machine", "certificate", "package", "file", "service", "image", "other", "object", "add-on"]
+Kind = Literal[
+    "machine", "certificate", "package", "file", "service", "image", "other", "object", "add-on", "risk"
+]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _PACKAGE = re.compile(r"^package (\S+): (.+)$")
 _IMAGE = re.compile(r"^image (\S+): (.+)$")

@@ -33,7 +33,7 @@ from kubeforge.plan import model
 from kubeforge.preflight import checks, fixed, kubelets
 from kubeforge.preflight import stage as preflight
 from kubeforge.provision import interface
-from kubeforge.rollout import upgrade
+from kubeforge.rollout import software, upgrade
 from kubeforge.shared import renewals
 
 Progress = Callable[[str, str], None]
@@ -64,7 +64,7 @@ def run(
         present = [machine for machine in inventory.machines if machine.name not in missing]
         if present and not missing:
             reached = provisioning.reached(inventory, state)
-            found_upgrade, inventory = _check(reached, state, copy, now, found, progress)
+            found_upgrade, inventory = _check(reached, state, copy, now, found, cluster, progress)
             _images(inventory, state, found)
         elif present:
             cluster.append(
@@ -193,6 +193,7 @@ def _check(
     copy: states.ClusterState,
     now: datetime.datetime,
     found: dict[str, list[model.Item]],
+    cluster: list[model.Item],
     progress: Progress,
 ) -> tuple[upgrade.Upgrade | None, inventories.Inventory]:
     """Note what would change on machines; return the inventory with what they told of themselves too."""
@@ -204,6 +205,13 @@ def _check(
         if fixed.moves(inventory, fact):
             text = "move the data from SQLite into etcd; the API is unavailable for a few seconds"
             found[name].append(model.Item(kind="other", text=text))
+    pending = software.prepare(inventory, facts, copy, lambda text: progress("", text))
+    for name, text in pending.switch.changes:
+        found[name].append(model.Item(kind="service", text=text))
+    cluster += [model.Item(kind="risk", text=text) for text in pending.switch.risks]
+    if versions := ", then ".join(step.version for step in pending.etcd_steps):
+        text = f"back up etcd, and upgrade one member at a time to {versions}; this cannot be rolled back"
+        cluster.append(model.Item(kind="other", text=text))
     targets = {m.name: wheels.Target(facts[m.name].python, facts[m.name].arch) for m in inventory.cluster}
     made = bundle.run(
         list(targets.values()),

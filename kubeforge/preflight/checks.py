@@ -10,6 +10,7 @@ from kubeforge import identity
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
 from kubeforge.preflight import facts, fixed, listeners, ownership
+from kubeforge.software import installed
 
 MIB = 1024 * 1024
 GIB = 1024 * MIB
@@ -99,6 +100,10 @@ def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Fac
             f"no interface has the address {machine.address}; set kubeforge_address to the address "
             "at which the other machines reach it"
         )
+    runs_containerd = machine in inventory.cluster and not inventory.settings.container_runtime.endpoint
+    for name, is_used in (("etcd", "etcd" in roles and fact.has_etcd_data), ("containerd", runs_containerd)):
+        if is_used and name in fact.programs:
+            yield from installed.downgrade(inventory.settings.software, name, fact.programs[name])
     yield from _second(inventory, machine, fact)
     yield from dict.fromkeys(listeners.conflicts(listeners.bindings(inventory, machine), fact.listeners))
 

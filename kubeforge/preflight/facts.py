@@ -6,6 +6,7 @@ from __future__ import annotations
 import msgspec
 
 from kubeforge import end_of_life, identity
+from kubeforge.software import installed
 
 PYTHONS = {
     ("debian", "12"): "3.11",
@@ -110,7 +111,7 @@ $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
   echo "port=$local ${unit:--} ${name:--}"
 done
 """
-SCRIPT += end_of_life.SCRIPT
+SCRIPT += end_of_life.SCRIPT + installed.SCRIPT
 
 
 class Listener(msgspec.Struct, frozen=True):
@@ -176,6 +177,11 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     flags: dict[str, str] = {}
     nftables_error: str = ""
     versions: dict[str, str] = {}
+    programs: dict[str, installed.Program] = {}
+
+    @property
+    def has_etcd_data(self) -> bool:
+        return any(found.what == "etcd" for found in self.settings)
 
     @property
     def python(self) -> str:
@@ -255,6 +261,7 @@ def parse(text: str) -> Facts:
         mounts=mounts,
         nftables_error=values.get("nftables_error", ""),
         versions=end_of_life.parse(text.splitlines()),
+        programs=installed.parse(text.splitlines()),
         flags=dict(word.split("=", 1) for word in values.get("flags", "").split() if "=" in word),
     )
 

@@ -18,6 +18,7 @@ from kubeforge.bundle import stage as bundles
 from kubeforge.converge import stage as converge
 from kubeforge.inventory import model
 from kubeforge.rollout import rollout, waves
+from kubeforge.software import switching
 
 REVERT = "playbooks/revert.yml"
 _API_PORT = 6443
@@ -30,6 +31,7 @@ def run(
     progress: rollout.Progress,
     *,
     has_etcd: bool = False,
+    switch: switching.Switch | None = None,
 ) -> converge.Result:
     """Converge all machines. `has_etcd`: a machine holds etcd data, so no new etcd cluster may be started.
 
@@ -58,7 +60,7 @@ def run(
         if units := _read(held):
             rollout.run(
                 state,
-                order(inventory, units),
+                order(inventory, units, switch),
                 lambda wave: on(wave, converge.SITE, "rollout"),
                 progress,
                 "the rollout",
@@ -78,9 +80,13 @@ def _read(held: Path) -> dict[str, set[str]]:
     return dict(units)
 
 
-def order(inventory: model.Inventory, names: Collection[str]) -> tuple[waves.Wave, ...]:
+def order(
+    inventory: model.Inventory, names: Collection[str], switch: switching.Switch | None = None
+) -> tuple[waves.Wave, ...]:
     """Return the waves of an upgrade, but with one worker ahead: workers can have settings that no
-    control-plane machine has tested."""
+    control-plane machine has tested. A switch to or from upstream's binaries goes one machine at a time."""
+    if switch and switch.changes:
+        return waves.order(inventory.machines, names, 1, back=switch.nodes_first)
     workers = [
         one.name for one in inventory.machines if one.name in names and waves.kind_of(one) == "workers"
     ]

@@ -66,10 +66,13 @@ python_services_python: "{{ (lookup('file', kubeforge_bundle_dir ~ '/manifest.js
 python_services_users: >-
   {{ (['kube-apiserver'] + kubeforge_controller_units) if kubeforge_is_control_plane else [] }}
 
+cni_release: "{{ kubeforge_software.cni_plugins | default({}) }}"
 cni_plugin: "{{ kubeforge_network_plugin.name | default('kubeforge') }}"
 cni_modules: "{{ kubeforge_network_plugin.modules | default([]) }}"
 
-containerd_cni_bin_dir: "{{ '/opt/cni/bin' if kubeforge_network_plugin is defined else '/usr/lib/cni' }}"
+containerd_cni_bin_dir: "{{ '/opt/cni/bin' if kubeforge_network_plugin is defined else kube_network_cni_bin_dir }}"
+containerd_release: "{{ kubeforge_software.containerd | default({}) }}"
+containerd_runc_release: "{{ kubeforge_software.runc | default({}) }}"
 containerd_sandbox_image: "{{ kubeforge_pause_image }}"
 containerd_images: >-
   {{ dict(kubeforge_images | map(attribute='name') | zip(kubeforge_images | map(attribute='tar')
@@ -84,6 +87,7 @@ containerd_restrict_oom_score_adj: "{{ not kubeforge_machine.sys_resource }}"
 containerd_disable_hugetlb_controller: "{{ not kubeforge_machine.hugetlb }}"
 
 etcd_files: "{{ kubeforge_own_files }}"
+etcd_release: "{{ kubeforge_software.etcd | default({}) }}"
 etcd_name: "{{ kubeforge_node_name }}"
 etcd_address: "{{ kubeforge_address }}"
 etcd_cluster_token: "{{ kubeforge_cluster_name }}"
@@ -111,6 +115,7 @@ keepalived_address: "{{ kubeforge_address }}"
 keepalived_machines: "{{ groups.load_balancer | map('extract', hostvars, 'kubeforge_address') | list }}"
 keepalived_interface: "{{ kubeforge_api_vip_interface | default('') }}"
 
+kube_apiserver_upstream: "{{ kubeforge_upstream['kube-apiserver'] | default({}) }}"
 kube_apiserver_files: "{{ kubeforge_own_files }}"
 kube_apiserver_advertise_address: "{{ kubeforge_address }}"
 # HAProxy on the same machine takes the virtual address; then the API server must leave it free.
@@ -135,6 +140,7 @@ kube_apiserver_shared_host: "{{ kubeforge_shared_host | default(false) }}"
 kube_apiserver_hardened: "{{ kubeforge_hardened }}"
 kube_apiserver_verify_kubelets: "{{ kubeforge_verify_kubelets }}"
 
+kube_scheduler_upstream: "{{ kubeforge_upstream['kube-scheduler'] | default({}) }}"
 kube_scheduler_files: "{{ kubeforge_own_files }}"
 kube_scheduler_feature_gates: "{{ kubeforge_feature_gates }}"
 kube_scheduler_log_verbosity: "{{ kubeforge_log_verbosity }}"
@@ -142,6 +148,7 @@ kube_scheduler_extra_flags: "{{ kubeforge_flags['kube-scheduler'] | default({}) 
 kube_scheduler_plugins: "{{ kubeforge_scheduler_plugins | default('') }}"
 kube_scheduler_config: "{{ kubeforge_scheduler_config | default({}) }}"
 
+kube_controller_manager_upstream: "{{ kubeforge_upstream['kube-controller-manager'] | default({}) }}"
 kube_controller_manager_files: "{{ kubeforge_own_files }}"
 kube_controller_manager_cluster_name: "{{ kubeforge_cluster_name }}"
 kube_controller_manager_cluster_cidr: "{{ kubeforge_pod_cidr }}"
@@ -197,7 +204,9 @@ cluster_backup_log_verbosity: "{{ kubeforge_log_verbosity }}"
 
 kubelet_cloud_provider: "{{ 'external' if kubeforge_cloud_provider | default('') not in ['', 'metal'] else '' }}"
 kubelet_provider_id: "{{ kubeforge_provider_id | default('') }}"
+kubelet_upstream: "{{ kubeforge_upstream['kubelet'] | default({}) }}"
 kubelet_files: "{{ kubeforge_own_files }}"
+kubelet_legacy_container_hash: "{{ kubeforge_legacy_container_hash | default(false) }}"
 kubelet_hardened: "{{ kubeforge_hardened }}"
 kubelet_joins: "{{ (kubeforge_own_files ~ '/bootstrap-kubelet.conf') is file }}"
 kubelet_node_name: "{{ kubeforge_node_name }}"
@@ -219,6 +228,7 @@ kubelet_config: >-
        kubeforge_kubelet_config | default({}), recursive=true) }}
 kubelet_extra_flags: "{{ kubeforge_flags['kubelet'] | default({}) }}"
 
+kube_proxy_upstream: "{{ kubeforge_upstream['kube-proxy'] | default({}) }}"
 kube_proxy_files: "{{ kubeforge_own_files }}"
 kube_proxy_node_name: "{{ kubeforge_node_name }}"
 kube_proxy_address: "{{ kubeforge_any_address }}"
@@ -263,6 +273,7 @@ log_shipper_log_verbosity: "{{ kubeforge_log_verbosity }}"
 log_shipper_extra_flags: "{{ kubeforge_flags['log-shipper'] | default({}) }}"
 
 kube_network_files: "{{ kubeforge_own_files }}"
+kube_network_cni_bin_dir: "{{ kubeforge_software.cni_plugins.directory | default('/usr/lib/cni') }}"
 kube_network_node_name: "{{ kubeforge_node_name }}"
 kube_network_cluster_cidr: "{{ kubeforge_pod_cidr }}"
 kube_network_bgp: "{{ kubeforge_bgp | default({}) }}"

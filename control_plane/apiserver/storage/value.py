@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import codec, errors, meta, projection, protobuf, schema
+from control_plane.api import codec, errors, go_json, meta, projection, protobuf, schema
 from control_plane.api.meta import Object
 from control_plane.api.structured import fieldset
 
@@ -61,7 +61,8 @@ def encode(obj: Object) -> bytes:
         metadata = {**metadata, "managedFields": [{**entries[0], "fieldsV1": fieldset.prewritten(fields)}]}
     ordered = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": metadata, **obj}
     ordered["metadata"] = metadata
-    return _encode(ordered)
+    text = _encode(ordered)
+    return go_json.escaped(text) if obj["kind"] == "ControllerRevision" else text
 
 
 def decode(key: str, value: bytes) -> Object:

@@ -43,9 +43,11 @@ def container_labels(container: meta.Object, pod: meta.Object) -> dict[str, str]
     return {**pod_labels(pod), CONTAINER_NAME: container["name"]}
 
 
-def container_annotations(container: meta.Object, pod: meta.Object, restart_count: int) -> dict[str, str]:
+def container_annotations(
+    container: meta.Object, pod: meta.Object, restart_count: int, *, legacy_hash: bool = False
+) -> dict[str, str]:
     annotations = {
-        CONTAINER_HASH: container_hash(container),
+        CONTAINER_HASH: container_hash(container, legacy=legacy_hash),
         RESTART_COUNT: str(restart_count),
         TERMINATION_MESSAGE_PATH: container.get("terminationMessagePath") or "/dev/termination-log",
         TERMINATION_MESSAGE_POLICY: container.get("terminationMessagePolicy") or "File",
@@ -64,13 +66,26 @@ def container_annotations(container: meta.Object, pod: meta.Object, restart_coun
     return annotations
 
 
-def container_hash(container: meta.Object) -> str:
-    """Changes exactly when a running container must be replaced.
+def container_hash(container: meta.Object, *, legacy: bool = False) -> str:
+    """Return the hash of the name and image, whose change replaces a running container.
 
-    Its name or image (FNV-1a, 32 bits, hexadecimal).
+    It must equal upstream's, or switching kubelets would restart every container. Upstream takes FNV-1a of
+    Go's debug print of the JSON bytes. KubeForge 0.2 hashed the bytes themselves, which `legacy` selects.
     """
+    return _hash(container["name"], container.get("image", ""), legacy)
+
+
+def has_changed(container: meta.Object, recorded: str) -> bool:
+    """Return whether a container that was created with the hash `recorded` differs from its spec."""
+    return recorded not in ("", container_hash(container)) and recorded != container_hash(
+        container, legacy=True
+    )
+
+
+def _hash(name: str, image: str, legacy: bool) -> str:
+    data = _compact({"image": image, "name": name}).encode()
     value = 0x811C9DC5
-    for byte in _compact({"image": container.get("image", ""), "name": container["name"]}).encode():
+    for byte in data if legacy else f"([]uint8)[{' '.join(map(str, data))}]".encode():
         value = ((value ^ byte) * 0x01000193) & 0xFFFFFFFF
     return f"{value:x}"
 

@@ -65,6 +65,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     log_root: str = "/var/log/pods"
     cluster_domain: str = ""
     seccomp_default: bool = False
+    legacy_container_hash: bool = False
     enforce_cpu_limits: bool = True
     cpu_period: int = resources.QUOTA_PERIOD
     cgroup_v2: bool = False
@@ -287,7 +288,12 @@ def container(pod: meta.Object, spec: meta.Object, given: Inputs, node: Node) ->
         mounts=given.mounts,
         devices=given.devices,
         labels=labels.container_labels(spec, pod),
-        annotations={**given.annotations, **labels.container_annotations(spec, pod, given.restart_count)},
+        annotations={
+            **given.annotations,
+            **labels.container_annotations(
+                spec, pod, given.restart_count, legacy_hash=node.legacy_container_hash
+            ),
+        },
         log_path=f"{name}/{given.restart_count}.log",
         stdin=bool(spec.get("stdin")),
         stdin_once=bool(spec.get("stdinOnce")),

@@ -5,3 +5,4 @@ cni_packaged_dir: /usr/lib/cni
 cni_bin_dir: /opt/cni/bin
 cni_plugin: kubeforge
 cni_modules: []
+cni_release: {}

@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: The reference CNI plugins (bridge, host-local, portmap and loopback)
     options:
+      cni_release:
+        description: The package for the module kubeforge.machine.software. If it is empty, the distribution's is used.
+        type: dict
+        default: {}
       cni_packages:
         description: The packages to install. The portmap plugin needs iptables.
         type: list

@@ -19,9 +19,14 @@
 
 - name: Provide the reference CNI plugins and configure NetworkManager
   ansible.builtin.shell: |
-    for plugin in {{ cni_packaged_dir }}/*; do
+    for plugin in {{ cni_release.directory | default(cni_packaged_dir) }}/*; do
       name={{ cni_bin_dir }}/${plugin##*/}
-      [ -e "$name" ] || { ln -sfn "$plugin" "$name" && echo "$name"; }
+      case $(readlink "$name") in
+        "$plugin") continue ;;
+        {{ cni_packaged_dir }}/* | /opt/kubeforge/*) ;;
+        *) [ -e "$name" ] && continue ;;
+      esac
+      ln -sfn "$plugin" "$name" && echo "$name"
     done
     if {{ (__cni_files is changed) | lower }} && systemctl is-active --quiet NetworkManager; then
       systemctl reload NetworkManager

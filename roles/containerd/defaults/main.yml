@@ -12,3 +12,5 @@ containerd_cni_bin_dir: /usr/lib/cni
 containerd_cni_conf_dir: /etc/cni/net.d
 containerd_registry_config: /etc/containerd/certs.d
 containerd_proxy_environment: {}
+containerd_release: {}
+containerd_runc_release: {}

@@ -7,6 +7,14 @@ argument_specs:
         description: The values of C(HTTP_PROXY), C(HTTPS_PROXY) and C(NO_PROXY) for containerd.
         type: dict
         default: {}
+      containerd_runc_release:
+        description: The package for the module kubeforge.machine.software. If it is empty, the distribution's is used.
+        type: dict
+        default: {}
+      containerd_release:
+        description: The package for the module kubeforge.machine.software. If it is empty, the distribution's is used.
+        type: dict
+        default: {}
       containerd_packages:
         description: The packages to install.
         type: list

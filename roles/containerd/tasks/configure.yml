@@ -3,7 +3,7 @@
   kubeforge.machine.files:
     directories:
       - {path: "{{ containerd_registry_config }}"}
-    files: "{{ __containerd_written + __containerd_hosts + __containerd_authorities }}"
+    files: "{{ __containerd_written + (__containerd_from_release if containerd_release else []) + __containerd_hosts + __containerd_authorities }}"
     tidy: ["{{ containerd_registry_config }}/*/hosts.toml", "{{ containerd_registry_config }}/*/ca.crt"]
   register: __containerd_files
 

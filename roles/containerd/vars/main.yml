@@ -1,8 +1,12 @@
 ---
 # What is installed: each release has its form of configuration. In check mode there may be none yet.
 __containerd_version: >-
-  {{ (__containerd_installed | default({})).versions | default({}) | dict2items | selectattr('key', 'search', 'containerd')
+  {{ containerd_release.version if containerd_release | default({}) else
+     (__containerd_installed | default({})).versions | default({}) | dict2items | selectattr('key', 'search', 'containerd')
      | map(attribute='value') | map('regex_replace', '^[0-9]+:', '') | first | default('1.6.0') }}
+__containerd_from_release:
+  - {template: containerd.service.j2, dest: /etc/systemd/system/containerd.service, shared: true}
+  - {template: launcher.j2, dest: /usr/local/bin/ctr, mode: "0755", shared: true, secret: true, vars: "{{ containerd_release }}"}
 __containerd_written:
   - template: config.toml.j2
     dest: /etc/containerd/config.toml

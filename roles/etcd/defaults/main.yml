@@ -13,3 +13,4 @@ etcd_unsupported_arch: ""
 etcd_cluster_exists: false
 etcd_hardened: false
 etcd_extra_flags: {}
+etcd_release: {}

@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: An etcd member with mTLS on the client and peer ports
     options:
+      etcd_release:
+        description: The package for the module kubeforge.machine.software. If it is empty, the distribution's is used.
+        type: dict
+        default: {}
       etcd_packages:
         description: The packages to install.
         type: list

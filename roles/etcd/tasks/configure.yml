@@ -6,7 +6,13 @@
       - {path: /etc/kubernetes/pki}
       - {path: "{{ __etcd_pki }}"}
       - {path: "{{ etcd_data_dir }}", mode: "0700", owner: etcd, group: etcd}
-    files:
+    files: "{{ __etcd_written + (__etcd_launchers if etcd_release else []) }}"
+  vars:
+    __etcd_launcher: {template: launcher.j2, mode: "0755", shared: true, secret: true, vars: "{{ etcd_release }}"}
+    __etcd_launchers:
+      - "{{ __etcd_launcher | combine({'dest': '/usr/local/bin/etcdctl'}) }}"
+      - "{{ __etcd_launcher | combine({'dest': '/usr/local/bin/etcdutl'}) }}"
+    __etcd_written:
       - copy: "{{ etcd_files }}/pki/etcd"
         dest: "{{ __etcd_pki }}"
         names: [ca.crt, server.crt, peer.crt, healthcheck-client.crt]

@@ -40,7 +40,7 @@ __etcd_guard:
     || { echo "the member at $member is not healthy"; exit 1; }; done
 __etcd_unit:
   description: etcd, the cluster's key-value store
-  program: /usr/bin/etcd
+  program: "{{ etcd_release.directory | default('/usr/bin') }}/etcd"
   flags: "{{ __etcd_flags | combine(etcd_extra_flags) }}"
   user: etcd
   service:

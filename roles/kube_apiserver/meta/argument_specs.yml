@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: The Kubernetes API server
     options:
+      kube_apiserver_upstream:
+        description: Upstream's binary to run instead of ours, as its installed `program` and the `omitted_flags` that it lacks.
+        type: dict
+        default: {}
       kube_apiserver_files:
         description: The directory on the control node with this machine's certificates and kubeconfig files, laid out like /etc/kubernetes.
         type: path

@@ -59,7 +59,8 @@ __kube_apiserver_gates: >-
   {% for name, on in kube_apiserver_feature_gates | dictsort %}{{ name }}={{ on | lower }}{{ '' if loop.last else ',' }}{% endfor %}
 __kube_apiserver_unit:
   description: Kubernetes API server
-  program: "{{ kube_apiserver_program }}"
+  program: "{{ kube_apiserver_upstream.program | default(kube_apiserver_program) }}"
+  omitted_flags: "{{ kube_apiserver_upstream.omitted_flags | default([]) }}"
   flags: >-
     {{ __kube_apiserver_flags | combine(__kube_apiserver_hardening if kube_apiserver_hardened else {},
        __kube_apiserver_audit if __kube_apiserver_audited else {}, kube_apiserver_extra_flags) }}

@@ -34,7 +34,10 @@ __kube_controller_manager_gates: >-
   {% for name, on in kube_controller_manager_feature_gates | dictsort %}{{ name }}={{ on | lower }}{{ '' if loop.last else ',' }}{% endfor %}
 __kube_controller_manager_unit:
   description: Kubernetes controller manager
-  program: "{{ kube_controller_manager_program }}"
+  program: "{{ kube_controller_manager_upstream.program | default(kube_controller_manager_program) }}"
+  omitted_flags: "{{ kube_controller_manager_upstream.omitted_flags | default([]) }}"
+  # Upstream's binary does not notify systemd.
+  type: "{{ 'exec' if kube_controller_manager_upstream else 'notify' }}"
   flags: "{{ __kube_controller_manager_flags | combine(kube_controller_manager_extra_flags) }}"
   user: kube-controller-manager
   after: [kube-apiserver.service]

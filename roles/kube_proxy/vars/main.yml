@@ -20,7 +20,10 @@ __kube_proxy_config:
   mode: "{{ kube_proxy_mode }}"
 __kube_proxy_unit:
   description: Kubernetes network proxy
-  program: "{{ kube_proxy_program }}"
+  program: "{{ kube_proxy_upstream.program | default(kube_proxy_program) }}"
+  omitted_flags: "{{ kube_proxy_upstream.omitted_flags | default([]) }}"
+  # Upstream's binary does not notify systemd.
+  type: "{{ 'exec' if kube_proxy_upstream else 'notify' }}"
   flags: "{{ __kube_proxy_flags | combine(kube_proxy_extra_flags) }}"
   service:
     - NoNewPrivileges=yes

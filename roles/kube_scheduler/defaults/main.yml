@@ -6,3 +6,4 @@ kube_scheduler_extra_flags: {}
 kube_scheduler_plugins: ""
 kube_scheduler_config: {}
 kube_scheduler_program: /opt/kubeforge/venv/bin/kube-scheduler
+kube_scheduler_upstream: {}

@@ -14,7 +14,10 @@ __kube_scheduler_gates: >-
   {% for name, on in kube_scheduler_feature_gates | dictsort %}{{ name }}={{ on | lower }}{{ '' if loop.last else ',' }}{% endfor %}
 __kube_scheduler_unit:
   description: Kubernetes scheduler
-  program: "{{ kube_scheduler_program }}"
+  program: "{{ kube_scheduler_upstream.program | default(kube_scheduler_program) }}"
+  omitted_flags: "{{ kube_scheduler_upstream.omitted_flags | default([]) }}"
+  # Upstream's binary does not notify systemd.
+  type: "{{ 'exec' if kube_scheduler_upstream else 'notify' }}"
   flags: "{{ __kube_scheduler_flags | combine(kube_scheduler_extra_flags) }}"
   user: kube-scheduler
   after: [kube-apiserver.service]

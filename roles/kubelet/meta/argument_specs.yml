@@ -3,6 +3,14 @@ argument_specs:
   main:
     short_description: The kubelet, which runs a node's pods
     options:
+      kubelet_legacy_container_hash:
+        description: Whether new containers get the hash of KubeForge 0.2, so that a rollback does not restart them.
+        type: bool
+        default: false
+      kubelet_upstream:
+        description: Upstream's binary to run instead of ours, as its installed `program` and the `omitted_flags` that it lacks.
+        type: dict
+        default: {}
       kubelet_files:
         description: The directory on the control node with this machine's certificates and kubeconfig files, laid out like /etc/kubernetes.
         type: path

@@ -5,6 +5,7 @@ __kubelet_flags:
   config: /var/lib/kubelet/config.yaml
   hostname-override: "{{ kubelet_node_name }}"
   kubeconfig: /etc/kubernetes/kubelet.conf
+  legacy-container-hash: "{{ kubelet_legacy_container_hash or none }}"
   node-ip: "{{ kubelet_node_ip }}"
   node-labels: "{{ __kubelet_labels or none }}"
   register-with-taints: "{{ __kubelet_taints or none }}"
@@ -47,7 +48,8 @@ __kubelet_hardening:
     - TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
 __kubelet_unit:
   description: Kubernetes kubelet
-  program: "{{ kubelet_program }}"
+  program: "{{ kubelet_upstream.program | default(kubelet_program) }}"
+  omitted_flags: "{{ kubelet_upstream.omitted_flags | default([]) }}"
   flags: "{{ __kubelet_flags | combine(kubelet_extra_flags) }}"
   after: [containerd.service]
   # It mounts volumes for others to see, so it must not get a mount namespace of its own: no Protect*, no Private*.

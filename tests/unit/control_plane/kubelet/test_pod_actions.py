@@ -241,3 +241,11 @@ def test_an_init_container_has_rules_too(code: int, again: tuple[str, ...]) -> N
     wanted = pod(init=({"name": "i", "restartPolicyRules": [rule]},), policy="Never")
     plan = pod_actions.compute(wanted, runtime(container("i", State.EXITED, code)), NOTHING)
     assert (plan.init_to_start, plan.kill_pod) == (again, not again)
+
+
+def test_containers_of_upstreams_kubelet_and_of_older_releases_count_as_unchanged():
+    spec = {"name": "test_container", "image": "foo/image:v1"}
+    assert labels.container_hash(spec) == "8e45cbd0"  # the value in upstream's container_hash_test.go
+    for recorded in ("8e45cbd0", labels.container_hash(spec, legacy=True)):
+        assert not labels.has_changed(spec, recorded)
+        assert labels.has_changed(spec | {"image": "foo/image:v2"}, recorded)

@@ -15,12 +15,11 @@ import json
 import os
 import shutil
 import sqlite3
-import ssl
 import time
 from contextlib import closing
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import PKI, etcdctl
+from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, offline, tls_context
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 OPERATIONS = 100
@@ -34,7 +33,7 @@ GATEWAYS = ("v3", "v3beta")
 
 def describe_etcd(file: str) -> dict[str, Any]:
     """Return the revision of a snapshot; its checksum is checked when it is restored."""
-    status = json.loads(etcdctl("snapshot", "status", file, "--write-out=json"))
+    status = json.loads(offline("snapshot", "status", file, "--write-out=json"))
     return {"revision": status["revision"]}
 
 
@@ -101,7 +100,7 @@ def prepare(params: dict[str, Any]) -> dict[str, Any]:
     result = describe_etcd(file)
     folder = os.path.dirname(new)
     shutil.rmtree(folder, ignore_errors=True)
-    etcdctl("snapshot", "restore", file, f"--data-dir={folder}", *params["member"])
+    offline("snapshot", "restore", file, f"--data-dir={folder}", *params["member"])
     for parent, _, names in os.walk(folder):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
@@ -155,9 +154,7 @@ def change_etcd(changes: dict[str, bytes | None]) -> None:
 
 def transact(operations: list[dict[str, Any]]) -> None:
     """Do them all at once; members that have just started are waited for."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default of Python 3.13 refuses many authorities
-    context.load_verify_locations(f"{PKI}/ca.crt")
-    context.load_cert_chain(f"{PKI}/healthcheck-client.crt", f"{PKI}/healthcheck-client.key")
+    context = tls_context()
     content = json.dumps({"success": operations})
     deadline = time.monotonic() + QUORUM_SECONDS
     while True:

@@ -55,6 +55,16 @@ def ask(endpoints: list[str], *arguments: str) -> dict[str, Any]:
     )
 
 
+def member_list(endpoint: str) -> list[dict[str, Any]]:
+    """Return one member's own view. Without quorum, etcdctl 3.6 needs a flag that older versions reject."""
+    try:
+        return list(ask([endpoint], "member", "list", "--consistency=s")["members"])
+    except Failure as failure:
+        if "unknown flag" not in str(failure):
+            raise
+    return list(ask([endpoint], "member", "list")["members"])
+
+
 def add(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
     """Make the cluster expect the member; return all members."""
     deadline = time.monotonic() + PATIENCE
@@ -113,7 +123,7 @@ def views(params: dict[str, Any], urls: dict[str, str]) -> dict[str, list[dict[s
         if one["name"] != params["name"] and listens(one["address"], port):
             endpoint = f"https://{in_url(one['address'])}:{port}"
             with suppress(Failure):  # it waits for this one, to start a new cluster together
-                found[endpoint] = (urls[one["name"]], ask([endpoint], "member", "list")["members"])
+                found[endpoint] = (urls[one["name"]], member_list(endpoint))
     return {
         endpoint: members
         for endpoint, (url, members) in found.items()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import ssl
 import subprocess
 from collections.abc import Sequence
 
+from ansible_collections.kubeforge.machine.plugins.remote import command
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 PKI = "/etc/kubernetes/pki/etcd"
@@ -21,8 +23,26 @@ TIMEOUT = 600
 
 def etcdctl(*arguments: str, endpoints: Sequence[str] = ("https://127.0.0.1:2379",)) -> str:
     """Return what it printed; raises Failure with the reason it gives."""
+    return _run(["etcdctl", *ACCESS, f"--endpoints={','.join(endpoints)}"], arguments)
+
+
+def offline(*arguments: str) -> str:
+    """Run a command that works on files. etcd 3.5 moved these to etcdutl, and 3.6 has them only there."""
+    program = f"{os.path.dirname((command.of('etcd').words or ['/usr/bin/etcd'])[0])}/etcdutl"
+    return _run([program], arguments) if os.path.exists(program) else etcdctl(*arguments)
+
+
+def tls_context() -> ssl.SSLContext:
+    """Return the TLS settings for etcd's HTTP endpoints."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Python 3.13's default context rejects many CAs
+    context.load_verify_locations(f"{PKI}/ca.crt")
+    context.load_cert_chain(f"{PKI}/healthcheck-client.crt", f"{PKI}/healthcheck-client.key")
+    return context
+
+
+def _run(program: list[str], arguments: Sequence[str]) -> str:
     done = subprocess.run(
-        ["etcdctl", *ACCESS, f"--endpoints={','.join(endpoints)}", *arguments],
+        [*program, *arguments],
         capture_output=True,
         text=True,
         check=False,
@@ -31,5 +51,5 @@ def etcdctl(*arguments: str, endpoints: Sequence[str] = ("https://127.0.0.1:2379
     )
     if done.returncode:
         said = (done.stderr or done.stdout).strip().splitlines() or ["no reason given"]
-        raise Failure(f"etcdctl {' '.join(arguments[:2])}: {said[-1]}")
+        raise Failure(f"{os.path.basename(program[0])} {' '.join(arguments[:2])}: {said[-1]}")
     return done.stdout

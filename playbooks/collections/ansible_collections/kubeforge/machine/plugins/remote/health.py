@@ -13,6 +13,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import command, etcdct
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 SERVICES = "/opt/kubeforge/"
+THIRD_PARTY = "/opt/kubeforge/software/"
 CLIENT = "/etc/kubernetes/pki/apiserver-kubelet-client"
 PROBED = ("etcd", "kube-apiserver")
 """Services that can be active without doing their job."""
@@ -37,8 +38,8 @@ def validate(name: str) -> None:
     Raises: Failure with the service's own message.
     """
     found = command.of(name)
-    if name == "etcd":
-        words = [*found.words, "--version"]  # etcd has no dry run, but parses its flags before this one
+    if name == "etcd" or "".join(found.words).startswith(THIRD_PARTY):
+        words = [*found.words, "--version"]  # they have no dry run, but parse their flags before this one
     elif name == "haproxy":
         words = ["/usr/sbin/haproxy", "-c", "-f", "/etc/haproxy/haproxy.cfg"]
     elif found.words and found.words[0].startswith(SERVICES):

@@ -7,6 +7,7 @@ from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
     etcdctl,
+    health,
     ready,
     releases,
     runtime,
@@ -62,10 +63,17 @@ def restore(place: str, top: str = "") -> tuple[list[str], list[str]]:
         text = with_encryption(read(f"{files}{API_SERVER}"), read(f"{top}{API_SERVER}"))
         with open(f"{files}{API_SERVER}", "w") as file:
             file.write(text)
-    changed = sorted(path for path in kept if differs(f"{top}{path}", f"{files}{path}"))
+    # An older etcd or containerd may not read the newer one's data, so those from release archives stay.
+    staying = {
+        path
+        for name in ("etcd", "containerd")
+        if f"ExecStart={health.THIRD_PARTY}" in read(f"{top}{UNITS}{name}.service")
+        for path in (f"{UNITS}{name}.service", *READS[name])
+    }
+    changed = sorted(path for path in kept - staying if differs(f"{top}{path}", f"{files}{path}"))
     for path in changed:
         releases.copy(f"{files}{path}", f"{top}{path}")
-    return changed, [path for path in releases.files(top) if path not in kept]
+    return changed, [path for path in releases.files(top) if path not in kept | staying]
 
 
 def with_encryption(kept: str, now: str) -> str:

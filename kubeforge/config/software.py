@@ -1,0 +1,128 @@
+"""The `software` setting, and the pinned releases of etcd, containerd, runc and the CNI plugins.
+
+Source of the checksums: the tables in kubespray, which repeat what each project publishes with its release.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Annotated, Literal
+
+import msgspec
+
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+"""The names in release files, by the kernel's name."""
+URLS = {
+    "etcd": "https://github.com/etcd-io/etcd/releases/download/v{version}/etcd-v{version}-linux-{arch}.tar.gz",
+    "containerd": (
+        "https://github.com/containerd/containerd/releases/download/v{version}/"
+        "containerd-{version}-linux-{arch}.tar.gz"
+    ),
+    "runc": "https://github.com/opencontainers/runc/releases/download/v{version}/runc.{arch}",
+    "cni_plugins": (
+        "https://github.com/containernetworking/plugins/releases/download/v{version}/"
+        "cni-plugins-linux-{arch}-v{version}.tgz"
+    ),
+    "kubernetes": "https://dl.k8s.io/v{version}/kubernetes-server-linux-{arch}.tar.gz",
+}
+PINNED = {
+    ("etcd", "3.4.13"): {
+        "amd64": "2ac029e47bab752dacdb7b30032f230f49e2f457cbc32e8f555c2210bb5ff107",
+        "arm64": "1934ebb9f9f6501f706111b78e5e321a7ff8d7792d3d96a76e2d01874e42a300",
+    },
+    ("etcd", "3.5.33"): {
+        "amd64": "5025b5b24d81a9616b6e284ccd439b9a3df055ef8fdcdc142af3ec8f6a3b3c95",
+        "arm64": "0764c5c0acef155f4bfa0487791cc5776adef66315bf16ec0653883bfd463a90",
+    },
+    ("etcd", "3.6.14"): {
+        "amd64": "ffe840ff9295808e88cce2794a18a5ac87f12a5203c8314d0bf6aa119b41bac5",
+        "arm64": "fa1b80565ee6fc2df1ae6f57a508b221f3ecc7d591c317c581cd8281b0842b3e",
+    },
+    ("containerd", "2.3.4"): {
+        "amd64": "9d68969855fbf676cdb8ed758e420fb048d61f984f61de3e53eddfebe484d168",
+        "arm64": "a985fbb7e18fc0362d31a055338f5d7b0e087a3e27f14c70d1c5965399a29f95",
+    },
+    ("runc", "1.4.3"): {
+        "amd64": "f6ae8efc0fa40079e1475e97cbe9d1bd3f106a28d6af78a11d9f1bd565515e60",
+        "arm64": "633301e2e32f8a5ad54031aab4901eb00308bec677dd15faa2751e8f9dab5ca4",
+    },
+    ("cni_plugins", "1.9.1"): {
+        "amd64": "b98f74a0f8522f0a83867178729c1aa70f2158f90c45a2ca8fa791db1c76b303",
+        "arm64": "56171987d3947707c3563db2f4001bccaf50fd63468611b9f3cbecb1375ee7ec",
+    },
+}
+"""SHA-256 by architecture. The older etcd versions are the intermediate steps of an upgrade."""
+
+Version = Annotated[
+    str, msgspec.Meta(pattern=r"^v?[0-9]+\.[0-9]+\.[0-9]+$", description="a full version like 3.6.14")
+]
+Problems = Iterator[tuple[tuple[str, ...], str]]
+_CHECKSUM = re.compile(r"(?:sha256:)?([0-9a-f]{64})|(?:sha512:)?([0-9a-f]{128})")
+_KEY = re.compile(rf"({'|'.join(URLS)})-[0-9]+\.[0-9]+\.[0-9]+-(amd64|arm64)")
+
+
+class Versions(msgspec.Struct, frozen=True, kw_only=True):
+    """The version of each program. One that is not pinned needs an entry in `checksums`."""
+
+    etcd: Version = "3.6.14"
+    containerd: Version = "2.3.4"
+    runc: Version = "1.4.3"
+    cni_plugins: Version = "1.9.1"
+
+
+class SoftwareSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Where the programs that KubeForge does not write come from."""
+
+    source: Literal["distribution", "upstream"] = "distribution"
+    mirror: str = ""
+    versions: Versions = Versions()
+    checksums: dict[str, str] = {}
+
+
+class Release(msgspec.Struct, frozen=True, order=True):
+    """One release file of a program. `arch` is amd64 or arm64."""
+
+    program: str
+    version: str
+    arch: str
+
+    @property
+    def key(self) -> str:
+        """Its name in `software.checksums`."""
+        return f"{self.program}-{self.version}-{self.arch}"
+
+    @property
+    def url(self) -> str:
+        return URLS[self.program].format(version=self.version, arch=self.arch)
+
+
+def numbers(version: str) -> tuple[int, ...]:
+    """Return major, minor and patch of a version such as `v1.34.3` or `1.6.20~ds1`."""
+    return tuple(int(part) for part in re.findall(r"[0-9]+", version)[:3])
+
+
+def etcd_versions() -> dict[tuple[int, ...], str]:
+    """Return the pinned etcd release of each minor version, oldest first."""
+    return {numbers(version)[:2]: version for program, version in PINNED if program == "etcd"}
+
+
+def checksum(settings: SoftwareSettings, release: Release) -> str:
+    """Return the SHA-256 or SHA-512 that the file must have, or "" if none is known."""
+    pinned = PINNED.get((release.program, release.version), {}).get(release.arch, "")
+    return settings.checksums.get(release.key, pinned).strip().lower().rpartition(":")[2]
+
+
+def problems(settings: SoftwareSettings) -> Problems:
+    """Yield each error with its keys below `software`."""
+    for key, value in settings.checksums.items():
+        if not _KEY.fullmatch(key):
+            yield ("checksums", key), f"write the key like etcd-3.6.14-amd64, for one of {', '.join(URLS)}"
+        elif not _CHECKSUM.fullmatch(value.strip().lower()):
+            yield ("checksums", key), "expected a SHA-256 or SHA-512 checksum in hexadecimal"
+    if "://" in settings.mirror and not re.match(r"https?://[^/@\s]+(/\S*)?$", settings.mirror):
+        yield ("mirror",), "expected a directory, or an http or https URL without credentials"
+    if settings.source == "distribution" and settings.versions != Versions():
+        yield ("versions",), "the distribution decides the versions; set source: upstream, or remove this"
+    if numbers(settings.versions.etcd)[:2] not in etcd_versions():
+        yield ("versions", "etcd"), "KubeForge supports etcd 3.4, 3.5 and 3.6"

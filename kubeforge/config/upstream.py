@@ -1,0 +1,28 @@
+"""The `upstream` setting: which components run upstream's Go binary instead of our Python service."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, get_args
+
+import msgspec
+
+Component = Literal["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"]
+COMPONENTS: tuple[str, ...] = get_args(Component)
+CONTROL_PLANE = COMPONENTS[:3]
+Selection = tuple[Literal["all", Component], ...]
+OLDEST = (1, 34)
+"""The oldest Kubernetes version that can run next to ours, or be adopted."""
+
+
+class UpstreamSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """`components` applies to every machine that has no entry in `machines`.
+
+    The binaries are in the directory `path`. Without one, they come from the release archive of `version`.
+    """
+
+    version: Annotated[
+        str, msgspec.Meta(pattern=r"^(v?1\.[0-9]+\.[0-9]+)?$", description="a full version like 1.37.0")
+    ] = ""
+    path: str = ""
+    components: Selection = ()
+    machines: dict[str, Selection] = {}

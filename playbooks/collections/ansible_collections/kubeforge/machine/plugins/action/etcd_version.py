@@ -1,0 +1,15 @@
+"""Wait for etcd's cluster version. `modules/etcd_version.py` documents the options."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar
+
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
+
+
+class ActionModule(RemoteAction):
+    programs = ("etcd_version",)
+    argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
+        "version": {"type": "str", "required": True},
+        "entries": {"type": "int", "default": 0},
+    }

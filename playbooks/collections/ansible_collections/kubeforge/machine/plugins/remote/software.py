@@ -1,0 +1,101 @@
+"""Unpacks third-party executables. A directory gets its name only when it is complete, tested and on disk."""
+
+from __future__ import annotations
+
+import glob
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+import tarfile
+from contextlib import suppress
+from typing import Any
+
+from ansible_collections.kubeforge.machine.plugins.remote import belongings, releases, safe_remove, undo
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+UNIT_TREES = ("", f"{undo.ROOT}/files", f"{releases.ROOT}/releases/*/files")
+"""The current units, and those that a revert or a rollback would restore."""
+
+
+def install(package: dict[str, str], upload: str) -> None:
+    directory, digest = package["directory"], hashlib.sha256()
+    with open(upload, "rb") as file:
+        while chunk := file.read(2**20):
+            digest.update(chunk)
+    if digest.hexdigest() != package["sha256"]:
+        raise Failure(f"{package['archive']} is damaged; remove its directory on the admin host")
+    partial = f"{directory}.partial"
+    os.makedirs(partial, mode=0o755, exist_ok=True)
+    with tarfile.open(upload) as archive:
+        for member in archive:
+            if member.isfile() and (source := archive.extractfile(member)):
+                with open(f"{partial}/{os.path.basename(member.name)}", "wb") as target:
+                    shutil.copyfileobj(source, target)
+                    target.flush()
+                    os.fchmod(target.fileno(), 0o755)
+                    os.fsync(target.fileno())
+    if package.get("program"):
+        check_version(f"{partial}/{package['program']}", package["version"])
+    os.rename(partial, directory)
+    descriptor = os.open(os.path.dirname(directory), os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def check_version(program: str, version: str) -> None:
+    """Fail unless the program runs here and has the version on which the skew checks relied."""
+    environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"}  # etcd 3.4 does not run there without it
+    done = subprocess.run(
+        [program, "--version"], capture_output=True, errors="replace", check=False, env=environment
+    )
+    if not re.search(rf"(?<![0-9.]){re.escape(version)}(?![0-9])", done.stdout):
+        output = (done.stdout or done.stderr).strip().partition("\n")[0]
+        raise Failure(
+            f"the inventory asks for {os.path.basename(program)} {version}, but it prints: {output}"
+        )
+
+
+def references(root: str) -> str:
+    """Return text that names every directory in use. Old containerd shims find runc through their PATH."""
+    files = [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/systemd/system/*.service")]
+    files += [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/containerd/config.toml")]
+    found = []
+    for link in (*glob.glob("/proc/[0-9]*/exe"), *glob.glob("/opt/cni/bin/*")):
+        with suppress(OSError):  # the process has exited, or it is no link
+            if (target := os.readlink(link)).startswith(root):
+                found.append(target)
+                files.append(f"{os.path.dirname(link)}/environ")
+    for path in files:
+        with suppress(OSError), open(path, errors="replace") as file:
+            found.append(file.read())
+    return "\n".join(found)
+
+
+def prune(directory: str) -> None:
+    """Remove the other versions of a package that nothing uses."""
+    others = set(glob.glob(f"{directory.rsplit('-', 2)[0]}-[0-9]*-*")) - {directory}
+    used = references(os.path.dirname(directory)) if others else ""
+    for other in others:
+        if other not in used:
+            safe_remove.remove_tree(other)
+
+
+def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
+    """Report the missing packages, and install those that were uploaded."""
+    missing = {one["directory"]: one for one in params["packages"] if not os.path.isdir(one["directory"])}
+    if params["service"] and missing and not check:
+        belongings.note_service(params["service"])
+    for directory, package in missing.items():
+        if directory in params["uploads"] and not check:
+            install(package, params["uploads"][directory])
+            prune(directory)
+    lines = "".join(f"package {os.path.basename(one).rpartition('-')[0]}: installed\n" for one in missing)
+    return {
+        "changed": bool(missing),
+        "installed": list(missing),
+        "diff": {"prepared": lines} if lines else {},
+    }

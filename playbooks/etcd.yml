@@ -1,0 +1,25 @@
+---
+# One step of an etcd upgrade on one member. kubeforge/rollout/etcd.py sets the variables.
+
+- name: Upgrade etcd
+  hosts: etcd
+  gather_facts: false
+  tasks:
+    - name: Inspect the machine
+      kubeforge.machine.facts:
+
+    # An interrupted step is continued and not reverted: the cluster may already have left the older version.
+    - name: Member of etcd
+      ansible.builtin.import_role: {name: etcd, rolespec_validate: false}
+
+    - name: Wait for the member
+      kubeforge.machine.rollout: {operation: finish}
+
+    - name: Make the step final
+      kubeforge.machine.rollout: {operation: begin}
+
+    - name: Wait until the cluster has switched to the new version
+      kubeforge.machine.etcd_version:
+        version: "{{ etcd_release.version }}"
+        entries: "{{ kubeforge_etcd_entries | default(0) }}"
+      when: kubeforge_etcd_last

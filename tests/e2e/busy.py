@@ -1,0 +1,57 @@
+"""An HA cluster with workloads, for tests that replace its programs while it is in use."""
+
+import yaml
+
+from tests.e2e.cluster import Cluster, container, copy_of, service, web_deployment, workload
+from tests.e2e.test_upgrade import NAMESPACE, TAKES_ALL, database, used_during
+
+
+def inventory(name, network):
+    """A load balancer, three control-plane machines and one worker."""
+    found = copy_of("local.yml", name=name, network=network)
+    del found["all"]["children"]["workers"]["hosts"]["w2"]
+    for unused in ("gateway", "metal_load_balancer"):
+        del found["all"]["vars"]["kubeforge"][unused]
+    return found
+
+
+def start_workloads(cluster: Cluster):
+    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
+    # Go escapes these characters in JSON, and upstream compares ControllerRevisions byte by byte.
+    agent = {"containers": [container("sh", "-c", "true </dev/null && exec sleep infinity")], **TAKES_ALL}
+    cluster.apply(
+        namespace,
+        web_deployment("web", 2),
+        service("web", type="NodePort"),
+        workload("DaemonSet", "agent", agent),
+        *database(),
+        namespace=NAMESPACE,
+    )
+    for name in ("deployment/web", "statefulset/db", "daemonset/agent"):
+        cluster.kubectl("-n", NAMESPACE, "rollout", "status", name, "--timeout=180s", seconds=190)
+
+
+def configure(cluster: Cluster, **settings):
+    found = yaml.safe_load(cluster.inventory.read_text())
+    found["all"]["vars"]["kubeforge"] |= settings
+    cluster.inventory.write_text(yaml.safe_dump(found, sort_keys=False))
+
+
+def unnoticed(cluster: Cluster, *command):
+    """Runs a command under load. No write may be lost, no request fail and no container restart."""
+    # Keys from an earlier run would hide a lost write.
+    old = [
+        one for one in cluster.kubectl("-n", NAMESPACE, "get", "cm", "-o=name").split() if "/writer-" in one
+    ]
+    if old:
+        cluster.kubectl("-n", NAMESPACE, "delete", "--wait=false", *old)
+    print(used_during(cluster, *command, writes=16, questions=10))
+
+
+def assert_pods_start_and_stop(cluster: Cluster):
+    """Replaces the pods of a Deployment, which takes the controllers, the scheduler and the kubelet."""
+    old = cluster.kubectl("-n", NAMESPACE, "get", "pods", "-l", "app=web", "-o", "name").split()
+    cluster.kubectl("-n", NAMESPACE, "rollout", "restart", "deployment/web")
+    cluster.kubectl("-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=120s", seconds=130)
+    cluster.wait(*old, condition="delete", namespace=NAMESPACE, seconds=120)
+    assert "web-" in cluster.kubectl("-n", NAMESPACE, "exec", "db-0", "--", "wget", "-qO-", "http://web")

@@ -1,0 +1,79 @@
+"""A running cluster moves from the distribution's etcd and containerd to the release archives."""
+
+import json
+
+import pytest
+
+from kubeforge.config import software
+from tests import releases
+from tests.e2e import busy, machines
+from tests.e2e.cluster import Cluster
+
+VERSIONS = software.Versions()
+
+
+@pytest.fixture(scope="module")
+def archives():
+    with releases.settings() as settings:
+        yield settings
+
+
+class TestRunningCluster:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def running(cls, tmp_path_factory):
+        inventory = busy.inventory("e2e-software", "10.71.0.0/24")
+        made = Cluster(tmp_path_factory.mktemp("software"), "e2e-software", inventory)
+        try:
+            made.up()
+            busy.start_workloads(made)
+            yield made
+        finally:
+            made.down()
+
+    def test_a_wrong_checksum_stops_the_run_before_any_change(self, running, archives):
+        wrong = {f"etcd-{software.etcd_versions()[3, 5]}-{releases.ARCH}": "0" * 64}
+        busy.configure(running, software=archives | {"checksums": archives.get("checksums", {}) | wrong})
+        assert "has the checksum" in running.kubeforge("up", seconds=600, expect=6).stderr
+        running.on("cp1", "test ! -e /opt/kubeforge/software")
+
+    def test_nobody_notices_the_move(self, running, archives):
+        # etcd 3.4 logs this request in a form that makes 3.6 panic.
+        probe = "import urllib.request as u; u.urlopen('http://127.0.0.1:2381/health')"
+        running.on("cp1", f'python3 -c "{probe}"')
+        busy.configure(running, software=archives)
+        assert f"then {VERSIONS.etcd}" in running.kubeforge("plan", seconds=300, expect=2).stdout
+        busy.unnoticed(running, "up")
+        members = json.loads(running.etcdctl("cp1", "endpoint status --cluster -w json"))
+        assert [one["Status"]["version"] for one in members] == [VERSIONS.etcd] * 3
+        assert VERSIONS.containerd in running.on("w1", "ctr version").partition("Server")[2]
+        busy.assert_pods_start_and_stop(running)
+        assert "Nothing to do" in running.kubeforge("plan", seconds=300).stdout
+        assert "etcd 3.4" not in running.kubeforge("status").stdout
+
+    def test_the_backup_of_the_old_etcd_restores_into_the_new_one(self, running):
+        (backup,) = (running.state / "backups").glob("before-etcd-*")
+        running.kubectl("create", "configmap", "later")
+        running.kubeforge("restore", str(backup), "--yes", seconds=600)
+        assert "NotFound" in running.try_kubectl("get", "configmap", "later").stderr
+
+    def test_going_back_to_the_distribution_is_refused(self, running):
+        busy.configure(running, software={})
+        assert "may not read its data" in running.kubeforge("up", expect=4).stderr
+
+
+def test_a_machine_without_the_packages_gets_the_archives_and_loses_them_again(tmp_path, archives):
+    with machines.servers(tmp_path, "e2e-archives", "10.72.0.0/24", {"cp1": "10.72.0.11"}) as servers:
+        packages = "etcd-server etcd-client containerd runc containernetworking-plugins"
+        servers.shell("cp1", f"dpkg --purge {packages} || true; userdel etcd || true; ! command -v etcd")
+        inventory = {
+            "vars": {"kubeforge": {"name": "fresh", "software": archives, "cgroup_driver": "cgroupfs"}},
+            "children": {"control_plane": {"hosts": {"cp1": {"ansible_host": "10.72.0.11"}}}},
+        }
+        made = Cluster(tmp_path, "fresh", servers.reach({"all": inventory}))
+        assert "a pod reaches a pod by name" in made.up()
+        made.kubeforge("backup", str(tmp_path / "backup.tar"), seconds=120)
+        made.kubeforge("restore", str(tmp_path / "backup.tar"), "--yes", seconds=300)
+        made.down()
+        left = "find /opt/kubeforge /usr/local/bin/* /etc/systemd/system/containerd*; pgrep 'containerd|etcd'"
+        assert servers.shell("cp1", f"set +e; {left}", expect=None) == ""

@@ -1,0 +1,57 @@
+"""Real third-party programs for tests.
+
+`RELEASE_BUILDS` names a directory with your own builds of etcd, containerd, runc and the CNI plugins, named
+and laid out like the release files. Without it, tests download the pinned releases.
+`UPSTREAM_BIN` names a directory with upstream's Kubernetes binaries, kubeadm and coredns.
+"""
+
+import contextlib
+import functools
+import http.server
+import os
+import platform
+import subprocess
+import threading
+from pathlib import Path
+
+from kubeforge.bundle import cache
+from kubeforge.config import software
+
+UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[1] / ".cache/upstream/bin")
+ARCH = software.ARCHITECTURES[platform.machine()]
+
+
+def upstream_version():
+    assert (UPSTREAM / "kubelet").exists(), f"{UPSTREAM} lacks upstream's binaries; run: make test-upstream"
+    return subprocess.check_output([UPSTREAM / "kubelet", "--version"], text=True).split()[-1].lstrip("v")
+
+
+class _Quiet(http.server.SimpleHTTPRequestHandler):
+    def log_message(self, *arguments):
+        pass
+
+
+@contextlib.contextmanager
+def served(directory):
+    """Serves a directory on loopback and yields its URL."""
+    handler = functools.partial(_Quiet, directory=directory)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+@contextlib.contextmanager
+def settings():
+    """Yields the `software` setting."""
+    if not (builds := os.environ.get("RELEASE_BUILDS")):
+        yield {"source": "upstream"}
+        return
+    runc = subprocess.check_output([Path(builds, f"runc.{ARCH}"), "--version"], text=True).split()[2]
+    releases = [software.Release(name, version, ARCH) for name, version in (*software.PINNED, ("runc", runc))]
+    files = {one.key: Path(builds, one.url.rpartition("/")[2]) for one in releases}
+    checksums = {key: cache.file_digest(file) for key, file in files.items() if file.exists()}
+    with served(builds) as url:
+        yield {"source": "upstream", "mirror": url, "checksums": checksums, "versions": {"runc": runc}}
