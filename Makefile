@@ -166,11 +166,13 @@ test-e2e: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi  ## the clu
 test-conformance: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## Kubernetes' conformance tests; KUBECONFIG=... selects an existing cluster
 	CONFORMANCE_KUBECONFIG=$(KUBECONFIG) PATH=$(CURDIR)/$(BIN):$(PATH) bash scripts/conformance.sh
 
-.cache/upstream-e2e/bin/kubelet: | $(STAMP)
-	bash scripts/upstream-e2e.sh components
+UPSTREAM_BIN ?= .cache/upstream/bin
+.cache/upstream/bin/kubelet:
+	@command -v micromamba >/dev/null || { echo "install micromamba, or set UPSTREAM_BIN to a directory with upstream's binaries"; exit 1; }
+	micromamba create -q -y -p $(CURDIR)/.cache/upstream -c conda-forge kubernetes-server=1.34.3 kubernetes-node=1.34.3 coredns
 
-test-upstream: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/upstream-e2e/bin/kubelet  ## upstream's own components on our API server and data
-	$(BIN)/pytest -q tests/upstream
+test-upstream: $(STAMP) $(APT_STAMP) $(CLIENTS) $(UPSTREAM_BIN)/kubelet  ## upstream's binaries next to ours, and the adoption of kubeadm clusters
+	$(BIN)/pytest -q -rP tests/upstream
 
 test-emulated: $(STAMP) $(APT_STAMP)  ## IPVS, IPsec, SELinux, NFS and iSCSI in VMs; needs qemu and a Debian kernel in /boot
 	$(BIN)/pytest -q -rs tests/emulated

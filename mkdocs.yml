@@ -13,11 +13,14 @@ nav:
   - Getting started:
       - tutorial.md
       - install.md
+      - adopt.md
       - coming-from.md
       - cloud.md
   - Operations:
       - operate.md
       - upgrade.md
+      - software.md
+      - upstream.md
       - backup.md
       - security.md
       - watch.md

@@ -78,7 +78,9 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
         api = FromApi(problem=f"is unavailable: {addons.reason(error)}")
     except api_errors.StatusError as error:
         api = FromApi(problem=f"returns an error: {error.message}")
-    differences = changes.differences(inventory, members.read(state), (node.name for node in api.nodes))
+    differences = list(changes.differences(inventory, members.read(state), (node.name for node in api.nodes)))
+    if state.adoption.exists():
+        differences.append("The adoption is open: run `kubeforge adopt` with --finish or --undo.")
     versions = {name: one.versions for name, one in found.items()}
     return Status(
         inventory=reached,

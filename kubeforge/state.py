@@ -17,6 +17,7 @@ from pathlib import Path
 from control_plane import atomic_write
 from kubeforge import errors
 
+ADOPTED = "adopted"
 PRIVATE_DIR = 0o700
 PRIVATE_FILE = 0o600
 BOOTSTRAP_KUBECONFIG = "bootstrap-kubelet.conf"
@@ -79,6 +80,25 @@ class ClusterState:
     def members(self) -> Path:
         """The machines that are in the cluster; see `kubeforge.membership.members`."""
         return self.root / "members.json"
+
+    @property
+    def adoption(self) -> Path:
+        """Exists from `kubeforge adopt` until its `--finish` or `--undo`."""
+        return self.root / "adoption.json"
+
+    def adopted_files(self) -> list[str]:
+        """Return the API server's configuration files from an adoption, relative to `pki`."""
+        return sorted(
+            str(one.relative_to(self.pki)) for one in (self.pki / ADOPTED).rglob("*") if one.is_file()
+        )
+
+    def refuse_open_adoption(self) -> None:
+        """Stop a command that would change what `kubeforge adopt --undo` relies on."""
+        if self.adoption.exists():
+            raise errors.StateError(
+                "the adoption of this cluster is not finished",
+                hint="run kubeforge adopt --finish to keep KubeForge, or kubeforge adopt --undo to go back",
+            )
 
     @property
     def pools(self) -> Path:

@@ -115,6 +115,7 @@
           - /etc/containerd/certs.d/*/hosts.toml
           - /etc/containerd/certs.d/*/ca.crt
           - /etc/systemd/system/containerd.service
+          - /etc/systemd/system/*.service.d/*.conf
           - /usr/local/bin/ctr
           - /usr/local/bin/etcd[cu]tl
         users: [kube-apiserver, kube-scheduler, kube-controller-manager, cluster-dns, metrics-server, cloud-controller-manager, gateway]

@@ -81,6 +81,10 @@
           there is no socket {{ kubeforge_cri_endpoint }}: install and start the runtime on this machine,
           or take `container_runtime.endpoint` out to get containerd
       when: kubeforge_cri_endpoint is defined
+    - name: Import the images into an external containerd
+      kubeforge.machine.images:
+        images: "{{ containerd_images }}"
+      when: kubeforge_imports_images | default(false)
     - name: Pod network
       ansible.builtin.import_role: {name: kube_network, rolespec_validate: false}
       when: kubeforge_has_kube_network

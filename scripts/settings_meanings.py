@@ -164,6 +164,7 @@ SECTIONS = (
                 "for the pod networks."
             ),
             "kube_proxy": "Set it to `false` if your CNI plugin or another program replaces kube-proxy.",
+            "proxy_config": "Further fields of the KubeProxyConfiguration, such as `nodePortAddresses`.",
             "proxy_mode": (
                 "The [kube-proxy mode](services.md#kube-proxy-modes). You can change it on a running cluster."
             ),

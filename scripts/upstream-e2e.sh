@@ -3,7 +3,6 @@
 # has is Kubernetes 1.20's, in Debian 12. tests/conformance/README.md says what it finds.
 #
 #   upstream-e2e.sh build                 e2e.test and the tests' programs (2 cores: half an hour, 5 GB in .cache)
-#   upstream-e2e.sh components            upstream's API server, controller manager, scheduler and kubelet, for tests/upstream
 #   upstream-e2e.sh images INVENTORY      makes the images that the tests name and puts them on the cluster's nodes
 #   upstream-e2e.sh run FOCUS [OPTION]... runs the conformance tests that match, against KUBECONFIG; E2E_NODES at once
 #                                         (6); with 1 also those that need the cluster for themselves
@@ -52,19 +51,6 @@ build() {
   nice go build -ldflags "$flags" -o "$bin/" ./cmd/kubectl ./test/images/agnhost ./vendor/k8s.io/sample-apiserver \
     ./vendor/github.com/onsi/ginkgo/ginkgo
   nice go build -o "$bin/nnp" ./test/images/nonewprivs
-}
-
-components() {
-  prepare
-  # The API server's OpenAPI definitions, which upstream generates in its build too.
-  local packages
-  packages=$(grep -rl --include='*.go' '^// +k8s:openapi-gen=' pkg staging/src/k8s.io | xargs -n 1 dirname | sort -u |
-    grep -vE 'code-generator|sample-apiserver|/testdata' | sed -E 's#^staging/src/#k8s.io/kubernetes/vendor/#; s#^pkg/#k8s.io/kubernetes/pkg/#' |
-    paste -sd ,)
-  go run ./vendor/k8s.io/kube-openapi/cmd/openapi-gen --go-header-file hack/boilerplate/boilerplate.generatego.txt \
-    -O zz_generated.openapi --output-base "$cache/gopath/src" -p k8s.io/kubernetes/pkg/generated/openapi \
-    --report-filename /dev/null -i "$packages"
-  nice go build -ldflags "$flags" -o "$bin/" ./cmd/kube{-apiserver,-controller-manager,-scheduler,let}
 }
 
 images() {

@@ -63,6 +63,7 @@ all:
       #     announce: [load_balancers]  # add pods to announce the pod networks
 
       # kube_proxy: true            # false if your CNI plugin replaces kube-proxy
+      # proxy_config: {}            # further fields of the KubeProxyConfiguration
       # proxy_mode: nftables        # or iptables, ipvs
 
       # Addresses for LoadBalancer Services: unused ones in the machines' subnet, announced by keepalived.

@@ -49,9 +49,8 @@ def settings():
     if not (builds := os.environ.get("RELEASE_BUILDS")):
         yield {"source": "upstream"}
         return
-    runc = subprocess.check_output([Path(builds, f"runc.{ARCH}"), "--version"], text=True).split()[2]
-    releases = [software.Release(name, version, ARCH) for name, version in (*software.PINNED, ("runc", runc))]
+    releases = [software.Release(name, version, ARCH) for name, version in software.PINNED]
     files = {one.key: Path(builds, one.url.rpartition("/")[2]) for one in releases}
     checksums = {key: cache.file_digest(file) for key, file in files.items() if file.exists()}
     with served(builds) as url:
-        yield {"source": "upstream", "mirror": url, "checksums": checksums, "versions": {"runc": runc}}
+        yield {"source": "upstream", "mirror": url, "checksums": checksums}

@@ -176,6 +176,8 @@ def working(
         held.join(stage.control_plane(inventory, state))
         if fetch:
             held.fetched = stage.update(inventory, state, held.connections(), now())
+        if what.split()[0] not in ("adopt", "backup", "state"):
+            state.refuse_open_adoption()
         yield held
 
 

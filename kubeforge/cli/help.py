@@ -12,6 +12,7 @@ SECTIONS = {
         "doctor": "Run the preflight checks on all machines.",
         "plan": "Show what `up` would change.",
         "up": "Create, update or upgrade the cluster.",
+        "adopt": "Take over a kubeadm or kubespray cluster.",
         "remove": "Drain machines and remove them from the cluster.",
         "rollback": "Return to the previous KubeForge release.",
         "watch": "Reconcile the cluster continuously.",

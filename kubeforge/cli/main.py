@@ -18,6 +18,7 @@ from kubeforge.cli import dev, help, inventories, outcome
 VERBS = (
     "up",
     "plan",
+    "adopt",
     "status",
     "dashboard",
     "backup",

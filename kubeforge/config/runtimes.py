@@ -16,6 +16,8 @@ PACKAGED = {"crun": ("crun", "/usr/bin/crun")}
 _NAME = re.compile(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$")
 _SHIM = re.compile(r"^containerd-shim-([a-z0-9]+)-(v[0-9]+)$")
 _DEFAULT = "runc"
+CONTAINERD = "unix:///run/containerd/containerd.sock"
+"""An external runtime at this endpoint still gets the test image."""
 Problems = Iterator[tuple[tuple[str, ...], str]]
 
 
@@ -116,7 +118,7 @@ def endpoint_problems(settings: ContainerRuntimeSettings, *, images: bool, conta
                 "the two settings"
             ),
         )
-    if not images:
+    if not images and settings.endpoint != CONTAINERD:
         yield (
             ("endpoint",),
             ("an external runtime gets no images from KubeForge; set images.test to an image with a shell"),

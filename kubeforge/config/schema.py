@@ -7,7 +7,7 @@ Plain typed values with their defaults; what must hold between several of them i
 from __future__ import annotations
 
 import datetime
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -151,6 +151,7 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
     gateway: gateway.GatewaySettings = gateway.GatewaySettings()
     kube_proxy: bool = True
     proxy_mode: Literal["nftables", "iptables", "ipvs"] = "nftables"
+    proxy_config: dict[str, Any] = {}
     metrics_server: bool = True
     hardening: Literal["", "none", "standard", "baseline", "restricted"] = ""
     encryption_at_rest: Literal["", "none", "aescbc", "secretbox"] = ""

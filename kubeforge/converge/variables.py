@@ -156,6 +156,8 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_network_encryption": settings.network.encryption,
         "kubeforge_cgroup_driver": driver,
         "kubeforge_proxy_mode": settings.proxy_mode,
+        "kubeforge_proxy_config": settings.proxy_config,
+        "kubeforge_adopted_files": [f"pki/{name}" for name in state.adopted_files()],
         **network_plugins.variables(settings),
         "kubeforge_metrics_server": settings.metrics_server,
         **gateway_variables(inventory, state),
@@ -210,6 +212,8 @@ def _runtimes(settings: schema.ClusterSettings) -> dict[str, Any]:
         found["kubeforge_runtime_packages"] = runtimes.packages(settings.runtimes)
     if settings.container_runtime.endpoint:
         found["kubeforge_cri_endpoint"] = settings.container_runtime.endpoint
+        if not settings.images.test:
+            found["kubeforge_imports_images"] = True
     return found
 
 

@@ -32,7 +32,9 @@ class Key(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        return int(self.name.removeprefix("key"))
+        """Its place in the order of rotations. An adopted cluster's key may have any name."""
+        digits = self.name.removeprefix("key")
+        return int(digits) if digits.isdecimal() else 0
 
 
 def make_key(name: str = _FIRST) -> Key:

@@ -238,6 +238,10 @@ class _Run:
         shared = want.shared
         if machine in self.inventory.control_plane and self.state.encryption.name in self.shared:
             shared = (*shared, self.state.encryption.name)
+        if machine in self.inventory.control_plane:
+            adopted = {name: (self.state.pki / name).read_bytes() for name in self.state.adopted_files()}
+            self.shared |= adopted
+            shared = (*shared, *adopted)
         for name in shared:
             path = tree / "pki" / name
             keep.add(path)

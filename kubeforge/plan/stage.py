@@ -47,6 +47,7 @@ def run(
 
     Raises: errors.KubeforgeError when it cannot be found out.
     """
+    state.refuse_open_adoption()
     listed = sources.read(inventory)
     images.paths(inventory)
     found: dict[str, list[model.Item]] = {machine.name: [] for machine in inventory.machines}

@@ -24,6 +24,11 @@ def problem(fact: facts.Facts, own: identity.Own) -> str:
             f"{cluster.created[:10]}; to manage that cluster, use its inventory, and its state is "
             f"fetched from its control plane; {_REMEDY}"
         )
+    if fact.authorities and any(other.what == "kubeadm" for other in fact.foreign):
+        return (
+            "it belongs to a kubeadm cluster; take that cluster over with kubeforge adopt, or remove the "
+            "machine from it (kubeadm reset)"
+        )
     if fact.authorities:
         return (
             "it belongs to a cluster whose keys are not in this state directory; to manage that "

@@ -21,6 +21,7 @@ from kubeforge import errors, sealing
 from kubeforge import state as states
 
 _SHARED = (
+    "adoption.json",
     "cluster.json",
     "members.json",
     "pools.json",

@@ -1,4 +1,4 @@
-"""Upstream's own components against our API server. `scripts/upstream-e2e.sh components` builds them.
+"""Upstream's own components against our API server. `tests/releases.py` says where they are.
 
 One node of upstream's kubelet on a real containerd, upstream's scheduler and controller manager.
 """
@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives import serialization
 
+from tests import releases
 from tests.component.conftest import etcd, etcd_server, pki  # noqa: F401  (fixtures)
 from tests.component.kubelet.node_machine import Containerd
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.ports import free_port
 from tests.waiting import eventually
 
-PROGRAMS = Path(__file__).parents[2] / ".cache" / "upstream-e2e" / "bin"
 NODE = "upstream"
 #: Upstream's components take no address of loopback for their own.
 ADDRESS = "10.199.9.1"
@@ -30,9 +30,8 @@ _LINK = "kfupstream0"
 
 @pytest.fixture(scope="session")
 def programs() -> Path:
-    if not (PROGRAMS / "kubelet").exists():
-        pytest.fail("upstream's components are not built: scripts/upstream-e2e.sh components", pytrace=False)
-    return PROGRAMS
+    releases.upstream_version()  # fails with a hint if they are missing
+    return releases.UPSTREAM
 
 
 @pytest.fixture(scope="session")
@@ -88,20 +87,17 @@ def _commands(server: Any, folder: Path, containerd: Containerd) -> dict[str, li
     def component(name: str) -> tuple[str, list[str]]:
         kubeconfig = server.kubeconfig(f"system:{name}")
         flags = [f"--{kind}-kubeconfig={kubeconfig}" for kind in ("authentication", "authorization")]
-        flags += ["--port=0", "--bind-address=127.0.0.1", f"--secure-port={free_port()}"]
+        flags += ["--bind-address=127.0.0.1", f"--secure-port={free_port()}"]
         return kubeconfig, flags
 
     manager, manager_flags = component("kube-controller-manager")
     scheduler, scheduler_flags = component("kube-scheduler")
-    # Its preemption asks for policy/v1beta1, which Kubernetes 1.25 took away.
-    profile = {"schedulerName": "default-scheduler", "plugins": {"postFilter": {"disabled": [{"name": "*"}]}}}
     _write(
         folder / "scheduler.json",
         {
-            "apiVersion": "kubescheduler.config.k8s.io/v1beta1",
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
             "kind": "KubeSchedulerConfiguration",
             "clientConnection": {"kubeconfig": str(scheduler)},
-            "profiles": [profile],
         },
     )
     certificate, private = authority.issue("kubelet", usage="server", addresses=(ADDRESS,))
@@ -139,7 +135,6 @@ def _commands(server: Any, folder: Path, containerd: Containerd) -> dict[str, li
         "kubelet": [
             f"--config={folder / 'kubelet.json'}",
             f"--kubeconfig={server.kubeconfig(f'system:node:{NODE}', 'system:nodes')}",
-            "--container-runtime=remote",
             f"--container-runtime-endpoint=unix://{containerd.socket}",
             f"--root-dir={folder / 'kubelet'}",
             f"--cert-dir={folder / 'pki'}",

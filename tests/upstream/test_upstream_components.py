@@ -55,9 +55,7 @@ def test_accounts_quotas_jobs_and_namespaces_have_their_controllers(cluster: Any
     job = ("create", "job", "once", f"--image={images.BUSYBOX}", "--", "true")
     eventually(lambda: "default" in cluster.kubectl("-n", "many", "get", "serviceaccounts"), "the account")
     cluster.kubectl("-n", "many", *job)
-    # Its status is refused, as by upstream's 1.37: this controller does not know SuccessCriteriaMet.
-    done = ("get", "events", "--field-selector=involvedObject.kind=Job,reason=Completed", "-o", "name")
-    eventually(lambda: cluster.kubectl("-n", "many", *done), "the end of the job")
+    cluster.kubectl("-n", "many", "wait", "--for=condition=Complete", "job/once", "--timeout=60s")
     # The API server has counted the pod; that it is over, only the controller sees.
     used = ("get", "quota", "q", "-o", "jsonpath={.status.used.pods}")
     eventually(lambda: cluster.kubectl("-n", "many", *used) == "0", "the quota is free again")

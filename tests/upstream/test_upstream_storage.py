@@ -88,12 +88,10 @@ def servers(launch: Any, etcd: Etcd, programs: Path, address: str) -> Iterator[t
         "etcd_certfile": etcd.pki.certfile,
         "etcd_keyfile": etcd.pki.keyfile,
     }
-    # Their objects are stored as versions that 1.20 does not know yet.
-    without = {"enable_priority_and_fairness": "false", "endpoint_reconciler_type": "none"}
-    ours = launch(**store, **without)
+    ours = launch(**store)
     port = free_port()
     own = {f"--secure-port={ours.port}": f"--secure-port={port}"}
-    arguments = [own.get(one, one) for one in ours.flags if not one.startswith("--bind-address")]
+    arguments = [own.get(one, one) for one in ours.flags if not one.startswith("--workers")]
     arguments.append(f"--advertise-address={address}")
     with (launch.folder / f"apiserver-{port}.log").open("wb") as log:
         process = subprocess.Popen([programs / "kube-apiserver", *arguments], stdout=log, stderr=log)

@@ -14,3 +14,4 @@ kube_apiserver_shared_host: false
 kube_apiserver_hardened: false
 kube_apiserver_program: /opt/kubeforge/venv/bin/kube-apiserver
 kube_apiserver_upstream: {}
+kube_apiserver_extra_files: []

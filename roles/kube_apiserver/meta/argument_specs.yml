@@ -3,6 +3,11 @@ argument_specs:
   main:
     short_description: The Kubernetes API server
     options:
+      kube_apiserver_extra_files:
+        description: Further files below kube_apiserver_files that only the API server may read.
+        type: list
+        elements: str
+        default: []
       kube_apiserver_upstream:
         description: Upstream's binary to run instead of ours, as its installed `program` and the `omitted_flags` that it lacks.
         type: dict

@@ -19,7 +19,7 @@ __kube_apiserver_audit:
 __kube_apiserver_flags:
   advertise-address: "{{ kube_apiserver_advertise_address }}"
   allow-privileged: true
-  authorization-mode: Node,RBAC
+  authorization-mode: "{{ none if 'authorization-config' in kube_apiserver_extra_flags else 'Node,RBAC' }}"
   bind-address: "{{ kube_apiserver_bind_address }}"
   client-ca-file: "{{ __kube_apiserver_pki }}/ca.crt"
   datastore: "{{ kube_apiserver_datastore or none }}"
@@ -78,5 +78,6 @@ __kube_apiserver_public: >-
      + (['pki/apiserver-etcd-client.crt', 'pki/etcd/ca.crt'] if kube_apiserver_etcd_servers else []) }}
 __kube_apiserver_secret: >-
   {{ ['pki/apiserver.key', 'pki/apiserver-kubelet-client.key', 'pki/front-proxy-client.key', 'pki/sa.key']
+     + kube_apiserver_extra_files
      + (['pki/apiserver-etcd-client.key'] if kube_apiserver_etcd_servers else [])
      + (['pki/encryption.yaml'] if kube_apiserver_encryption_at_rest else []) }}

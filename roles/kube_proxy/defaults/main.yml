@@ -10,3 +10,4 @@ kube_proxy_extra_flags: {}
 kube_proxy_program: /opt/kubeforge/venv/bin/kube-proxy
 kube_proxy_address: 0.0.0.0
 kube_proxy_upstream: {}
+kube_proxy_config: {}

@@ -3,6 +3,10 @@ argument_specs:
   main:
     short_description: kube-proxy, which implements Services
     options:
+      kube_proxy_config:
+        description: Further fields of the KubeProxyConfiguration.
+        type: dict
+        default: {}
       kube_proxy_upstream:
         description: Upstream's binary to run instead of ours, as its installed `program` and the `omitted_flags` that it lacks.
         type: dict

@@ -28,7 +28,9 @@ def etcdctl(*arguments: str, endpoints: Sequence[str] = ("https://127.0.0.1:2379
 
 def offline(*arguments: str) -> str:
     """Run a command that works on files. etcd 3.5 moved these to etcdutl, and 3.6 has them only there."""
-    program = f"{os.path.dirname((command.of('etcd').words or ['/usr/bin/etcd'])[0])}/etcdutl"
+    # During an adoption, etcd may have no unit yet.
+    etcd = (command.of("etcd").words or ["/usr/local/bin/etcd"])[0]
+    program = f"{os.path.dirname(etcd)}/etcdutl"
     return _run([program], arguments) if os.path.exists(program) else etcdctl(*arguments)
 
 

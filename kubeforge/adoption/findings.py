@@ -1,0 +1,30 @@
+"""Collects what an assessment finds, with one line for all machines that share a finding."""
+
+from __future__ import annotations
+
+_NAMES_SHOWN = 5
+
+
+class Lines:
+    """Sentences, each with the machines that it is about."""
+
+    def __init__(self) -> None:
+        self._machines: dict[str, dict[str, None]] = {}
+
+    def add(self, text: str, machine: str = "") -> None:
+        self._machines.setdefault(text, {}).update({machine: None} if machine else {})
+
+    def render(self) -> list[str]:
+        lines = []
+        for text, names in self._machines.items():
+            more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+            lines.append(f"{', '.join(list(names)[:_NAMES_SHOWN])}{more}: {text}" if names else text)
+        return lines
+
+
+class Findings:
+    """`blockers` make an adoption unsafe. `notes` name what changes or has no counterpart."""
+
+    def __init__(self) -> None:
+        self.blockers = Lines()
+        self.notes = Lines()

@@ -1,0 +1,161 @@
+"""Hands a machine's components over from kubeadm's static pods and units to ours, and back."""
+
+from __future__ import annotations
+
+import fcntl
+import glob
+import os
+import pwd
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    adoption_files,
+    atomic_write,
+    command,
+    etcdctl,
+    health,
+    releases,
+    safe_remove,
+    systemd,
+    undo,
+)
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+
+DATA = "/var/lib/etcd"
+_MASK = b"# Written by KubeForge to disable the previous installer's drop-in of this name.\n"
+_USERS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+
+
+def _until(problem: Callable[[], str]) -> None:
+    deadline = time.monotonic() + health.DEADLINE
+    while found := problem():
+        if time.monotonic() > deadline:
+            raise Failure(f"{found} after {health.DEADLINE:.0f} s")
+        time.sleep(health.POLL)
+
+
+def _systemctl(*arguments: str) -> None:
+    if complaint := systemd.systemctl(*arguments):
+        raise Failure(complaint)
+
+
+def _listens(name: str) -> bool:
+    """Return whether a process of this name has a TCP port. An etcd on other ports is not the cluster's."""
+    words = ["ss", "-Hltnp", *(["sport = :2380"] if name == "etcd" else [])]
+    return f'(("{name[:15]}",' in subprocess.check_output(words, text=True)
+
+
+def _other_members(params: dict[str, Any]) -> str:
+    """Return why stopping this member would risk the quorum, or ""."""
+    if not _listens("etcd"):
+        return ""
+    for member in params["members"]:
+        try:
+            etcdctl.etcdctl("get", "health", "--command-timeout=3s", endpoints=[member])
+        except Failure:
+            return f"etcd was not stopped, because the member {member} is unhealthy"
+    return ""
+
+
+def _data_in_use() -> str:
+    with open(f"{DATA}/member/snap/db", "rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return "the previous etcd still has its data open"
+    return ""
+
+
+def _give_data(uid: int, gid: int) -> None:
+    for directory, _, names in os.walk(os.path.realpath(DATA)):
+        for path in (directory, *(os.path.join(directory, name) for name in names)):
+            os.lchown(path, uid, gid)
+
+
+def _mask_drop_ins(name: str) -> None:
+    """Disable the drop-ins that would override our command, such as 10-kubeadm.conf."""
+    for root in ("/lib", "/usr/lib", "/usr/local/lib", "/etc"):
+        for path in glob.glob(f"{root}/systemd/system/{name}.service.d/*.conf"):
+            if b"ExecStart=" in (undo.content_of(path) or b""):
+                os.makedirs(f"{command.UNITS}/{name}.service.d", exist_ok=True)
+                atomic_write.write(
+                    f"{command.UNITS}/{name}.service.d/{os.path.basename(path)}", _MASK, mode=0o644
+                )
+
+
+def take(name: str, params: dict[str, Any]) -> None:
+    """Stop the previous component and start our unit, whose files are in place."""
+    health.validate(name)
+    if name == "etcd":
+        _until(lambda: _other_members(params))
+    _mask_drop_ins(name)
+    _systemctl("reenable", name)
+    _systemctl("stop", name)
+    with suppress(FileNotFoundError):
+        os.unlink(adoption_files.manifest(name))
+    _until(lambda: f"the previous {name} still runs" if _listens(name) else "")
+    if name == "etcd":
+        _until(_data_in_use)
+        _give_data(pwd.getpwnam("etcd").pw_uid, pwd.getpwnam("etcd").pw_gid)
+    _systemctl("start", "--no-block", name)
+    health.wait([name], params, health.STABLE)
+
+
+def restore(name: str, params: dict[str, Any]) -> None:
+    """Stop our unit and start the previous component. kube-proxy's pod comes from its DaemonSet."""
+    if name == "etcd":
+        _until(lambda: _other_members(params))
+    if command.of(name).words and command.of(name).words[0].startswith(health.SERVICES):
+        _systemctl("disable", "--now", name)
+        systemd.systemctl("reset-failed", name)
+    if name == "etcd":
+        _give_data(*adoption_files.directories()[DATA][:2])
+    adoption_files.restore(name)
+    _systemctl("daemon-reload")
+    if name != "kube-proxy":
+        if not adoption_files.was_static_pod(name):
+            _systemctl("enable", "--now", name)
+        wait(name, params)
+
+
+def wait(name: str, params: dict[str, Any]) -> None:
+    _until(lambda: health.probe(name, params) if _listens(name) else f"the previous {name} has not started")
+
+
+def remove() -> None:
+    """Uninstall KubeForge from a machine that runs its previous components again. Packages stay."""
+    if not adoption_files.is_saved():
+        return
+    systemd.systemctl("disable", "--now", "kubeforge-firewall")
+    adoption_files.restore_rest()
+    ours = [path for path in releases.files() if path not in releases.UNSIGNED]
+    ours += ["/etc/kubernetes/pki/adopted", "/etc/kubeforge", releases.ROOT, "/var/lib/kube-apiserver"]
+    for path in ours:
+        safe_remove.remove_tree(path)
+    for user in _USERS:
+        subprocess.run(["userdel", user], capture_output=True, check=False)  # only the control plane has them
+    _systemctl("daemon-reload")
+    adoption_files.discard()
+
+
+def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
+    """Do the operation. Check mode does nothing."""
+    if check:
+        return {"changed": True}
+    whole: dict[str, Callable[[], None]] = {
+        "save": adoption_files.save,
+        "remove": remove,
+        "finish": adoption_files.discard,
+    }
+    with undo.locked():
+        if params["operation"] in whole:
+            whole[params["operation"]]()
+        elif not adoption_files.is_saved():
+            raise Failure(f"{adoption_files.ROOT} with the machine's previous files does not exist")
+        for name in params["names"]:
+            {"take": take, "restore": restore, "wait": wait}[params["operation"]](name, params)
+    return {"changed": True}

@@ -1,0 +1,166 @@
+"""Release archives, the order of an etcd upgrade, and switching to upstream's binaries."""
+
+import hashlib
+import platform
+import shutil
+import tarfile
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kubeforge import errors
+from kubeforge.config import software
+from kubeforge.inventory import load
+from kubeforge.inventory import upstream as selection
+from kubeforge.rollout import changes, etcd
+from kubeforge.software import downloads, installed, stage, switching
+from tests import releases
+
+RELEASE = software.Release("etcd", "3.6.14", releases.ARCH)
+FILE = RELEASE.url.rpartition("/")[2]
+
+
+@pytest.fixture
+def inventory(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+    def build(**settings):
+        groups = {
+            "control_plane": {"hosts": {f"cp{n}": {"ansible_host": f"192.0.2.1{n}"} for n in (1, 2, 3)}},
+            "workers": {"hosts": {"w1": {"ansible_host": "192.0.2.21"}}},
+        }
+        content = {"vars": {"kubeforge": {"api": {"vip": "192.0.2.9"}, **settings}}, "children": groups}
+        (tmp_path / "inventory.yml").write_text(yaml.safe_dump({"all": content}))
+        return load.load(tmp_path / "inventory.yml")
+
+    return build
+
+
+def archive(path, names=("etcd", "etcdctl")):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(path, "w:gz", dereference=True) as tar:
+        tar.add(__file__, "release/etcd.md")
+        for name in names:
+            tar.add("/bin/true", f"../release/{name}")
+    return {RELEASE.key: f"SHA512:{hashlib.sha512(path.read_bytes()).hexdigest().upper()}"}
+
+
+def etcd_package(inventory, version="3.6.14", **settings):
+    return stage.package(inventory(software=settings), "etcd", version, platform.machine(), str)
+
+
+@pytest.mark.parametrize("path", [FILE, RELEASE.url.removeprefix("https://")])
+def test_a_mirror_is_asked_once_and_only_executables_are_kept(inventory, tmp_path, path):
+    checksums = archive(tmp_path / "mirror" / path)
+    with releases.served(tmp_path / "mirror") as url:
+        package = etcd_package(inventory, mirror=url, checksums=checksums)
+    assert etcd_package(inventory, mirror=url, checksums=checksums) == package
+    with tarfile.open(package.archive) as tar:
+        assert tar.getnames() == ["etcd", "etcdctl"]
+    assert installed.parse([f"program=etcd {package.directory}/etcd"])["etcd"].version == "3.6.14"
+
+
+def test_each_problem_with_a_download_is_named_and_nothing_is_cached(inventory, tmp_path, monkeypatch):
+    with pytest.raises(errors.BundleError, match=f"{FILE}: No such file"):
+        etcd_package(inventory, mirror="files")
+    checksums = archive(tmp_path / "files" / FILE, ["etcd"])
+    with pytest.raises(errors.BundleError, match="has the checksum"):
+        etcd_package(inventory, mirror="files")
+    with pytest.raises(errors.BundleError, match="has no checksum"):
+        etcd_package(inventory, "3.6.99", mirror="files")
+    with monkeypatch.context() as patch, pytest.raises(errors.BundleError, match="larger than"):
+        patch.setattr(downloads, "LIMIT", 100)
+        etcd_package(inventory, mirror="files", checksums=checksums)
+    assert not list((tmp_path / "cache/kubeforge/downloads").iterdir())
+    with pytest.raises(errors.BundleError, match="executable etcdctl"):
+        etcd_package(inventory, mirror="files", checksums=checksums)
+
+
+def test_a_component_comes_from_the_server_archive_or_from_a_path(inventory, tmp_path):
+    (checksum,) = archive(
+        tmp_path / f"kubernetes-server-linux-{releases.ARCH}.tar.gz", ["kubelet", "kubeadm"]
+    ).values()
+    shutil.copy("/bin/true", tmp_path / "kubelet")
+    by_path = inventory(upstream={"path": "."})
+    pinned = inventory(
+        software={"mirror": ".", "checksums": {f"kubernetes-1.37.0-{releases.ARCH}": checksum}}
+    )
+    first, second = (
+        stage.package(one, "kubelet", "1.37.0", platform.machine(), str) for one in (by_path, pinned)
+    )
+    assert Path(first.archive).read_bytes() == Path(second.archive).read_bytes()
+    (other,) = software.ARCHITECTURES.keys() - {platform.machine()}
+    with pytest.raises(errors.BundleError, match="has no linux/"):
+        stage.package(by_path, "kubelet", "1.37.0", other, str)
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"software": {"versions": {"etcd": "3.6.1"}}}, "set source: upstream"),
+        ({"software": {"source": "upstream", "versions": {"etcd": 3.6}}}, "a full version"),
+        ({"software": {"source": "upstream", "versions": {"etcd": "3.7.0"}}}, "supports etcd"),
+        ({"software": {"checksums": {"etcd": "a" * 64}}}, "write the key like"),
+        ({"software": {"mirror": "https://me:secret@mirror.example"}}, "without credentials"),
+        ({"upstream": {"components": ["kubelet"]}}, "set the Kubernetes version"),
+        ({"upstream": {"components": ["kublet"]}}, "kubelet"),
+        ({"upstream": {"version": "1.33.9"}}, "too old"),
+        ({"upstream": {"machines": {"cp4": ["all"]}}}, "no such machine"),
+        ({"upstream": {"machines": {"w1": ["kube-scheduler"]}}}, "does not run kube-scheduler"),
+    ],
+)
+def test_mistakes_in_the_settings_are_named(inventory, settings, message):
+    with pytest.raises(errors.ConfigError, match=message):
+        inventory(**settings)
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "steps"),
+    [
+        ("3.3.25", "3.3.25", ["3.4 ab", "3.5 ab", "3.6 ab"]),
+        ("3.5.33", "3.4.23", ["3.5 ab", "3.6 ab"]),
+        ("3.5.16", "3.5.16", ["3.5 ab", "3.6 ab"]),
+        ("3.6.14", "3.5.33", ["3.5 b", "3.6 ab"]),
+        ("3.6.1", "3.6.14", []),
+    ],
+)
+def test_etcd_skips_no_minor_version_and_no_member_goes_back(a, b, steps):
+    path = etcd.path({"a": a, "b": b}, "3.6.14")
+    assert [f"{version[:3]} {''.join(names)}" for version, names in path.items()] == steps
+
+
+@pytest.mark.parametrize(
+    ("source", "program", "refused"),
+    [
+        ("distribution", installed.Program("3.4.23"), False),
+        ("distribution", installed.Program("3.6.14", True), True),
+        ("upstream", installed.Program("3.6.20", True), False),
+        ("upstream", installed.Program("3.7.0"), True),
+    ],
+)
+def test_a_downgrade_is_refused(source, program, refused):
+    assert any(installed.downgrade(software.SoftwareSettings(source=source), "etcd", program)) == refused
+
+
+def switch(cluster, running=""):
+    programs = {
+        one.name: dict.fromkeys(selection.components(cluster, one), installed.Program(running))
+        for one in cluster.cluster
+    }
+    return switching.find(cluster, programs, portable_containers=True)
+
+
+def test_only_a_switch_with_losses_or_skew_needs_confirmation(inventory):
+    assert not switch(inventory(upstream={"version": "1.34.3", "components": ["kubelet"]})).risks
+    (risk,) = switch(inventory(upstream={"version": "1.37.0", "machines": {"cp1": ["kube-apiserver"]}})).risks
+    assert "user tokens" in risk
+    everything = inventory(upstream={"version": "1.34.3", "components": ["all"]})
+    assert "API servers 1.34 and 1.37" in switch(everything).risks[0]
+    assert switch(everything, "1.34.3") == switching.Switch()
+
+
+def test_nodes_go_first_to_an_older_version_and_last_to_a_newer_one(inventory):
+    older, ours = inventory(upstream={"version": "1.34.3", "components": ["all"]}), inventory()
+    assert changes.order(older, ["cp1", "w1"], switch(older))[0].machines == ("w1",)
+    assert changes.order(ours, ["cp1", "w1"], switch(ours, "1.34.3"))[0].machines == ("cp1",)

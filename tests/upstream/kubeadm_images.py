@@ -1,0 +1,69 @@
+"""Builds the images that kubeadm expects from the binaries, so that no registry is needed."""
+
+import glob
+import hashlib
+import platform
+import re
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+import msgspec
+
+from kubeforge.bundle import cache, images, oci
+from kubeforge.config import software
+from kubeforge.software import downloads
+from tests import releases
+
+REPOSITORY = "localhost/upstream"
+ETCD = software.Versions().etcd
+_STORE = cache.Cache(cache.default_root())
+
+
+def etcd_binary(archives):
+    settings = msgspec.convert(archives, software.SoftwareSettings)
+    file = downloads.fetch(software.Release("etcd", ETCD, releases.ARCH), settings, Path(), _STORE, str)
+    with tarfile.open(file) as archive:
+        return archive.extractfile(f"etcd-v{ETCD}-linux-{releases.ARCH}/etcd").read()
+
+
+def _iptables():
+    """This computer's iptables, with its extensions and libraries."""
+    program = shutil.which("xtables-nft-multi")
+    paths = [program, *glob.glob("/usr/lib/*/xtables/*.so")]
+    libraries = re.findall(r"(/\S+) \(0x", subprocess.check_output(["ldd", *paths], text=True))
+    files = [oci.File(path=path[1:], data=Path(path).read_bytes()) for path in sorted({*paths, *libraries})]
+    names = [f"{one}{verb}" for one in ("iptables", "ip6tables") for verb in ("", "-save", "-restore")]
+    return files + [oci.File(path=f"usr/local/bin/{name}", link=program) for name in names]
+
+
+def _image(name, tag, content):
+    def build(directory):
+        files = [oci.File(path=f"usr/local/bin/{name}", data=content)]
+        files += _iptables() if name == "kube-proxy" else []
+        # Upstream's position-independent builds need the loader, but no library.
+        files += [
+            oci.File(path=path[1:], data=Path(path).read_bytes()) for path in glob.glob("/lib*/ld-linux*")
+        ]
+        config = {"Entrypoint": [f"/usr/local/bin/{name}"], "Env": ["PATH=/usr/local/bin"]}
+        reference, layers = f"{REPOSITORY}/{name}:{tag}", [oci.layer(files)]
+        oci.write_image(
+            directory / "image.tar", name=reference, arch=platform.machine(), layers=layers, config=config
+        )
+
+    return _STORE.entry("test-images", [name, tag, hashlib.sha256(content).hexdigest()], build) / "image.tar"
+
+
+def build(etcd):
+    """Returns the archives for all nodes, and those for the control plane."""
+
+    def upstream(name, tag=None):
+        return _image(name, tag or f"v{releases.upstream_version()}", (releases.UPSTREAM / name).read_bytes())
+
+    own = [images.make(image, platform.machine(), _STORE, str) for image in images.IMAGES]
+    control_plane = map(upstream, ("kube-apiserver", "kube-controller-manager", "kube-scheduler"))
+    return [*own, upstream("kube-proxy"), upstream("coredns", "test")], [
+        *control_plane,
+        _image("etcd", f"{ETCD}-0", etcd),
+    ]

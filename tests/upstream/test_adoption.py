@@ -1,0 +1,194 @@
+"""The commands of docs/adopt.md take a real kubeadm cluster in and out while it is in use."""
+
+import base64
+import contextlib
+import datetime
+import http.server
+import json
+import ssl
+import subprocess
+import threading
+
+import pytest
+import yaml
+
+from control_plane import certificates
+from tests import releases
+from tests.e2e import busy, machines
+from tests.e2e.cluster import CHEAP_LOGINS, REPOSITORY, Cluster, eventually, kubeforge_command, run
+from tests.upstream.kubeadm import Kubeadm
+
+HOST = "10.74.0.1"
+"""This computer's address on the machines' network."""
+LAYOUTS = {
+    "kubeadm": {"lb1": 10, "cp1": 11, "cp2": 12, "cp3": 13, "w1": 21},
+    "kubespray": {"cp1": 11, "w1": 21},
+}
+_EXTENSIONS = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: things.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {plural: things, kind: Thing}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema: {openAPIV3Schema: {type: object, properties: {size: {type: integer}}}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: things}
+webhooks:
+- name: things.example.com
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  rules: [{apiGroups: [example.com], apiVersions: [v1], resources: [things], operations: [CREATE, UPDATE]}]
+  clientConfig: %s
+"""
+_FILES = (
+    "find /etc/kubernetes /etc/systemd/system /usr/local/bin /var/lib/kubelet/config.yaml -type f "
+    "-printf '%p %u %m ' -exec sha256sum {} ';' | sort; ls /opt"
+)
+
+
+class _Webhook(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        request = review.pop("request")
+        review["response"] = {"uid": request["uid"], "allowed": request["object"]["size"] >= 0}
+        body = json.dumps(review).encode()
+        head = b"HTTP/1.0 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
+        self.wfile.write(head + body)
+
+
+@contextlib.contextmanager
+def webhook(directory):
+    """Runs a webhook that rejects negative sizes, and yields its clientConfig."""
+    validity = ("ecdsa-p256", datetime.timedelta(days=1), datetime.datetime.now(datetime.UTC))
+    ca = certificates.make_authority("webhook-ca", *validity)
+    pair = certificates.issue(
+        certificates.Subject(common_name="webhook", usages=("server",), sans=(HOST,)), ca, *validity
+    )
+    (directory / "webhook.pem").write_bytes(pair.certificate + pair.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "webhook.pem")
+    with http.server.ThreadingHTTPServer((HOST, 0), _Webhook) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield {
+                "url": f"https://{HOST}:{server.server_port}",
+                "caBundle": base64.b64encode(ca.pair.certificate).decode(),
+            }
+        finally:
+            server.shutdown()
+
+
+class Adopted(Cluster):
+    """Its kubeconfig is the one that kubeadm wrote."""
+
+    def __init__(self, directory, kubeadm, archives):
+        super().__init__(directory, "kubernetes", {"all": {"vars": {"kubeforge": {}}}})
+        self.inventory.unlink()
+        self.kubeadm, self.archives, self.addresses = kubeadm, archives, kubeadm.servers.addresses
+        self.kubeconfig, self.chart = directory / "admin.conf", directory / "chart"
+
+    def files(self):
+        return {name: self.kubeadm.shell(name, _FILES).splitlines() for name in self.kubeadm.nodes}
+
+    def helm(self, *arguments):
+        return run(
+            REPOSITORY / ".cache/bin/helm-3.12",
+            "--kubeconfig",
+            self.kubeconfig,
+            *arguments,
+            "shop",
+            self.chart,
+        )
+
+    def install_extensions(self, client_config):
+        self.kubectl("apply", "-f", "-", text=_EXTENSIONS % json.dumps(client_config))
+        self.wait("crd/things.example.com", condition="condition=Established")
+        (self.chart / "templates").mkdir(parents=True, exist_ok=True)
+        (self.chart / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+        thing = (
+            "apiVersion: example.com/v1\nkind: Thing\nmetadata: {name: shop}\nsize: {{ .Release.Revision }}\n"
+        )
+        (self.chart / "templates/thing.yaml").write_text(thing)
+        self.helm("upgrade", "--install")
+
+    def assert_works(self, version):
+        """Helm's history is in encrypted Secrets, so an upgrade proves that the keys were kept."""
+        assert version in self.kubectl("get", "--raw", "/version")
+        assert all(
+            version in one["status"]["nodeInfo"]["kubeletVersion"] for one in self.get("nodes")["items"]
+        )
+        size = self.get("thing/shop")["size"]
+        self.helm("upgrade")
+        assert self.get("thing/shop")["size"] == size + 1
+        assert "denied" in self.try_kubectl("patch", "thing/shop", "--type=merge", '-p={"size":-1}').stderr
+        self.kubectl("--tls-server-name=api.test", "get", "nodes")
+        busy.assert_pods_start_and_stop(self)
+
+
+@pytest.fixture(scope="module", params=LAYOUTS)
+def cluster(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp(request.param)
+    addresses = {name: f"10.74.0.{number}" for name, number in LAYOUTS[request.param].items()}
+    with (
+        releases.settings() as archives,
+        machines.servers(directory, "e2e-adopt", "10.74.0.0/24", addresses) as servers,
+        webhook(directory) as client_config,
+    ):
+        made = Adopted(
+            directory, Kubeadm(servers, archives, kubespray=request.param == "kubespray"), archives
+        )
+        made.kubeadm.install(made)
+        busy.start_workloads(made)
+        made.install_extensions(client_config)
+        made.original_files = made.files()
+        yield made
+
+
+def test_the_plan_writes_an_inventory_and_changes_nothing(cluster):
+    host = ("root@10.74.0.11", "--key", cluster.kubeadm.servers.key)
+    output = run(*kubeforge_command(), "adopt", "--plan", *host, "-o", cluster.inventory, seconds=120).stdout
+    assert "the audit log moves" in output and "can be adopted" in output
+    written = yaml.safe_load(cluster.inventory.read_text())
+    written["all"]["vars"] |= CHEAP_LOGINS
+    cluster.inventory.write_text(yaml.safe_dump(written))
+    busy.configure(cluster, software=cluster.archives)
+    assert "--yes" in cluster.kubeforge("adopt", seconds=120, expect=3).stderr
+    assert "kubeforge adopt" in cluster.kubeforge("up", expect=4).stderr
+    assert cluster.files() == cluster.original_files
+
+
+def test_nobody_notices_the_adoption(cluster):
+    busy.unnoticed(cluster, "adopt", "--yes")
+    cluster.assert_works("v1.37")
+    assert "adoption is open" in cluster.kubeforge("status").stdout
+    assert "not finished" in cluster.kubeforge("down", "--yes", expect=9).stderr
+
+
+def test_nobody_notices_the_way_back(cluster):
+    busy.unnoticed(cluster, "adopt", "--undo", "--yes")
+    cluster.assert_works(releases.upstream_version())
+    assert cluster.files() == cluster.original_files
+
+
+def test_a_killed_adoption_resumes_and_is_finished(cluster):
+    command = [*kubeforge_command(), "adopt", "--yes", "-i", cluster.inventory]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            gone = "test -e /etc/kubernetes/manifests/kube-apiserver.yaml || echo gone"
+            eventually(lambda: cluster.kubeadm.shell("cp1", gone), seconds=300, what="the first handover")
+        finally:
+            process.kill()
+    cluster.kubeforge("adopt", seconds=900)
+    busy.unnoticed(cluster, "adopt", "--finish", "--yes")
+    cluster.assert_works("v1.37")
+    assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
+    assert "no open adoption" in cluster.kubeforge("adopt", "--undo", expect=9).stderr
