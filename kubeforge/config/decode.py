@@ -198,12 +198,19 @@ def _form(hint: Any) -> str:
     return ""
 
 
+def _choices(hint: Any) -> list[str]:
+    """Return the valid values of a setting, or of its items."""
+    if typing.get_origin(hint) is typing.Literal:
+        return [str(one) for one in typing.get_args(hint) if one]
+    return [choice for one in typing.get_args(hint) for choice in _choices(one)]
+
+
 def _explain(error: msgspec.ValidationError, hint: Any, value: Any) -> str:
     """Say a decoding error in the inventory's terms, with the value found."""
     text = str(error).partition(" - at `$")[0].replace("Expected", "expected").replace("`", "")
-    choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
-    if choices:
-        return f"{value!r} is not a valid choice; use one of: {', '.join(str(c) for c in choices if c)}"
-    if "matching regex" in text:
+    if typing.get_origin(hint) is typing.Literal or text.startswith("Invalid enum value "):
+        found = text.partition("enum value ")[2] or repr(value)
+        return f"{found} is not a valid choice; use one of: {', '.join(_choices(hint))}"
+    if "matching regex" in text or (text == "expected str, got float" and _form(hint)):
         return f"{value!r} is not valid; expected {_form(hint)}"
     return text if "got" in text else f"{text}, found {value!r}"

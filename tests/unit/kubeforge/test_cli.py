@@ -211,7 +211,7 @@ def test_plain_progress_is_one_line_for_each_new_step() -> None:
 def test_stages_are_in_the_order_in_which_they_need_each_other() -> None:
     names = [stage.name for stage in pipeline.STAGES]
     first = ["read", "provision", "preflight", "webhooks", "leave", "pki"]
-    then = ["bundle", "upgrade", "converge", "images", "addons", "packages"]
+    then = ["bundle", "etcd", "upgrade", "converge", "images", "addons", "packages"]
     last = ["network", "verify", "retire", "extensions"]
     assert names == [*first, *then, *last]
     assert [stage.name for stage in pipeline.up_to("pki")] == first

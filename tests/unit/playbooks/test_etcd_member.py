@@ -25,7 +25,7 @@ class Cluster:
 
     def ask(self, endpoints: list[str], *arguments: str) -> dict[str, Any]:
         address = endpoints[0].removeprefix("https://").removesuffix(":2379")
-        if arguments != ("member", "list") and not self.quorum:
+        if arguments != ("member", "list", "--consistency=s") and not self.quorum:
             raise Failure("context deadline exceeded")
         if arguments[0] == "member" and arguments[1] != "list":
             self.changes.append((address, *arguments[1:]))

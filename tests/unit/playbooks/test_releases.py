@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
+import tarfile
 from pathlib import Path
 
 import pytest
-from ansible_collections.kubeforge.machine.plugins.remote import releases, rollback, updates
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    adoption_files,
+    releases,
+    rollback,
+    software,
+    updates,
+)
+from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 UNIT = "/etc/systemd/system/kubelet.service"
 CONFIG = "/var/lib/kubelet/config.yaml"
@@ -88,3 +97,54 @@ def test_only_units_restart_whose_packages_are_newer() -> None:
     assert updates.chosen(names) == ["runc", "etcd-server", "containerd", "linux-image-amd64"]
     assert updates.outdated(SIMULATED) == ["runc", "etcd-server"]
     assert updates.restarts(updates.outdated(SIMULATED), ["etcd", "kube-apiserver", "containerd"]) == ["etcd"]
+
+
+def test_a_rollback_leaves_etcd_and_containerd_from_release_archives(top):
+    write(top, "/etc/systemd/system/etcd.service", f"{SIGNED}ExecStart=/usr/bin/etcd")
+    write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 2")
+    releases.keep("1", top)
+    for name in ("etcd", "containerd"):
+        write(
+            top, f"/etc/systemd/system/{name}.service", f"{SIGNED}ExecStart=/opt/kubeforge/software/x/{name}"
+        )
+    write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 3")
+    assert rollback.restore(f"{top}{releases.ROOT}/releases/1", top) == ([], [])
+
+
+def test_a_package_is_tested_before_it_counts_and_replaces_only_unused_versions(top, monkeypatch):
+    monkeypatch.setattr(software, "UNIT_TREES", (top,))
+    for path in ("/s/etcd-1.0.0-a/etcd", "/s/etcd-2.0.0-b/etcd", "/s/runc-1.0.0-c/runc", "/etcd"):
+        write(top, path, "#!/bin/sh\necho etcd Version: 3.6.14")
+    write(top, UNIT, f"ExecStart={top}/s/etcd-2.0.0-b/etcd")
+    with tarfile.open(f"{top}/upload", "w") as archive:
+        archive.add(f"{top}/etcd", "../etcd")
+
+    def install(version):
+        directory, digest = f"{top}/s/etcd-{version}-d", hashlib.sha256(Path(top, "upload").read_bytes())
+        package = {
+            "directory": directory,
+            "sha256": digest.hexdigest(),
+            "program": "etcd",
+            "version": version,
+        }
+        return software.run(
+            {"packages": [package], "service": "", "uploads": {directory: f"{top}/upload"}}, False
+        )
+
+    with pytest.raises(Failure, match="but it prints"):
+        install("3.6.1")
+    assert install("3.6.14")["changed"] and not install("3.6.14")["changed"]
+    assert sorted(one.name for one in Path(top, "s").iterdir()) == [
+        "etcd-2.0.0-b",
+        "etcd-3.6.14-d",
+        "runc-1.0.0-c",
+    ]
+
+
+def test_a_resumed_adoption_still_restores_the_first_files(top):
+    adoption_files.save(top)
+    write(top, CONFIG, "ours")
+    write(top, f"{UNIT}.d/10-kubeadm.conf", SIGNED)
+    adoption_files.save(top)
+    adoption_files.restore("kubelet", top)
+    assert read(top, CONFIG) == f"{SIGNED}old" and not list(Path(f"{top}{UNIT}.d").iterdir())
