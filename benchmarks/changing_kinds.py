@@ -1,12 +1,11 @@
-"""Whether a control plane gives back what kinds, policies and namespaces took that are gone.
+"""Whether the API server and the controller manager release the memory of deleted objects.
 
-    python benchmarks/changing_kinds.py [--rounds 200] [--settle 60]
+    python benchmarks/changing_kinds.py [--rounds 200] [--burst 0.3] [--settle 480]
 
-A private API server with etcd and a controller manager.  Each round makes a namespace, a definition of a kind
-that was never there before, with a rule, an admission policy, a hundred objects, of that kind and of built-in
-ones, and a watch on them; then it deletes all of it and waits until it is gone.  So the cluster is empty
-between rounds, as after a test suite.  Printed: memory of the processes after the first round, after every
-tenth, and once `--settle` seconds have passed with nothing to do.  Every loop is bounded by `--rounds`.
+Each round creates a namespace, a new CRD with a validation rule, an admission policy, a hundred objects and
+a watch, and deletes all of them. Halfway through, `--burst` adds that share of the realistic data set, with
+its pods created by Deployments. It is read in every format, and deleted after the last round. The cluster is
+then empty, as it is after a test suite. The figures are each process's RSS.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import tempfile
+import time
 from pathlib import Path
 
 import measure
@@ -23,10 +23,18 @@ import uvloop
 from control_plane.api import meta, resources
 from control_plane.api.errors import StatusError
 from control_plane.client import config, rest
+from tests import dataset
+from tests.component.apiserver.running_server import Client
 
 _OBJECTS = 25
 _PATIENCE = 300.0
 _ROUND = 10
+_REPLICAS = 20
+_FORMATS = (
+    "application/json",
+    "application/vnd.kubernetes.protobuf",
+    "application/json;as=Table;v=v1;g=meta.k8s.io",
+)
 _DEFINITIONS = resources.GroupVersionResource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", namespaced=False
 )
@@ -172,18 +180,62 @@ async def play(client: rest.Client, turn: int) -> None:
     await _gone(client, _DEFINITIONS, name)
 
 
-async def _run(client: rest.Client, pids: dict[str, int], options: argparse.Namespace) -> None:
+def burst(admin: Client, data: dataset.Dataset) -> None:
+    """Loads the data set, and reads it as kubectl and controllers do."""
+    pods = list(data.pods())
+    deployments = map(_deployment, pods[::_REPLICAS])
+    dataset.load(admin.post, data.namespaces(), data.helm_secrets(), data.crds(), deployments)
+    deadline = time.monotonic() + _PATIENCE
+    while admin.get("/api/v1/pods?limit=1").json["metadata"].get("remainingItemCount", 0) < len(pods) - 1:
+        assert time.monotonic() < deadline, "the Deployments' pods were not created"
+        time.sleep(1)
+    for path in ("/api/v1/pods", "/api/v1/secrets", "/apis/apps/v1/deployments"):
+        for accept in _FORMATS:
+            assert admin.get(path, Accept=accept).status == 200
+    for path in ("v2", *(f"v3/{name}" for name in admin.get("/openapi/v3").json["paths"])):
+        assert admin.get(f"/openapi/{path}").status == 200
+
+
+def _deployment(pod: meta.Object) -> meta.Object:
+    name = pod["metadata"]["labels"]["app.kubernetes.io/name"]
+    template = {"metadata": {"labels": {"app": name}}, "spec": {**pod["spec"], "nodeName": ""}}
+    return {
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": name, "namespace": pod["metadata"]["namespace"]},
+        "spec": {"replicas": _REPLICAS, "selector": {"matchLabels": {"app": name}}, "template": template},
+    }
+
+
+async def _delete_burst(client: rest.Client, data: dataset.Dataset) -> None:
+    crds = [meta.name_of(crd) for crd in data.crds()]
+    for resource, names in ((_DEFINITIONS, crds), (resources.NAMESPACES, dataset.NAMESPACES)):
+        for name in names:
+            await client.delete(resource, name)
+        for name in names:
+            await _gone(client, resource, name)
+
+
+async def _run(client: rest.Client, admin: Client, pids: dict[str, int], options: argparse.Namespace) -> None:
     report = measure.Report(options.out)
 
     def memory(name: str) -> None:
         report.add(name, **{f"{one}_mib": measure.memory_mib(pid) for one, pid in pids.items()})
 
+    data = dataset.Dataset(scale=options.burst)
     for turn in range(1, options.rounds + 1):
         await play(client, turn)
         if turn == 1 or turn % _ROUND == 0:
             memory(f"{turn} rounds")
-    await asyncio.sleep(options.settle)
-    memory(f"{options.settle:g} s later")
+        if options.burst and turn == (options.rounds + 1) // 2:
+            await asyncio.to_thread(burst, admin, data)
+            memory("burst")
+    if options.burst:
+        await _delete_burst(client, data)
+    memory("all deleted")
+    for waited in range(0, options.settle, 60):
+        await asyncio.sleep(min(60, options.settle - waited))
+        memory(f"{min(waited + 60, options.settle)} s later")
     report.write()
 
 
@@ -191,7 +243,8 @@ def main() -> None:
     """Start everything, play the rounds, end it."""
     parser = measure.parser(__doc__)
     parser.add_argument("--rounds", type=int, default=200)
-    parser.add_argument("--settle", type=float, default=60, help="seconds without work at the end")
+    parser.add_argument("--burst", type=float, default=0.3, help="scale of the data set; 0 for none")
+    parser.add_argument("--settle", type=int, default=480, help="seconds without work at the end")
     options: argparse.Namespace = parser.parse_args()
     options.start, options.workers = "etcd", 0
     from tests.component.controller_manager.manager import Manager
@@ -208,7 +261,7 @@ def main() -> None:
         async def run() -> None:
             settings = config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters")))
             async with rest.Client(settings) as client:
-                await _run(client, pids, options)
+                await _run(client, server.admin, pids, options)
 
         try:
             uvloop.run(run())

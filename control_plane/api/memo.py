@@ -7,6 +7,7 @@ of thousands. So the texts are counted too, when an answer is added, and finding
 from __future__ import annotations
 
 import functools
+import weakref
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar, cast
 
@@ -17,6 +18,21 @@ _ALL: Final = 4 << 20
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 F = TypeVar("F", bound=Callable[..., Any])
+
+#: Memos, functions with a cache, and other objects with a ``cache_clear`` method.
+_caches: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
+
+
+def register(cache: V) -> V:
+    """Has ``clear_all`` call ``cache.cache_clear()`` for as long as the cache exists."""
+    _caches[id(cache)] = cache
+    return cache
+
+
+def clear_all() -> None:
+    for reference in _caches.valuerefs():
+        if (cache := reference()) is not None:
+            cache.cache_clear()
 
 
 def length_of(parts: Iterable[object]) -> int:
@@ -33,11 +49,12 @@ def length_of(parts: Iterable[object]) -> int:
 class Memo(dict[K, V]):
     """A dict that begins anew when it has ``most`` entries, or too much text in its keys."""
 
-    __slots__ = ("_length", "_most")
+    __slots__ = ("__weakref__", "_length", "_most")
 
     def __init__(self, most: int) -> None:
         self._most = most
         self._length = 0
+        register(self)
 
     def keep(self, key: K, value: V) -> V:
         """Returns ``value``."""
@@ -51,6 +68,9 @@ class Memo(dict[K, V]):
     def clear(self) -> None:
         super().clear()
         self._length = 0
+
+    def cache_clear(self) -> None:
+        self.clear()
 
 
 def remembered(most: int) -> Callable[[F], F]:
@@ -71,6 +91,6 @@ def remembered(most: int) -> Callable[[F], F]:
                 held = length
             return answer
 
-        return cast(F, cached)
+        return cast(F, register(cached))
 
     return decorate

@@ -14,6 +14,8 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeAlias
 
+from control_plane.api import memo
+
 Object: TypeAlias = dict[str, Any]
 
 
@@ -182,6 +184,7 @@ def format_time(moment: datetime) -> str:
     return _second(moment.timestamp() // 1)
 
 
+@memo.register
 @lru_cache(64)
 def _second(timestamp: float) -> str:
     """A busy server writes the same second a thousand times."""

@@ -383,7 +383,8 @@ class Client:
         label_selector: str = "",
         field_selector: str = "",
         propagation_policy: str = "",
-    ) -> Object:
+    ) -> None:
+        """The response lists all deleted objects, and is not decoded."""
         params = {
             key: value
             for key, value in (("labelSelector", label_selector), ("fieldSelector", field_selector))
@@ -392,7 +393,10 @@ class Client:
         options: Object = {"apiVersion": "v1", "kind": "DeleteOptions"}
         if propagation_policy:
             options["propagationPolicy"] = propagation_policy
-        return await self._json("DELETE", resource.path(namespace), params, options)
+        path, body = resource.path(namespace), self._encode(options)
+        await self.raw(
+            "DELETE", path, params=params, body=body, content_type="application/json", accept=_METADATA_LIST
+        )
 
     async def watch(
         self,

@@ -24,7 +24,7 @@ from typing import Final
 import uvloop
 
 from control_plane.api import nesting
-from control_plane.component_base import stalls
+from control_plane.component_base import memory, stalls
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError
 
@@ -133,7 +133,7 @@ async def _supervise(serve: Serve) -> None:
     # Modules are never garbage, and looking through them is most of a full collection's stall.
     gc.freeze()
     nesting.support_stored_depth()
-    with stalls.Monitor().running():
+    with stalls.Monitor().running(), memory.Releaser().running():
         await serve(stop)
 
 

@@ -22,6 +22,7 @@ import httptools
 from multidict import CIMultiDict
 
 from control_plane import sockets
+from control_plane.api import memo
 
 CONNECT_TIMEOUT = 5.0
 #: A handshake has as long, and after each that was not answered twice that, up to this. Who gives up on a
@@ -249,6 +250,12 @@ class Pool:
         self._handshakes = asyncio.Semaphore(_HANDSHAKES)
         self._patience = CONNECT_TIMEOUT
         self._closed = False
+        memo.register(self)
+
+    def cache_clear(self) -> None:
+        """Frees the buffers of idle connections that the server has closed."""
+        self._open.difference_update(connection for connection in self._idle if connection.lost)
+        self._idle = [connection for connection in self._idle if connection in self._open]
 
     def close(self) -> None:
         self._closed = True
@@ -323,9 +330,13 @@ class Pool:
 
     def _take(self) -> Connection | None:
         now = asyncio.get_running_loop().time()
+        # After a burst, the oldest connections would never be used again, and each holds large buffers.
+        while self._idle and now - self._idle[0].idle_since >= KEEP_ALIVE:
+            self._open.discard(self._idle[0])
+            self._idle.pop(0).abort()
         while self._idle:
             connection = self._idle.pop()
-            if not connection.lost and now - connection.idle_since < KEEP_ALIVE:
+            if not connection.lost:
                 return connection
             self._open.discard(connection)
             connection.abort()

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable
 from functools import lru_cache
 
+from control_plane.api import memo
+
 Headers = tuple[tuple[str, str], ...]
 
 _STATIC = (
@@ -271,6 +273,9 @@ def encode(headers: Iterable[tuple[str, str]]) -> bytes:
 class _Fields(dict[tuple[str, str], bytes]):
     """Encoded fields. Only short ones are kept."""
 
+    def cache_clear(self) -> None:
+        self.clear()
+
     def __missing__(self, key: tuple[str, str]) -> bytes:
         field = _field(*key)
         if len(field) <= _SHARED_CACHE_ITEM_BYTES:
@@ -280,8 +285,8 @@ class _Fields(dict[tuple[str, str], bytes]):
         return field
 
 
-_cached_block = lru_cache(256)(_block)
-_cached_fields = _Fields()
+_cached_block = memo.register(lru_cache(256)(_block))
+_cached_fields = memo.register(_Fields())
 
 
 def _field(name: str, value: str) -> bytes:

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from control_plane.api import go_numbers
+from control_plane.api import go_numbers, memo
 
 #: A node of a set; the set itself is its root node.
 FieldSet: TypeAlias = dict[str, Any]
@@ -138,11 +138,11 @@ def _parse_element(text: str) -> str | None:
 # ---- order
 
 
-#: Nodes that are in order, by identity: those of values that repeat from object to object.
-_settled: Final[dict[int, FieldSet]] = {}
 _MOST_SETTLED: Final = 8192
+#: Nodes that are in order, by identity: those of values that repeat from object to object.
+_settled: Final[dict[int, FieldSet]] = memo.Memo(_MOST_SETTLED)
 #: The JSON of those that were written twice; None after the first time, since many are never seen again.
-_texts: Final[dict[int, msgspec.Raw | None]] = {}
+_texts: Final[dict[int, msgspec.Raw | None]] = memo.Memo(_MOST_SETTLED)
 
 
 def settled(node: FieldSet) -> FieldSet:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from control_plane.api import memo
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Entry, Store
 
@@ -18,7 +19,7 @@ class Objects:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self._decoded: dict[tuple[str, str, str], tuple[Entry, Object]] = {}
+        self._decoded: memo.Memo[tuple[str, str, str], tuple[Entry, Object]] = memo.Memo(CACHE_SIZE)
 
     def peek(self, prefix: str, namespace: str, name: str) -> Object | None:
         """From the cache as it is."""
@@ -42,8 +43,6 @@ class Objects:
         known = self._decoded.get(key)
         if known is not None and known[0] is entry:
             return known[1]
-        if len(self._decoded) >= CACHE_SIZE:
-            self._decoded.clear()
         obj = entry.decode()
-        self._decoded[key] = (entry, obj)
+        self._decoded.keep(key, (entry, obj))
         return obj

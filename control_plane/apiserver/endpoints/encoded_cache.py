@@ -10,6 +10,8 @@ from control_plane.apiserver.storage.interface import Entry
 
 #: Enough for the messages of 20,000 pods.
 CACHE_BYTES: Final = 128 << 20
+#: Seconds between two calls of ``expire``.
+PERIOD: Final = 150.0
 #: Bytes that an item takes in addition to its value.
 _OVERHEAD: Final = 200
 

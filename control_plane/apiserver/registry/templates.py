@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from control_plane.api import memo
 from control_plane.api.meta import Object
 
 _TOKEN_VOLUME: Final = re.compile("kube-api-access-[a-z0-9]{5}")
@@ -45,6 +46,10 @@ class Sound:
 
     def __init__(self) -> None:
         self._marks: set[int] = set()
+        memo.register(self)
+
+    def cache_clear(self) -> None:
+        self._marks.clear()
 
     def __contains__(self, found: int) -> bool:
         return found in self._marks

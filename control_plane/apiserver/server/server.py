@@ -8,7 +8,6 @@ Source: k8s.io/apiserver/pkg/server/genericapiserver.go (shutdown order).
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import logging
 import socket
 import ssl
@@ -22,7 +21,7 @@ from control_plane.apiserver import http
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.endpoints import encoded_cache
 from control_plane.apiserver.server import listener, tls
-from control_plane.component_base import pipe
+from control_plane.component_base import memory, pipe
 
 log = logging.getLogger(__name__)
 
@@ -49,13 +48,6 @@ _RETRY_AFTER = (("Retry-After", "5"), ("X-Content-Type-Options", "nosniff"))
 _ALWAYS_ANSWERED = ("/metrics", "/readyz", "/livez", "/healthz")
 
 Handler = Callable[[http.Request], Awaitable[http.Response | None]]
-
-
-def _trim() -> None:
-    """Gives free memory back to the machine, where the C library can (glibc)."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(0)
 
 
 class HttpServer:
@@ -118,7 +110,7 @@ class HttpServer:
 
     async def maintain(self) -> None:
         """Runs as long as the server: deadlines, idle connections, changed certificates."""
-        refreshed = trimmed = self.clock()
+        refreshed = trimmed = expired = self.clock()
         while True:
             await asyncio.sleep(SWEEP_INTERVAL)
             now = self.clock()
@@ -126,8 +118,10 @@ class HttpServer:
             self._most = max(self._most, self._count())
             if self._most - self._count() >= TRIM_AFTER or now - trimmed >= TRIM_INTERVAL:
                 self._most, trimmed = self._count(), now
+                memory.trim()
+            if now - expired >= encoded_cache.PERIOD:
+                expired = now
                 encoded_cache.shared.expire()
-                _trim()
             if now - refreshed >= REFRESH_INTERVAL:
                 refreshed = now
                 try:

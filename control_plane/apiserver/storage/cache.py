@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Mapping
-from itertools import chain
+from itertools import accumulate, chain, islice
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import value
@@ -31,6 +31,7 @@ HISTORY_TOTAL = 40_000
 HISTORY_BYTES = 48 << 20
 #: Changes of a resource that are kept however old they are: watches of what rarely changes resume from them.
 HISTORY_LATEST = 100
+HISTORY_LATEST_BYTES = 64 << 10
 #: Encodings of older changes are dropped: only watchers that lag behind would still use them.
 _KEEP_FORMS = 256
 
@@ -313,7 +314,9 @@ class History:
     def forget_until(self, revision: int) -> None:
         """Changes up to ``revision`` go, but for the latest of each resource."""
         for resource in {resource for resource, _ in self._order}:
-            while len(resource.history) > HISTORY_LATEST and resource.history[0].entry.revision <= revision:
+            sizes = (len(event.entry.data) for event in islice(reversed(resource.history), HISTORY_LATEST))
+            latest = sum(total <= HISTORY_LATEST_BYTES for total in accumulate(sizes))
+            while len(resource.history) > latest and resource.history[0].entry.revision <= revision:
                 self._bytes -= len(resource.forget_oldest().entry.data)
         self._order = deque(item for item in self._order if item[1] > item[0].floor)
 

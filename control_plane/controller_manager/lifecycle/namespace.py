@@ -16,6 +16,7 @@ from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, is_deleting, metadata, name_of, set_condition
 from control_plane.api.resources import NAMESPACES, PODS, GroupVersionResource
 from control_plane.client.controller import Controller
+from control_plane.client.informer import drop_managed_fields
 from control_plane.client.rest import Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
@@ -146,10 +147,10 @@ class NamespaceController:
     async def _empty(self, resource: GroupVersionResource, name: str, remaining: _Remaining) -> None:
         label = f"{resource.resource}.{resource.group}"
         try:
-            items = (await self._client.list(resource, name)).items
+            items = await self._list(resource, name)
             if items:
                 await self._delete_all(resource, name, items)
-                items = (await self._client.list(resource, name)).items
+                items = await self._list(resource, name)
         except (StatusError, Unavailable) as error:
             if _is_unsupported(error):
                 return
@@ -166,6 +167,11 @@ class NamespaceController:
             if resource == PODS:
                 grace = float(metadata(item).get("deletionGracePeriodSeconds") or 0)
                 remaining.grace = max(remaining.grace, min(grace, 2.0))
+
+    async def _list(self, resource: GroupVersionResource, name: str) -> list[Object]:
+        """Only metadata: many namespaces are deleted at once, and their content can be large."""
+        found = await self._client.list(resource, name, metadata_only=True)
+        return [drop_managed_fields(item) for item in found.items]
 
     async def _delete_all(self, resource: GroupVersionResource, name: str, items: list[Object]) -> None:
         """One by one where an aggregated server deletes no collections."""

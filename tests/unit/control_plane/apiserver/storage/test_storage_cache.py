@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -124,6 +125,17 @@ def test_old_changes_are_forgotten_but_for_the_latest_of_each_resource() -> None
     history.record(busy, Event("ADDED", entry(busy, "ns", "new", 402), None))
     history.forget_until(402)
     assert (len(busy.history), busy.floor) == (cache.HISTORY_LATEST, 302)
+
+
+def test_old_changes_of_large_objects_are_not_kept() -> None:
+    secrets, history = resource(), cache.History()
+    for revision in range(1, 11):
+        large = msgspec.structs.replace(entry(secrets, "ns", "n", revision), data=bytes(100_000))
+        history.record(secrets, Event("DELETED", large, large))
+    history.forget_until(8)
+    assert (len(secrets.history), secrets.floor) == (2, 8)
+    history.forget_until(10)
+    assert (len(secrets.history), secrets.floor) == (0, 10)
 
 
 def test_pages_tell_where_to_go_on_and_what_remains() -> None:

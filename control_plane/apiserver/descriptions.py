@@ -1,0 +1,21 @@
+"""The descriptions of built-in types and their fields, which only OpenAPI documents need."""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.api import memo, schema
+from control_plane.apiserver import compression
+
+_decode = msgspec.json.Decoder(tuple[str, dict[str, str]]).decode
+
+
+def of(definition: str) -> tuple[str, dict[str, str]]:
+    """The description of a type, and those of its fields by name."""
+    return _decode(_encoded()[definition])
+
+
+@memo.remembered(1)
+def _encoded() -> dict[str, msgspec.Raw]:
+    data = compression.decompress(schema.DESCRIPTIONS_FILE.read_bytes())
+    return msgspec.json.decode(data, type=dict[str, msgspec.Raw])

@@ -1,0 +1,76 @@
+"""Returns memory to the system after a burst of work.
+
+Python releases memory in arenas of 1 MiB, and only when every object in one is gone. The entries that small
+caches gained during a burst are spread over all arenas, so a few megabytes of them hold on to the whole peak.
+The C library also keeps free memory until it is asked to return it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import gc
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from control_plane.api import memo
+
+INTERVAL: Final = 60.0
+#: The share of one CPU below which the process has time to refill its caches.
+_QUIET: Final = 0.1
+#: With more objects than this, a full garbage collection stalls the event loop for over 0.1 s.
+_MOST_OBJECTS: Final = 1_000_000
+#: By how much the number of objects must have changed, so that a steady process keeps its caches.
+_CHANGE: Final = 0.02
+
+
+def trim() -> None:
+    """Returns the C library's free memory, if that is glibc."""
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(0)
+
+
+class Releaser:
+    """``cpu_clock`` returns seconds, and ``objects`` the number of allocated objects."""
+
+    def __init__(
+        self,
+        cpu_clock: Callable[[], float] = time.process_time,
+        objects: Callable[[], int] = sys.getallocatedblocks,
+    ) -> None:
+        self._cpu_clock, self._objects = cpu_clock, objects
+        self._cpu, self._settled = cpu_clock(), objects()
+
+    def sweep(self) -> None:
+        """Called once in each interval."""
+        used, objects = self._cpu_clock() - self._cpu, self._objects()
+        self._cpu += used
+        if used > _QUIET * INTERVAL:
+            self._settled = 0
+            return
+        if abs(objects - self._settled) > _CHANGE * objects:
+            memo.clear_all()
+            if self._objects() < _MOST_OBJECTS:
+                gc.collect()
+            self._settled = self._objects()
+        trim()
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Sweeps within the block."""
+        loop = asyncio.get_running_loop()
+
+        def tick() -> None:
+            nonlocal timer
+            timer = loop.call_later(INTERVAL, tick)
+            self.sweep()
+
+        timer = loop.call_later(INTERVAL, tick)
+        try:
+            yield
+        finally:
+            timer.cancel()
