@@ -173,14 +173,14 @@ def _leaf(number: int, type_: schema.Type) -> Encode:
         return lambda value: lead + struct.pack("<d", value)
     lead = tag(number)
     if form == "string":
-        return _Leaf(_string_field(lead)).__getitem__
+        return _Leaf(string_field(lead)).__getitem__
     make = _MAKERS[form]
     if form in ("any", "bytes"):
         return lambda value: lead + sized(make(value))
     return _Leaf(lambda value: lead + sized(make(value))).__getitem__
 
 
-def _string_field(lead: bytes) -> Encode:
+def string_field(lead: bytes) -> Encode:
     def put(value: Any) -> bytes:
         data: bytes = value.encode("utf-8", "replace")
         size = len(data)

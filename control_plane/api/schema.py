@@ -29,6 +29,9 @@ Form = Literal[
 ]  # fmt: skip
 
 _DATA: Final = Path(__file__).parent / "data"
+DEFINITIONS_FILE: Final = _DATA / "definitions.json.gz"
+#: `{definition: [description, {field: description}]}`
+DESCRIPTIONS_FILE: Final = _DATA / "descriptions.json.gz"
 _META: Final = "io.k8s.apimachinery.pkg.apis.meta.v1."
 _EXTENSIONS: Final = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1."
 _AGGREGATOR: Final = "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1."
@@ -140,17 +143,7 @@ _ZEROS: Final[dict[str, Callable[[], Any]]] = {
 @cache
 def definitions() -> dict[str, Any]:
     """All bare OpenAPI definitions: references are names, kinds are `[group, version, kind]`."""
-    content: dict[str, Any] = msgspec.json.decode(
-        gzip.decompress((_DATA / "definitions.json.gz").read_bytes())
-    )
-    return content
-
-
-def descriptions() -> dict[str, Any]:
-    """`{definition: [description, {field: description}]}`; large, only OpenAPI documents need it."""
-    content: dict[str, Any] = msgspec.json.decode(
-        gzip.decompress((_DATA / "descriptions.json.gz").read_bytes())
-    )
+    content: dict[str, Any] = msgspec.json.decode(gzip.decompress(DEFINITIONS_FILE.read_bytes()))
     return content
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import hashlib
 from functools import cache
 
-from control_plane.api import schema as builtin
 from control_plane.api.meta import Object
+from control_plane.apiserver import descriptions
 from control_plane.apiserver.apiextensions import schemas
 from control_plane.apiserver.apiextensions.definition import Definition, Version
 
@@ -25,7 +25,7 @@ _KIND = "io.k8s.api.core.v1.Pod"
 @cache
 def _texts(definition: str) -> dict[str, str]:
     """What fields that every kind has are said to be: clients look for the same words at custom ones."""
-    texts: dict[str, str] = builtin.descriptions()[definition][1]
+    texts = descriptions.of(definition)[1]
     return {name: texts[name] for name in ("apiVersion", "kind", "metadata", "items") if name in texts}
 
 

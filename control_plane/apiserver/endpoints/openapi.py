@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from control_plane.api import codec, meta, schema, scheme
-from control_plane.apiserver import compression
+from control_plane.apiserver import compression, descriptions
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
 from control_plane.apiserver.registry.catalog import Catalog
 
@@ -42,7 +42,6 @@ _COMPONENTS: Final = "#/components/schemas/"
 _DEFINITIONS: Final = "#/definitions/"
 # Answers to watch and list requests that no path refers to by itself.
 _ALWAYS: Final = (schema.STATUS, schema.DELETE_OPTIONS, "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent")
-_encoded_schemas: Final[dict[str, msgspec.Raw]] = {}
 
 
 class Documents:
@@ -166,7 +165,7 @@ class Documents:
             for name, definition in (served.definitions() if served.definitions else {}).items():
                 custom[name] = msgspec.Raw(codec.encode(definition))
         names = _reachable([*_references([paths, custom], _COMPONENTS), *kinds, *_ALWAYS])
-        schemas = {**_v3_schemas(names), **custom}
+        schemas = {**_schemas(names, _COMPONENTS), **custom}
         document = {
             "openapi": "3.0.0",
             "info": _INFO,
@@ -209,7 +208,7 @@ def _v2_definitions(make: Callable[[], Mapping[str, meta.Object]]) -> meta.Objec
 
 @cache
 def _source_digest() -> bytes:
-    return hashlib.sha512(codec.encode([_VERSION, schema.definitions()])).digest()
+    return hashlib.sha512(_VERSION.encode() + schema.DEFINITIONS_FILE.read_bytes()).digest()
 
 
 def _references(content: Any, prefix: str) -> Iterable[str]:
@@ -229,25 +228,13 @@ def _reachable(names: Iterable[str]) -> list[str]:
     return sorted(found)
 
 
-def _v3_schemas(names: list[str]) -> dict[str, msgspec.Raw]:
-    """Encoded definitions. They are cached, because loading the descriptions takes longer than all the rest
-    of a CRD's document."""
-    if missing := [name for name in names if name not in _encoded_schemas]:
-        for name, described in _schemas(missing, _COMPONENTS).items():
-            _encoded_schemas[name] = msgspec.Raw(codec.encode(described))
-    return {name: _encoded_schemas[name] for name in names}
-
-
 def _schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Object]:
     """The definitions with their descriptions; `prefix` says where references point."""
-    descriptions = schema.descriptions()
     bare = schema.definitions()
-    return {name: _schema(bare[name], descriptions[name], prefix) for name in names}
+    return {name: _schema(bare[name], *descriptions.of(name), prefix) for name in names}
 
 
-def _schema(bare: meta.Object, described: list[Any], prefix: str) -> meta.Object:
-    description: str = described[0]
-    fields: dict[str, str] = described[1]
+def _schema(bare: meta.Object, description: str, fields: dict[str, str], prefix: str) -> meta.Object:
     result: meta.Object = {"description": description} if description else {}
     for key, value in bare.items():
         if key == "properties":

@@ -84,6 +84,7 @@ class Catalog:
         self._callbacks: list[Callable[[], None]] = []
         self.generation = 1
         self._sorted: tuple[int, tuple[tuple[str, str], ...]] = (0, ())
+        self._grouped: tuple[int, dict[tuple[str, str], list[scheme.Resource]]] = (0, {})
 
     # -- what is served
 
@@ -128,13 +129,18 @@ class Catalog:
 
     def in_group_version(self, group: str, version: str) -> tuple[scheme.Resource, ...]:
         """What one group and version serves, sorted by plural name."""
-        found = (r for r in self._resources.values() if r.group == group and r.version == version)
-        return tuple(sorted(found, key=lambda r: r.resource))
+        generation, grouped = self._grouped
+        if generation != self.generation:
+            generation, grouped = self.generation, {}
+            for resource in sorted(self._resources.values(), key=lambda r: r.resource):
+                grouped.setdefault((resource.group, resource.version), []).append(resource)
+            self._grouped = generation, grouped
+        return tuple(grouped.get((group, version), ()))
 
     def custom_in_group_version(self, group: str, version: str) -> tuple[Served, ...]:
         """The published part of ``in_group_version``."""
-        found = (s for key, s in self._custom.items() if key[:2] == (group, version))
-        return tuple(sorted(found, key=lambda s: s.resource.resource))
+        found = (self.served(group, version, r.resource) for r in self.in_group_version(group, version))
+        return tuple(filter(None, found))
 
     def resources(self) -> tuple[scheme.Resource, ...]:
         """Every served resource, in no particular order."""

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import yaml
 
-from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, schema, scheme
+from control_plane.api import protobuf, protobuf_encoder, protobuf_table, protobuf_transcoder, schema, scheme
 from control_plane.apiserver import compression
 from control_plane.apiserver.apiextensions import columns
 from control_plane.apiserver.endpoints import encoded_cache, forms, negotiation, table, yaml_writer
@@ -49,6 +49,8 @@ def generated(type_: schema.Type, draw: random.Random, depth: int = 0) -> Any:
         return {key: generated(type_.element, draw, depth) for key in draw.sample(WORDS, draw.randrange(3))}
     if type_.form != "object":
         return draw.choice(SCALARS[type_.form])
+    if not protobuf_table.known(type_.definition):
+        return None
     fields = [field for field in schema.fields(type_.definition).values() if draw.random() > depth / 6]
     draw.shuffle(fields)
     return {field.name: generated(field.type, draw, depth + 1) for field in fields}
@@ -65,16 +67,29 @@ def entry_of(obj: Any, key: str = "key") -> Entry:
 
 
 @pytest.mark.parametrize("resource", RESOURCES, ids=lambda resource: resource.kind)
-def test_transcoding_gives_the_bytes_of_the_encoder(resource):
+def test_transcoding_gives_the_message_of_the_encoder(resource):
+    nulls = {"metadata": {"labels": None, "managedFields": None, "unknown": 1}, "spec": None}
+    assert_same_messages(resource, [*objects_of(resource), nulls] * 2)
+
+
+def test_transcoding_finds_what_differs_between_similar_objects():
+    data = Dataset(scale=0.01)
+    assert_same_messages(BY_KIND["Pod"], data.pods())
+    assert_same_messages(BY_KIND["EndpointSlice"], list(data.service_with_endpoints())[1:])
+
+
+def assert_same_messages(resource, objects):
     definition = schema.definition_of(resource.gvk)
     encode = protobuf_encoder.message(definition)
-    nulls = {"metadata": {"labels": None, "managedFields": None, "unknown": 1}, "spec": None}
-    for obj in [*objects_of(resource), nulls] * 2:
+
+    def decode(message):
+        return protobuf.decode_stored(protobuf.envelope(resource.api_version, resource.kind, message))
+
+    for obj in objects:
         data = msgspec.json.encode(obj)
-        assert protobuf_transcoder.message(definition)(data) == encode(obj)
-        assert protobuf_transcoder.message(definition, "metadata")(data) == encode(
-            {"metadata": obj["metadata"]}
-        )
+        assert decode(protobuf_transcoder.message(definition)(data)) == decode(encode(obj))
+        metadata = protobuf_transcoder.message(definition, "metadata")(data)
+        assert metadata == encode({"metadata": obj["metadata"]})
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 2047, 2048, 16383, 16384, 1 << 21])
@@ -86,7 +101,9 @@ def test_the_cache_of_fragments_is_bounded():
     transcode = protobuf_transcoder.message("io.k8s.api.core.v1.Pod")
     for index in range(1000):
         transcode(msgspec.json.encode({"metadata": {"annotations": {str(index): "x" * 4000}}}))
-    held = sum(len(text) for known in protobuf_transcoder.fragments.caches for text in known)
+    held = sum(
+        len(text) for known in protobuf_transcoder.fragments.caches for text in known if type(text) is bytes
+    )
     assert 0 < held <= protobuf_transcoder.CACHE_BYTES
 
 
