@@ -63,12 +63,15 @@ def running(
 
 
 @contextlib.contextmanager
-def twin(server: RunningServer) -> Iterator[None]:
-    """One more server like it starts, which needs ``--permit-port-sharing``: either gets new connections."""
+def twin(server: RunningServer) -> Iterator[int]:
+    """Starts a second server on the same port, which needs ``--permit-port-sharing``. Yields its PID."""
+    environment = {**os.environ, "KUBEFORGE_APISERVER_WORKERS": "1"}
     with (server.folder / "twin.log").open("wb") as log:
-        process = subprocess.Popen(server.process.args, stdout=log, stderr=log, cwd=measure.ROOT)
+        process = subprocess.Popen(
+            server.process.args, stdout=log, stderr=log, cwd=measure.ROOT, env=environment
+        )
     try:
-        yield
+        yield process.pid
     finally:
         process.kill()
         process.wait()

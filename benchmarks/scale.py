@@ -118,10 +118,10 @@ class Scale:
                 if self.options.pods:
                     await self._fill()
                     await self._churn()
-                with private_server.twin(self.server):
+                with private_server.twin(self.server) as twin:
                     await self._idle()
                     if not self.options.no_fail_over:
-                        await self._fail_over()
+                        await self._fail_over(twin)
                 raise _Over
         except* _Over:
             await self.agents.close()
@@ -187,7 +187,9 @@ class Scale:
         await asyncio.sleep(2.0)
         return before == _EVENTS.findall(await self._metrics())
 
-    async def _fail_over(self) -> None:
+    async def _fail_over(self, twin: int) -> None:
+        pids = {**self.pids, "apiserver": twin}
+        before = {name: measure.cpu_seconds(pid, children=False) for name, pid in pids.items()}
         self.server.stop(signal.SIGKILL)
         began, since, longest = time.monotonic(), meta.format_micro_time(RealClock().now()), 0.0
 
@@ -215,6 +217,8 @@ class Scale:
         self.report.add(
             "fail-over", watching_s=watching, renewed_s=renewed, longest_request_s=longest, **self._losses()
         )
+        used = {name: measure.cpu_seconds(pid, children=False) - before[name] for name, pid in pids.items()}
+        self.report.add("", **{f"{name}_cpu_s": cpu for name, cpu in used.items()}, load=os.getloadavg()[0])
 
     async def _create(self) -> None:
         name = next(self.names)
