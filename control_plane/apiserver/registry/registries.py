@@ -89,7 +89,7 @@ class Registries:
                 _LOG.exception("unable to repair service addresses and node ports")
 
 
-def attributes_of(strategy: Strategy) -> Attributes:
+def attributes_of(strategy: Strategy, storage_version: str) -> Attributes:
     """How the store finds an object's labels and selectable fields."""
     fields: Callable[[Object], dict[str, str]] | None = strategy.fields
     no_fields: dict[str, str] = {}
@@ -98,7 +98,7 @@ def attributes_of(strategy: Strategy) -> Attributes:
         return meta.labels_of(obj), fields(obj) if fields is not None else no_fields
 
     if fields is None or strategy.fields_read:
-        return PartialAttributes(attributes, strategy.fields_read)
+        return PartialAttributes(attributes, ("apiVersion", *strategy.fields_read), storage_version)
     return attributes
 
 
@@ -130,7 +130,7 @@ def build_registries(store: Store, options: RegistryOptions) -> Registries:
         registry = make(stored, strategy, store, options.clock, lifecycles.get(key))
         store.register(
             resource.storage_prefix,
-            attributes_of(strategy),
+            attributes_of(strategy, resource.storage_version),
             namespaced=resource.namespaced,
             normalize=conversion.normalizer(resource),
         )

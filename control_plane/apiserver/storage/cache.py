@@ -122,8 +122,10 @@ class ResourceCache:
         if place is None:
             raise value.UnreadableValue(key, f"does not belong to the resource {self.prefix}")
         obj = None
-        if self.normalize is None and isinstance(self.attributes, PartialAttributes):
+        if isinstance(self.attributes, PartialAttributes):
             obj = value.decode_partly(stored, self.attributes.reads)
+            if obj and obj.get("apiVersion") != self.attributes.api_version:
+                obj = None
         obj = obj or value.decode(key, stored)
         try:
             renewed = value.renewed(stored, obj)

@@ -214,10 +214,14 @@ Attributes = Callable[[Object], tuple[Mapping[str, str], Mapping[str, str]]]
 
 
 class PartialAttributes(msgspec.Struct, frozen=True):
-    """``Attributes`` that only need the metadata and the fields at the dotted paths in ``reads``."""
+    """``Attributes`` that only need the metadata and the fields at the dotted paths in ``reads``.
+
+    Objects that are stored as ``api_version`` must not need to be normalized.
+    """
 
     function: Attributes
     reads: tuple[str, ...]
+    api_version: str
 
     def __call__(self, obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
         return self.function(obj)

@@ -98,7 +98,11 @@ def decode_partly(value: bytes, paths: tuple[str, ...]) -> Object | None:
         return None
     try:
         obj = projection.of(paths).decode(value)
-        return obj if obj["metadata"].keys().isdisjoint(_NOT_STORED) else None
+        return (
+            obj
+            if isinstance(obj.get("kind"), str) and obj["metadata"].keys().isdisjoint(_NOT_STORED)
+            else None
+        )
     except (msgspec.DecodeError, AttributeError):
         return None
 

@@ -13,7 +13,15 @@ import msgspec
 import pytest
 import yaml
 
-from control_plane.api import protobuf, protobuf_encoder, protobuf_table, protobuf_transcoder, schema, scheme
+from control_plane.api import (
+    conversion,
+    protobuf,
+    protobuf_encoder,
+    protobuf_table,
+    protobuf_transcoder,
+    schema,
+    scheme,
+)
 from control_plane.apiserver import compression
 from control_plane.apiserver.apiextensions import columns
 from control_plane.apiserver.endpoints import encoded_cache, forms, negotiation, table, yaml_writer
@@ -158,14 +166,22 @@ async def test_large_objects_keep_their_metadata_when_they_are_reduced():
 
 
 @pytest.mark.parametrize("kind", ["Pod", "Secret", "Deployment"])
-def test_the_cache_reads_the_same_entry_from_a_part_of_an_object(kind):
+def test_the_cache_reads_the_same_entry_from_a_part_of_an_object(kind, monkeypatch):
     resource = BY_KIND[kind]
-    attributes = registries.attributes_of(strategies.lookup(resource, event_ttl=60))
-    partly, fully = (ResourceCache("p", used, namespaced=False) for used in (attributes, attributes.function))
+    attributes = registries.attributes_of(strategies.lookup(resource, event_ttl=60), resource.storage_version)
+    partly, fully = (
+        ResourceCache("p", used, namespaced=False, normalize=conversion.normalizer(resource))
+        for used in (attributes, attributes.function)
+    )
     for obj in objects_of(resource):
-        stored = value.at_rest(value.encode(obj | {"apiVersion": "v1"})).replace("é".encode(), b"e")
-        assert value.decode_partly(stored, attributes.reads)
-        for text in (stored, stored.replace(b'"metadata":{', b'"metadata":{"selfLink":"/",', 1)):
+        stored = value.at_rest(value.encode(obj | {"apiVersion": resource.api_version})).replace(
+            "é".encode(), b"e"
+        )
+        with monkeypatch.context() as patch:
+            patch.delattr(value, "decode")
+            partly.read("/registry/p/a", stored, 7)
+        older = stored.replace(b'v1"', b'v1beta1"', 1)
+        for text in (stored, older, stored.replace(b'"metadata":{', b'"metadata":{"selfLink":"/",', 1)):
             assert partly.read("/registry/p/a", text, 7) == fully.read("/registry/p/a", text, 7)
         for damaged in (stored[:-9] + b"\n", stored[:-2] + b',"a":"\xff"}\n'):
             with pytest.raises(value.UnreadableValue):
