@@ -245,6 +245,7 @@ class Decider:
             rivals=self._nominations.rivals(info),
             offset=self._random.randrange(len(self.table)),
             unit_of=self._unit_of,
+            only_best=not self._extenders.are_asked_about(info),  # An extender can reject the best one.
         )
         if found.candidates:
             return found

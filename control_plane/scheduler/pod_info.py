@@ -114,6 +114,16 @@ class PodInfo(msgspec.Struct, eq=False):
     group: str = ""
     #: Targets of iSCSI disks that it names itself, and whether it only reads them.
     disks: tuple[tuple[str, bool], ...] = ()
+    #: ``status.startTime``, or a text that sorts after every timestamp. Preemption reads it for many pods.
+    started: str = ""
+
+    def __post_init__(self) -> None:
+        self.refresh(self.pod)
+
+    def refresh(self, pod: Object) -> None:
+        """Stores a newer version of the pod that has the same requests and constraints."""
+        self.pod = pod
+        self.started = str((pod.get("status") or {}).get("startTime") or "never")
 
 
 _RESTART_ALL = "RestartAllContainers"

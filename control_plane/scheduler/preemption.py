@@ -8,7 +8,7 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/preemption, plugins/defaultpre
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -64,7 +64,7 @@ class Candidate(msgspec.Struct, frozen=True):
             highest,
             sum(victim.priority + _ABOVE_ZERO for victim in self.victims),
             len(self.victims),
-            _descending(_started(self.victims[0])),
+            _descending(self.victims[0].started),
         )
 
 
@@ -79,19 +79,14 @@ def _descending(text: str) -> tuple[int, ...]:
     return tuple(-ord(char) for char in text)
 
 
-def _started(info: PodInfo) -> str:
-    """When a pod started; one that has not is later than all others."""
-    return str((info.pod.get("status") or {}).get("startTime") or "never")
-
-
 def importance(info: PodInfo) -> tuple[int, str, str]:
     """Sorts pods by falling priority, and the longest running first."""
-    return -info.priority, _started(info), info.uid
+    return -info.priority, info.started, info.uid
 
 
 def importance_of_unit(unit: Unit) -> tuple[object, ...]:
     """The same for pods that go together: groups are more important than single pods, large ones most."""
-    return -unit[0].priority, not unit[0].group, -len(unit), _started(unit[0]), unit[0].uid
+    return -unit[0].priority, not unit[0].group, -len(unit), unit[0].started, unit[0].uid
 
 
 def preemption_policy(info: PodInfo) -> str:
@@ -145,6 +140,7 @@ def find(
     rivals: Sequence[PodInfo] = (),
     offset: int = 0,
     unit_of: Callable[[PodInfo], Unit] = alone,
+    only_best: bool = False,
 ) -> Found:
     """Nodes where room could be made. The table is the same afterwards.
 
@@ -153,6 +149,7 @@ def find(
         rivals: pods of at least its priority that are expected somewhere.
         offset: which of the nodes to begin with.
         unit_of: a pod and those that have to go with it, wherever they are.
+        only_best: skips the nodes that cannot be better than a candidate that was already found.
     """
     table = view.table
     rows = list(rows_of(table.alive & ~_helpless(view, info, result, enabled)))
@@ -163,8 +160,12 @@ def find(
     enough = view.arguments.default_preemption.enough(len(rows))
     candidates: list[Candidate] = []
     harmless = False
+    leader: Candidate | None = None
+    can_improve: Callable[[Iterable[PodInfo]], bool] | None = None
     for index in range(len(rows)):
         row = rows[(index + offset) % len(rows)]
+        if can_improve is not None and not can_improve(table.pods[row].values()):
+            continue
         lower = [other for other in table.pods[row].values() if other.priority < info.priority]
         units = {
             unit[0].uid: unit for unit in map(unit_of, lower) if unit[0].priority < info.priority
@@ -182,10 +183,29 @@ def find(
             harmless = harmless or not found.violations
             if harmless and len(candidates) >= enough:
                 break
+            if only_best and not found.violations and (leader is None or found.cost < leader.cost):
+                leader, can_improve = found, _improves_on(found)
             continue
         for reason in found:
             reasons[reason] = reasons.get(reason, 0) + 1
     return Found(tuple(candidates), _counted(reasons))
+
+
+def _improves_on(leader: Candidate) -> Callable[[Iterable[PodInfo]], bool]:
+    """Returns a quick test of whether evicting some of a node's pods could cost less than ``leader``.
+
+    The leader violates no PDB. The cheapest eviction on a node is that of its least important pod alone.
+    """
+    highest = leader.victims[0].priority
+    started = leader.victims[0].started if len(leader.victims) == 1 else ""
+
+    def can_improve(pods: Iterable[PodInfo]) -> bool:
+        for pod in pods:
+            if pod.priority < highest or (pod.priority == highest and pod.started > started):
+                return True
+        return False
+
+    return can_improve
 
 
 def _counted(reasons: dict[str, int]) -> dict[str, int]:

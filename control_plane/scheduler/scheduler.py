@@ -211,7 +211,7 @@ class Scheduler:
             # What was decided here may not be written yet.
             expected = known.info.nominated_node
         if known is not None and _same_for_scheduling(known.info.pod, pod):
-            known.info.pod = pod
+            known.info.refresh(pod)
             self._nominations.put(known.info, expected)
             return
         known_pod = known.info.pod if known is not None else {}
@@ -231,17 +231,18 @@ class Scheduler:
             self.table.add_pod(parse(pod), node)
             self.queue.move_all(_AFTER_POD_ADDED)
         elif assumed and known.labels == labels_of(pod) and not is_deleting(pod):
-            known.pod = pod
+            known.refresh(pod)
             self.queue.move_all(_AFTER_POD_ADDED)
         elif not _same_for_scheduling(known.pod, pod):
             self.table.add_pod(parse(pod), node)
             # It may want less than before, or be what others look for.
             self.queue.move_all()
         elif known.deleting != is_deleting(pod):
-            self.table.add_pod(msgspec.structs.replace(known, deleting=is_deleting(pod), pod=pod), node)
+            known.refresh(pod)
+            self.table.add_pod(msgspec.structs.replace(known, deleting=is_deleting(pod)), node)
             self.queue.move_all(_AFTER_POD_ADDED)
         else:
-            known.pod = pod
+            known.refresh(pod)
 
     def _on_pod_deleted(self, pod: Object) -> None:
         uid = uid_of(pod)

@@ -71,6 +71,24 @@ def test_only_as_many_pods_go_as_must_and_the_lowest_first(view: View) -> None:
     assert chosen(view, pod("new", 10)) == ("n1", ["b"])
 
 
+def test_skipping_nodes_that_cannot_be_better_chooses_the_same_victims() -> None:
+    draw, skipped = random.Random(1), 0
+    for _ in range(60):
+        view = View(NodeTable(), lambda _: {})
+        for node in "abcdefgh":
+            allocatable = {"cpu": "4", "pods": "10"}
+            view.table.set_node({"metadata": {"name": node}, "status": {"allocatable": allocatable}})
+            for number, cpu in enumerate(draw.choice(("1111", "22", "13", "4"))):
+                started = draw.choice(("", *(f"2026-01-0{day}T00:00:00Z" for day in "123")))
+                labels = draw.choice(({}, GUARDED))
+                place(view, (pod(f"{node}{number}", draw.randint(-1, 2), cpu, started, **labels), node))
+        new, limit = pod("new", 2, draw.choice("123")), budget(draw.randrange(2))
+        full, short = (search(view, new, limit, only_best=flag).candidates for flag in (False, True))
+        assert preemption.best(full) == preemption.best(short)
+        skipped += len(full) - len(short)
+    assert skipped > 100
+
+
 def test_the_table_is_the_same_afterwards(view: View) -> None:
     term = {"labelSelector": {"matchLabels": {"app": "guarded"}}, "topologyKey": "kubernetes.io/hostname"}
     apart = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
