@@ -48,6 +48,9 @@
   tasks:
     - name: Configure
       ansible.builtin.import_role: {name: kube_apiserver, tasks_from: configure, rolespec_validate: false}
+    - name: Create the log directory, which validation needs before systemd creates it
+      kubeforge.machine.files:
+        directories: [{path: /var/log/kube-apiserver, mode: "0700", owner: kube-apiserver, group: kube-apiserver}]
     - name: Replace the API server
       kubeforge.machine.adoption: {operation: take, names: [kube-apiserver], api_port: "{{ kubeforge_api_server_port }}"}
 

@@ -150,6 +150,11 @@ def _read_stored(definition: str, raw: bytes) -> Any:
 
 
 @cache
+def stored_kind(data: bytes) -> meta.GroupVersionKind:
+    """Return the kind and version in a stored message's envelope, without decoding the object."""
+    return _envelope(data, meta.GroupVersionKind("", "", ""))[0]
+
+
 def stored_definition(kind: meta.GroupVersionKind) -> str | None:
     """The definition of a kind; of a version that is not served any more (or not yet), that of another
     version: numbers stay when a kind moves on."""

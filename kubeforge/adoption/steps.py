@@ -13,8 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kubeforge import errors, identity, pipeline
 from kubeforge import state as states
-from kubeforge.adoption import handover, inspection, objects, record
+from kubeforge.adoption import handover, inspection, objects, record, storage
 from kubeforge.converge import stage as converge
+from kubeforge.datastore import contents
 from kubeforge.datastore import stage as datastore
 from kubeforge.inventory import members, model
 from kubeforge.pki import stage as pki
@@ -156,6 +157,13 @@ class Adoption:
             backup = states.make_dir(state.backups) / f"before-adoption-{context.now:%Y%m%d-%H%M%S}.db"
             datastore.save(inventory, state, backup, self._step)
             context.reporter.note(f"Backup from before the adoption: {backup}")
+            prefix = inventory.settings.component_flags.get("kube-apiserver", {}).get(
+                "etcd-prefix", "/registry"
+            )
+            with contents.opened(backup) as saved:
+                outdated = list(storage.outdated(saved.found, prefix))
+            self._step("", f"rewriting {len(outdated)} objects that are stored in old API versions")
+            objects.call(state, lambda api: storage.rewrite(api, outdated))
             objects.call(state, lambda api: handover.begin(api, inventory, found.proxy))
 
     def _roll(self, pending: Sequence[Wave], change: rollout.Change, revert: rollout.Change | None) -> None:

@@ -129,5 +129,9 @@ def test_what_one_server_writes_the_other_serves_changes_and_deletes(
     assert deployment["spec"]["replicas"] == 3
     assert deployment["spec"]["template"]["spec"]["containers"][0]["image"] == "i:2"
     second.kubectl("wait", "--for=condition=Established", "crd/things.example.com")
+    ours, upstream = (
+        json.loads(one.kubectl("get", "crd/things.example.com", "-o", "json")) for one in servers
+    )
+    assert ours["spec"] == upstream["spec"]
     second.kubectl("-n", "both", "delete", "configmap", "words")
     assert "NotFound" in first.kubectl("-n", "both", "get", "configmap", "words", check=False)

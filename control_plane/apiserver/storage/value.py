@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import codec, errors, go_json, meta, projection, protobuf, schema
+from control_plane.api import codec, errors, go_json, meta, projection, protobuf, schema, stored_versions
 from control_plane.api.meta import Object
 from control_plane.api.structured import fieldset
 
@@ -94,7 +94,9 @@ def decode_partly(value: bytes, paths: tuple[str, ...]) -> Object | None:
     This is the common case for the writes of other API servers and workers.
     """
     # Skipped strings are not checked for valid UTF-8.
-    if not value.endswith(b"\n") or _HEAD.match(value) is None or not value.isascii():
+    if not value.endswith(b"\n") or (head := _HEAD.match(value)) is None or not value.isascii():
+        return None
+    if b".k8s.io/v1beta1" in head[0]:  # `renewed` may have to convert all of it
         return None
     try:
         obj = projection.of(paths).decode(value)
@@ -115,6 +117,8 @@ def at_rest(value: bytes) -> bytes:
 def renewed(value: bytes, obj: Object) -> Object:
     """The object of a value at rest as today's types write it: the very same one where nothing is to be
     done."""
+    if obj.get("apiVersion") in stored_versions.CONVERTED:
+        return stored_versions.to_v1(obj)
     if value.endswith(b"\n") or value.startswith(protobuf.MAGIC):
         return obj
     definition = protobuf.stored_definition(meta.gvk_of(obj))

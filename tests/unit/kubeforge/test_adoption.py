@@ -9,7 +9,7 @@ import yaml
 from msgspec.structs import replace
 
 from control_plane import certificates
-from kubeforge.adoption import assessment, machines, objects
+from kubeforge.adoption import assessment, machines, objects, storage
 from kubeforge.inventory import load, model
 from kubeforge.pki import encryption
 
@@ -179,3 +179,15 @@ def test_etcd_keeps_its_minor_version_and_is_never_downgraded(survey, tmp_path):
     assert "--undo impossible" in next(assessment.differences(inventory, inventory, "3.4.30"))
     edited = replace(inventory, settings=replace(inventory.settings, cgroup_driver="systemd"))
     assert "cgroup_driver must stay" in next(assessment.differences(edited, inventory, "3.5.21"))
+
+
+def test_objects_in_old_storage_versions_are_found():
+    entries = {
+        "/registry/ingress/shop/old": b"k8s\0\n\x1d\n\x12extensions/v1beta1\x12\x07Ingress\x12\0",
+        "/registry/ingress/shop/new": b'{"kind":"Ingress","apiVersion":"networking.k8s.io/v1"}',
+        "/registry/csidrivers/encrypted": b"k8s:enc:aescbc:v1:key:...",
+        "/registry/secrets/shop/encrypted": b"k8s:enc:aescbc:v1:key:...",
+        "/registry/example.com/things/shop/custom": b'{"apiVersion":"example.com/v1beta1"}',
+    }
+    found = [(one.resource, *rest) for one, *rest in storage.outdated(entries.items(), "/registry")]
+    assert found == [("ingresses", "shop", "old"), ("csidrivers", "", "encrypted")]

@@ -89,7 +89,8 @@ def _mask_drop_ins(name: str) -> None:
 
 def take(name: str, params: dict[str, Any]) -> None:
     """Stop the previous component and start our unit, whose files are in place."""
-    health.validate(name)
+    if name != "kube-controller-manager":  # systemd provides its key only while it runs
+        health.validate(name)
     if name == "etcd":
         _until(lambda: _other_members(params))
     _mask_drop_ins(name)

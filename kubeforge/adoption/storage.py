@@ -1,0 +1,54 @@
+"""Has the previous API server rewrite the objects that etcd still holds in an old API version.
+
+An object keeps the version in which it was last written, so a cluster that has been upgraded for years can
+hold an Ingress as v1beta1. Upstream's server still converts those, and ours does not.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+
+from control_plane.api import errors as api_errors
+from control_plane.api import protobuf, scheme, stored_versions
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client import rest
+
+Outdated = tuple[GroupVersionResource, str, str]
+"""A resource, a namespace and a name."""
+_STORED = {one.storage_prefix: one for one in scheme.RESOURCES if one.api_version == one.storage_version}
+_JSON_VERSION = re.compile(rb'"apiVersion":"([^"]*)"')
+
+
+def _version(value: bytes) -> str:
+    """Return the stored API version, or "" if the value is encrypted."""
+    if value.startswith(protobuf.MAGIC):
+        return protobuf.stored_kind(value).api_version
+    match = _JSON_VERSION.search(value) if value.startswith(b"{") else None
+    return match[1].decode() if match else ""
+
+
+def outdated(entries: Iterable[tuple[str, bytes]], prefix: str) -> Iterator[Outdated]:
+    """Yield the built-in objects that may be in an old version. The core group has only ever had v1."""
+    for key, value in entries:
+        parts = key.removeprefix(f"/{prefix.strip('/')}/").split("/")
+        found = _STORED.get("/".join(parts[:2])) or _STORED.get(parts[0])
+        if (
+            found
+            and found.group
+            and _version(value) not in (found.storage_version, *stored_versions.CONVERTED)
+        ):
+            resource = GroupVersionResource(
+                found.group, found.version, found.resource, found.kind, found.namespaced
+            )
+            yield resource, parts[-2] if found.namespaced else "", parts[-1]
+
+
+async def rewrite(api: rest.Client, objects: Iterable[Outdated]) -> None:
+    """Send each object an empty patch, which stores it in the current version and changes nothing else."""
+    for resource, namespace, name in objects:
+        try:
+            await api.patch(resource, name, {}, namespace)
+        except api_errors.StatusError as error:
+            if not api_errors.is_not_found(error):
+                raise
