@@ -30,6 +30,7 @@ nav:
       - networking.md
       - services.md
       - ingress.md
+      - ingress-nginx.md
       - storage.md
       - images.md
       - nodes.md

@@ -248,6 +248,11 @@ SECTIONS = (
             ),
             "gateway.timeout": "How long to wait for the next part of a pod's response.",
             "gateway.max_connections": "The maximum number of concurrent client connections on each node.",
+            "gateway.max_header_kib": (
+                "The maximum size of the headers of a request or response, in KiB. Each active request "
+                "uses buffers of this size."
+            ),
+            "gateway.nginx_class": "Also serves Ingresses of the [class `nginx`](ingress-nginx.md).",
             "gateway.access_log": "Logs each request to the journal of the unit `gateway-haproxy`.",
         },
         text=(

@@ -97,6 +97,7 @@ all:
       # Ingress and Gateway API, served on every node. Ports 80 and 443 must be free.
       gateway:
         enabled: true
+        # nginx_class: false        # also serve the Ingresses of ingress-nginx
         # timeout: 60s
         # max_connections: 8000     # on each node
         # access_log: true

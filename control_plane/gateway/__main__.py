@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from control_plane import GIT_VERSION
+from control_plane.api import name_servers
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
@@ -16,7 +17,7 @@ from control_plane.component_base import app, command, logs
 from control_plane.component_base.clock import RealClock
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
-from control_plane.gateway import binding, files
+from control_plane.gateway import binding, files, limits
 from control_plane.gateway.agent import Agent
 from control_plane.gateway.process import Process
 
@@ -43,6 +44,10 @@ FLAG_SET = FlagSet(
         ),
         Flag("max-connections", "int", 8000, "maximum number of concurrent HAProxy connections"),
         Flag("timeout", "duration", 60.0, "how long a pod or a client may be idle during a request"),
+        Flag(
+            "max-header-kib", "int", limits.HEADER_BYTES >> 10, "maximum size of a message's headers, in KiB"
+        ),
+        Flag("name-servers", "strings", (), "name servers for auth-url (default: those of /etc/resolv.conf)"),
         Flag("access-log", "bool", True, "make HAProxy log each request"),
         Flag("state-dir", "string", "/var/lib/gateway", "directory for HAProxy's files"),
         Flag("run-dir", "string", "/run/gateway-haproxy", "directory for HAProxy's sockets"),
@@ -60,8 +65,17 @@ def settings_of(values: Values) -> files.Settings:
             raise UsageError(f"--{name}-bind-address: {text!r} is not an address and a port")
     if values.integer("max-connections") < 1 or values.seconds("timeout") < 1:
         raise UsageError("--max-connections must be at least 1, and --timeout at least 1s")
+    if not 16 <= values.integer("max-header-kib") <= 256:
+        raise UsageError("--max-header-kib must be between 16 and 256")
+    try:
+        servers = [name_servers.server(text) for text in values.strings("name-servers")]
+    except ValueError as error:
+        raise UsageError(f"--name-servers: {error}") from error
     return files.Settings(
         **addresses,
+        header_bytes=values.integer("max-header-kib") << 10,
+        name_servers=tuple(f"{address}:{number}" for address, number in servers),
+        password_socket=str(Path(values.string("state-dir")).absolute() / "passwords.sock"),
         socket=str(Path(values.string("run-dir")) / "admin.sock"),
         max_connections=values.integer("max-connections"),
         timeout=int(values.seconds("timeout")),
@@ -101,6 +115,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 ("informers", informers.run),
                 ("secrets", agent.secrets.run),
                 ("config-maps", agent.config_maps.run),
+                ("passwords", agent.passwords.run),
                 ("gateway", agent.run),
                 ("events", recorder.run),
                 ("kinds", agent.kinds.run),

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, key_of, labels_of, namespace_of, uid_of
+from control_plane.api.meta import Object, annotations_of, key_of, labels_of, namespace_of, uid_of
 from control_plane.api.resources import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
@@ -29,8 +29,9 @@ from control_plane.component_base import command
 from control_plane.component_base.clock import Clock
 from control_plane.gateway import culprits, entrances, files, ingress, limits, occupied
 from control_plane.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES, Kinds
-from control_plane.gateway.model import Plan, merged
+from control_plane.gateway.model import Plan, digest, merged
 from control_plane.gateway.named import Named
+from control_plane.gateway.nginx.password_server import PasswordServer
 from control_plane.gateway.process import HAProxyError, Process, Refused
 from control_plane.gateway.states import sort_key
 
@@ -101,15 +102,16 @@ class Agent:
         self._slices.add_index("service", index_slices)
         self._namespaces = informers.informer(NAMESPACES, transform=labels_alone)
         self.kinds = Kinds(client, informers, clock, self._trigger)
+        self.passwords = PasswordServer(settings.password_socket)
         self.secrets = Named(client, SECRETS, clock, self._on_certificates)
         self.config_maps = Named(client, CONFIG_MAPS, clock, self._on_certificates)
         for informer in (self._ingresses, self._classes, self._services):
             informer.on_change(self._trigger)
         self._slices.on_change(self._on_slice)
         self._namespaces.add_handler(on_add=self._trigger, on_update=self._on_namespace)
-        self._left_out: dict[str, int] = {}
+        self._left_out: dict[str, str] = {}
         """Generations of objects with which HAProxy takes no configuration, by their uids."""
-        self._accepted: set[tuple[str, int]] = set()
+        self._accepted: set[tuple[str, str]] = set()
         """Uids and generations of the objects in the last configuration that HAProxy accepted."""
         self._occupied: set[int] = set()
         self._used: frozenset[str] = frozenset()
@@ -166,7 +168,7 @@ class Agent:
         self.config_maps.watch(entrances.config_maps_of(objects))
 
     def _is_in(self, item: Object) -> bool:
-        return self._left_out.get(uid_of(item)) != _generation(item)
+        return uid_of(item) not in self._left_out or self._left_out[uid_of(item)] != _generation(item)
 
     def _plan(self, items: Iterable[_Item]) -> Plan:
         """Of these Ingresses, Gateways, ListenerSets and routes."""
@@ -208,6 +210,7 @@ class Agent:
         with _as_refusal():
             plan = self._plan(items)
         plan = self._without_occupied(plan)
+        self.passwords.passwords = plan.passwords
         self._used = frozenset(_service_of(one.name) for one in plan.backends)
         self._slots = files.placed(self._slots, plan.backends)
         with _as_refusal():
@@ -330,11 +333,12 @@ def _as_refusal() -> Iterator[None]:
         raise Refused(f"the configuration cannot be written: {error!r}") from error
 
 
-def _generation(item: Object) -> int:
-    return int(item["metadata"].get("generation", 0))
+def _generation(item: Object) -> str:
+    """Annotations configure an Ingress, but changing them does not increase its generation."""
+    return digest((item["metadata"].get("generation", 0), annotations_of(item)))
 
 
-def _version(item: Object) -> tuple[str, int]:
+def _version(item: Object) -> tuple[str, str]:
     return uid_of(item), _generation(item)
 
 

@@ -1,6 +1,6 @@
 """Classifies the annotations that other ingress controllers read from an Ingress.
 
-The gateway implements none of them. Ignoring one that restricts access would publish a protected
+This applies to all that ``nginx.options`` has not read. Ignoring one that restricts access would publish an
 application, so such an Ingress fails closed. ``RULES`` matches words instead of listing every name, because
 the controllers keep adding annotations and a false match is safer than a missed one.
 
@@ -86,6 +86,7 @@ CONTROLLERS: Final = (
 RULES: Final = (
     # Exemptions, which only look like restrictions.
     Rule(Effect.IGNORE, "*limit-whitelist *limit-allowlist *limit-ignored-cidrs"),
+    Rule(Effect.IGNORE, "auth-cache-* auth-keepalive*", "nginx.ingress.kubernetes.io"),
     Rule(Effect.IGNORE, "allow-public-unauth*", "ingress.pomerium.io"),
     # Client certificates and server snippets apply to a whole host.
     Rule(Effect.DENY_HOST, "auth-tls-* *client-ca* mutual-authentication *mtls* *tls.options"),

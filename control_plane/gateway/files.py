@@ -13,11 +13,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import msgspec
 
 from control_plane.gateway import binding, frontends, limits, mirrors
-from control_plane.gateway.model import ANY, FORBIDDEN, Backend, Endpoint, Frontend, Plan
+from control_plane.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
+from control_plane.gateway.nginx import paths, subrequests
 
 CONFIG = "haproxy.cfg"
 DEFAULT_CERTIFICATE = "default.pem"
 _FEWEST = 4
+_REWRITE_BYTES = 5120
 _HOSTS_PER_LINE = 50
 Slots = Mapping[str, tuple[Endpoint | None, ...]]
 """The places for a backend's pods."""
@@ -36,6 +38,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     access_log: bool = True
     ipv6: bool = True
     authorities: str = ""
+    header_bytes: int = limits.HEADER_BYTES
+    password_socket: str = "/var/lib/gateway/passwords.sock"
+    name_servers: tuple[str, ...] = ()
 
 
 class Files(msgspec.Struct, frozen=True):
@@ -76,15 +81,40 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
             if one.certificates and one.port not in _shared(settings)
         },
     }
-    if FORBIDDEN in plan.backends:
-        closed = (site for site in plan.sites if any(one.backend == FORBIDDEN.name for one in site.routes))
-        shared["closed.map"] = _lines(f"{site.host} 1" for site in closed)
+    shared |= {name: _lines(lines) for name, lines in _annotation_files(plan).items()}
+    if subrequests.are_in(plan.backends):
+        shared[subrequests.SCRIPT] = subrequests.script(
+            settings.socket, settings.password_socket, settings.timeout
+        )
     if mirrors.are_in(plan.backends):
         shared[mirrors.SCRIPT] = mirrors.script(settings.socket, settings.timeout)
     empty = {name: (None,) * len(places) for name, places in slots.items()}
     layout = {**shared, CONFIG: _text(_config(plan, empty, settings, ""))}
     digest = hashlib.sha256(msgspec.json.encode(layout, order="sorted")).hexdigest()[:16]
     return Files(digest, {**shared, CONFIG: _text(_config(plan, slots, settings, digest))})
+
+
+def _guarded(plan: Plan) -> set[str]:
+    return {one.name for one in plan.backends if one.is_guarded}
+
+
+def _normalized(plan: Plan) -> list[Site]:
+    """The sites whose paths are decoded before they are matched or checked."""
+    guarded = _guarded(plan)
+    return [
+        site for site in plan.sites if site.has_regex or any(one.backend in guarded for one in site.routes)
+    ]
+
+
+def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
+    guarded = _guarded(plan)
+    return {
+        "closed.map": (f"{site.host} 1" for site in _normalized(plan)),
+        "guarded.map": (f"{name} 1" for name in sorted(guarded)),
+        "insecure.map": (f"{one.name} 1" for one in plan.backends if one.allows_http),
+        **paths.maps((site for site in plan.sites if site.has_regex), guarded),
+        **plan.files,
+    }
 
 
 def _shared(settings: Settings) -> dict[int, str]:
@@ -125,16 +155,21 @@ def _certificates(plan: Plan, settings: Settings) -> Iterator[str]:
 
 def _paths(plan: Plan, *, is_prefix: bool) -> Iterator[str]:
     for site in plan.sites:
-        for route in site.routes:
+        for route in () if site.has_regex else site.routes:
             if route.is_prefix is is_prefix:
                 yield f"{site.host}{route.path} {route.backend}"
 
 
 def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> Iterator[str]:
     has_mirrors = mirrors.are_in(plan.backends)
+    has_subrequests = subrequests.are_in(plan.backends)
+    scripts = [f"lua-load {mirrors.SCRIPT}"] if has_mirrors else []
+    scripts += [f"lua-load {subrequests.SCRIPT}"] if has_subrequests else []
     yield from _GLOBAL.format(
         generation=generation,
-        scripts=f"\n    lua-load {mirrors.SCRIPT}" if has_mirrors else "",
+        scripts="".join(f"\n    {line}" for line in scripts),
+        buffer=settings.header_bytes + _REWRITE_BYTES,
+        reserve=_REWRITE_BYTES,
         socket=settings.socket,
         max_connections=settings.max_connections,
         timeout=settings.timeout,
@@ -154,6 +189,8 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
             yield from _frontend(plan, one, settings)
     if has_mirrors:
         yield from mirrors.frontend(settings.socket)
+    if has_subrequests:
+        yield from subrequests.sections(settings.socket, settings.name_servers)
     for backend in plan.backends:
         yield from ("", f"backend {backend.name}", *(["    mode tcp"] if backend.protocol == "tcp" else ()))
         yield from (f"    {line}" for line in backend.lines)
@@ -199,8 +236,11 @@ def _requests(
         yield from (f"    {line}" for line in found)
     if ingresses:
         yield from _ROUTING.splitlines()
-        if FORBIDDEN in plan.backends:
+        if _normalized(plan):
             yield from _CLOSED.splitlines()
+        if with_regex := [site for site in plan.sites if site.has_regex]:
+            yield from (f"    {line}" for line in paths.lookups(with_regex))
+        yield from (f"    {line}" for line in plan.canaries)
     yield from _PASSING.format(scheme=scheme, port=port).splitlines()
     if gateways is not None and gateways.clients is not None:
         yield _CLIENT
@@ -243,7 +283,13 @@ def commands(before: Slots | None, after: Slots) -> list[str]:
     return come + go
 
 
-_PROTOCOLS = {"http": "", "tcp": "", "h2c": " proto h2", "https": " ssl verify none alpn http/1.1"}
+_PROTOCOLS = {
+    "http": "",
+    "tcp": "",
+    "h2c": " proto h2",
+    "https": " ssl verify none alpn http/1.1",
+    "h2": " ssl verify none alpn h2",
+}
 _WITHIN_TLS = {"http": " alpn http/1.1", "https": " alpn http/1.1", "h2c": " alpn h2", "tcp": ""}
 
 _GLOBAL = """\
@@ -258,8 +304,8 @@ global
     hard-stop-after 1h
     ssl-default-bind-options ssl-min-ver TLSv1.2
     # Room for headers that are set here beside a buffer full of a request: a client's certificate is one.
-    tune.bufsize 20480
-    tune.maxrewrite 5120
+    tune.bufsize {buffer}
+    tune.maxrewrite {reserve}
     tune.ssl.default-dh-param 2048
     # The cache is all ports' together: a session of one that asks for no certificate would open the others.
     # Tickets, by which clients resume sessions too, hold for one port.
@@ -305,16 +351,18 @@ _ROUTING = """\
     http-request set-var(txn.backend) var(txn.site),concat(,txn.path),map_str(exact.map) if !has_backend
     http-request set-var(txn.backend) var(txn.site),concat(,txn.path,/),map_beg(prefix.map) if !has_backend"""
 
-_CLOSED = f"""\
+_CLOSED = """\
     # An application may read /%61dmin, //admin or /x/../admin as the closed path /admin.
     acl is_closed var(txn.site),map_str(closed.map) -m found
     acl has_to var(txn.to) -m found
     http-request set-var(txn.plain) path,url_dec,regsub(/+,/,g) if is_closed
-    http-request return status 403 if is_closed !{{ var(txn.plain) -m found }}
-    http-request return status 403 if is_closed {{ var(txn.plain),concat(/) -m sub /./ /../ }}
+    http-request return status 403 if is_closed !{ var(txn.plain) -m found }
+    http-request return status 403 if is_closed { path -m sub %00 }
+    http-request return status 403 if is_closed { var(txn.plain),concat(/) -m sub /./ /../ }
     http-request set-var(txn.to) var(txn.site),concat(,txn.plain),map_str(exact.map) if is_closed
     http-request set-var(txn.to) var(txn.site),concat(,txn.plain,/),map_beg(prefix.map) if is_closed !has_to
-    http-request return status 403 if {{ var(txn.to) -m str {FORBIDDEN.name} }}"""
+    acl is_same var(txn.to),strcmp(txn.backend) eq 0
+    http-request return status 403 if { var(txn.to),map_str(guarded.map) -m found } !is_same"""
 
 _PASSING = """\
     http-request return status 404 content-type text/plain string "404 page not found" if !has_backend
@@ -334,4 +382,5 @@ _CLIENT = "    http-request set-header Client-Cert :%[ssl_c_der,base64]: if { ss
 
 _REDIRECT = (
     "    http-request redirect scheme https code 308 if { var(txn.site),map_str(secure.map) -m found }"
+    " !{ var(txn.backend),map_str(insecure.map) -m found }"
 )

@@ -2,9 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
-from control_plane.gateway.model import ANY
+from control_plane.api.meta import Object
+from control_plane.gateway.model import ANY, Fault
+
+_HOST = re.compile(r"(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
+
+
+def valid(names: Iterable[str], ingress: Object, faults: list[Fault]) -> list[str]:
+    """Returns the names that are safe in HAProxy's files, and adds a fault for each other one."""
+    found = []
+    for host in names:
+        if host == ANY or (len(host) <= 253 and _HOST.fullmatch(host)):
+            found.append(host)
+        else:
+            faults.append(Fault(ingress, "Unsupported", f"{host[:300]!r} is not a valid hostname"))
+    return found
 
 
 def covers(pattern: str, host: str) -> bool:

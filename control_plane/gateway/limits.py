@@ -28,3 +28,25 @@ RSA_KEY_BITS: Final = 8192
 
 #: Rejected objects of one namespace that are searched for before other namespaces' changes are applied.
 REJECTIONS_PER_SYNC: Final = 3
+
+#: The default for all headers of a request or response, which is also NGINX's for requests.
+HEADER_BYTES: Final = 32 * 1024
+
+# ingress-nginx annotations
+#: Each path of an annotated Ingress can need its own backend.
+ANNOTATED_PATHS: Final = 1000
+ANNOTATION_BYTES: Final = 3500
+ANNOTATION_ITEMS: Final = 100
+SOURCE_RANGES: Final = 5000
+#: PCRE2's match limit for one pattern and one request.
+PATTERN_STEPS: Final = 400_000
+#: HAProxy counts milliseconds in 31 bits.
+TIMEOUT_SECONDS: Final = 2_000_000
+RATE_LIMIT_CLIENTS: Final = 20_000
+AUTH_COOKIES: Final = 6
+PASSWORD_USERS: Final = 5000
+BCRYPT_COST: Final = 12
+CRYPT_ROUNDS: Final = 100_000
+CREDENTIAL_BYTES: Final = 512
+CACHED_CREDENTIALS: Final = 10_000
+PENDING_PASSWORDS: Final = 64

@@ -32,7 +32,7 @@ class Endpoint(msgspec.Struct, frozen=True, order=True):
     port: int
 
 
-Protocol = Literal["http", "h2c", "https", "tcp"]
+Protocol = Literal["http", "h2c", "h2", "https", "tcp"]
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -57,19 +57,26 @@ class Backend(msgspec.Struct, frozen=True):
     protocol: Protocol = "http"
     lines: tuple[str, ...] = ()
     tls: Tls | None = None
+    is_guarded: bool = False
+    """Whether it restricts access, so that another spelling of its paths must not lead elsewhere."""
+    allows_http: bool = False
+    """Whether it is exempt from its host's redirect to HTTPS."""
 
 
-FORBIDDEN = Backend("_forbidden", lines=("http-request return status 403",))
+FORBIDDEN = Backend("_forbidden", lines=("http-request return status 403",), is_guarded=True)
 """The backend of Ingresses that fail closed. They keep their paths, so that no shorter prefix or default
 backend passes their requests on."""
 
 
 class Route(msgspec.Struct, frozen=True):
-    """``path`` is percent-encoded ASCII; that of a prefix ends in ``/`` and stands for whole elements."""
+    """``path`` is percent-encoded ASCII; a prefix that ends in ``/`` matches whole elements.
+
+    A ``pattern`` is a regular expression that replaces the path."""
 
     path: str
     is_prefix: bool
     backend: str
+    pattern: str = ""
 
 
 class Site(msgspec.Struct, frozen=True):
@@ -78,6 +85,8 @@ class Site(msgspec.Struct, frozen=True):
     host: str
     routes: tuple[Route, ...]
     secure: bool = False
+    has_regex: bool = False
+    """Whether the routes are tried in order, as regular expressions."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -180,17 +189,21 @@ class Plan(msgspec.Struct, frozen=True):
     frontends: tuple[Frontend, ...] = ()
     splits: tuple[Split, ...] = ()
     authorities: tuple[Authorities, ...] = ()
+    canaries: tuple[str, ...] = ()
+    """The frontend's rules for canary Ingresses."""
+    files: dict[str, tuple[str, ...]] = {}
+    """The lines of the data files that rules refer to."""
+    passwords: dict[str, dict[str, str]] = {}
 
 
 def merged(ingresses: Plan, gateways: Plan) -> Plan:
     """Both in one HAProxy. A certificate that both have is one, and so is a backend."""
     certificates = {one.name: one for one in (*gateways.certificates, *ingresses.certificates)}
     backends = {one.name: one for one in (*gateways.backends, *ingresses.backends)}
-    return Plan(
-        sites=ingresses.sites,
+    return msgspec.structs.replace(
+        ingresses,
         backends=tuple(sorted(backends.values(), key=lambda one: one.name)),
         certificates=tuple(sorted(certificates.values(), key=lambda one: one.name)),
-        faults=ingresses.faults,
         frontends=gateways.frontends,
         splits=gateways.splits,
         authorities=gateways.authorities,

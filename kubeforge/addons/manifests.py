@@ -126,6 +126,7 @@ def values(
         # In a cloud nobody has it who did not ask for it.
         "node_storage": has_storage or storage.enabled is not None,
         "encryption": True,
+        "nginx_class": True,
     }
     return {
         "cluster_name": settings.name,
@@ -162,6 +163,7 @@ def values(
         "node_storage_driver": names.DRIVER,
         "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
         "node_storage_default_snapshots": not has_default_snapshots,
+        "nginx_class": settings.gateway.nginx_class,
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
         "optional": optional,

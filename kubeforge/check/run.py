@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from kubeforge import errors
-from kubeforge.check import documents, findings, server, sources
+from kubeforge.check import documents, findings, ingresses, server, sources
 from kubeforge.check.model import Finding, Report
 from kubeforge.dev import launch
 
@@ -33,6 +33,9 @@ def check(paths: Sequence[Path]) -> Report:
         answers = asyncio.run(server.ask(kubeconfig, manifests)) if manifests else []
     for manifest, answer in zip(manifests, answers, strict=True):
         found += findings.of(manifest, answer)
+    found += ingresses.findings(
+        [one for one, answer in zip(manifests, answers, strict=True) if not answer.error]
+    )
     order = {path: index for index, path in enumerate(dict.fromkeys(one.path for one in found))}
     return Report(
         objects=tuple((manifest.path, manifest.shown) for manifest in manifests),

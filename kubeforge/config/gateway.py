@@ -19,6 +19,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     timeout: datetime.timedelta = datetime.timedelta(seconds=60)
     max_connections: Annotated[int, msgspec.Meta(ge=1, le=500_000)] = 8000
     access_log: bool = True
+    max_header_kib: Annotated[int, msgspec.Meta(ge=16, le=256)] = 32
+    nginx_class: bool = False
 
 
 PORTS = (80, 443)

@@ -244,6 +244,7 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
             "mode": "load-balancer" if inventory.cloud_provider else "nodes",
             "timeout": int(settings.timeout.total_seconds()),
             "max_connections": settings.max_connections,
+            "max_header_kib": settings.max_header_kib,
             "access_log": settings.access_log,
         }
     }

@@ -65,6 +65,7 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         _backups,
         _logs,
         _dns,
+        _gateway,
         _http_proxy,
         load_balancing.problems,
         kubelets.problems,
@@ -89,6 +90,11 @@ def _dns(inventory: model.Inventory) -> Found:
     settings = inventory.settings
     for keys, problem in dns.problems(settings.dns, settings.service_cidr.first, settings.cluster_domain):
         yield _setting("dns", *keys), problem
+
+
+def _gateway(inventory: model.Inventory) -> Found:
+    if inventory.settings.gateway.nginx_class and not inventory.settings.gateway.enabled:
+        yield _setting("gateway", "nginx_class"), "requires gateway.enabled: true; set that, or remove this"
 
 
 def _http_proxy(inventory: model.Inventory) -> Found:

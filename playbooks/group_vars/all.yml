@@ -258,6 +258,8 @@ gateway_state: "{{ 'present' if kubeforge_gateway is defined else 'absent' }}"
 gateway_files: "{{ kubeforge_own_files }}"
 gateway_timeout: "{{ kubeforge_gateway.timeout | default(60) }}"
 gateway_max_connections: "{{ kubeforge_gateway.max_connections | default(8000) }}"
+gateway_max_header_kib: "{{ kubeforge_gateway.max_header_kib | default(32) }}"
+gateway_name_servers: ["{{ kubelet_cluster_dns }}"]
 gateway_access_log: "{{ kubeforge_gateway.access_log | default(true) }}"
 gateway_log_verbosity: "{{ kubeforge_log_verbosity }}"
 gateway_extra_flags: "{{ kubeforge_flags['gateway'] | default({}) }}"

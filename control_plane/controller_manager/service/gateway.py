@@ -36,6 +36,7 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.controller_manager.service.certificate_rights import LABELS, CertificateRights
 from control_plane.gateway import ingress
+from control_plane.gateway.nginx import htpasswd
 
 OFFER, FAULTS = ":offer", ":faults"
 NAMESPACE = "kube-system"
@@ -53,9 +54,12 @@ NOT_HELM = "type!=helm.sh/release.v1"
 
 
 def certificates_alone(secret: Object) -> Object:
-    """Other Secrets can be large, and are nobody's business here."""
+    """Keeps only certificates and password hashes, because other values can be large."""
     data = secret.get("data") or {}
-    kept = {name: data[name] for name in ("tls.crt", "tls.key") if name in data}
+    kept = {
+        name: value if name in ("tls.crt", "tls.key") or htpasswd.is_relevant(name, value) else ""
+        for name, value in data.items()
+    }
     meta = {name: value for name, value in secret["metadata"].items() if name != "managedFields"}
     return {"metadata": meta, "data": kept}
 

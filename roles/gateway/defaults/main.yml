@@ -7,3 +7,5 @@ gateway_access_log: true
 gateway_log_verbosity: 2
 gateway_extra_flags: {}
 gateway_program: /opt/kubeforge/venv/bin/gateway
+gateway_max_header_kib: 32
+gateway_name_servers: []

@@ -25,6 +25,15 @@ argument_specs:
         description: The maximum number of concurrent connections.
         type: int
         default: 8000
+      gateway_max_header_kib:
+        description: The maximum size of the headers of a request or response, in KiB.
+        type: int
+        default: 32
+      gateway_name_servers:
+        description: The name servers that resolve authentication services. If empty, those of the machine.
+        type: list
+        elements: str
+        default: []
       gateway_access_log:
         description: Whether HAProxy logs each request.
         type: bool

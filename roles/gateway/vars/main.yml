@@ -4,6 +4,8 @@ __gateway_flags:
   access-log: "{{ gateway_access_log }}"
   kubeconfig: "{{ __gateway_kubeconfig }}"
   max-connections: "{{ gateway_max_connections }}"
+  max-header-kib: "{{ gateway_max_header_kib }}"
+  name-servers: "{{ gateway_name_servers }}"
   timeout: "{{ gateway_timeout }}s"
   v: "{{ gateway_log_verbosity }}"
 __gateway_unit:

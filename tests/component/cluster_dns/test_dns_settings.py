@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import socketserver
 import subprocess
 import sys
-import threading
-from collections.abc import Iterator
 from typing import Any
 
 import dns.exception
@@ -19,26 +16,8 @@ import pytest
 from control_plane.cluster_dns.__main__ import FLAG_SET, validate
 from control_plane.component_base.flags import UsageError
 from tests import waiting
+from tests.component.cluster_dns.name_server import name_server
 from tests.ports import free_port
-
-
-@contextlib.contextmanager
-def name_server(answer: str, address: str = "127.0.0.1") -> Iterator[str]:
-    """Answers every query with one address, and yields where it listens."""
-
-    class Handler(socketserver.DatagramRequestHandler):
-        def handle(self) -> None:
-            query = dns.message.from_wire(self.rfile.read())
-            response = dns.message.make_response(query, recursion_available=True)
-            response.answer.append(dns.rrset.from_text(query.question[0].name, 30, "IN", "A", answer))
-            self.wfile.write(response.to_wire())
-
-    with socketserver.UDPServer((address, 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        try:
-            yield f"{address}:{server.server_address[1]}"
-        finally:
-            server.shutdown()
 
 
 def test_hosts_come_before_stub_domains_and_those_before_upstream_servers(launch: Any) -> None:

@@ -293,3 +293,29 @@ spec:
         "it is served in networking.k8s.io/v1",
         "this version of Kubernetes does not serve it",
     ]
+
+
+def test_ingress_annotations_that_the_gateway_would_not_honor_are_warnings(tmp_path: Path) -> None:
+    annotations = {"rewrite-target": "/", "server-snippet": "deny all;", "proxy-read-timeout": "60s"}
+    for name in ("nginx", "traefik"):
+        metadata = {
+            "name": name,
+            "annotations": {
+                f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()
+            },
+        }
+        spec = {
+            "ingressClassName": name,
+            "defaultBackend": {"service": {"name": "a", "port": {"number": 80}}},
+        }
+        manifest = {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "Ingress",
+            "metadata": metadata,
+            "spec": spec,
+        }
+        (tmp_path / f"{name}.json").write_text(json.dumps(manifest))
+    found = run.check([tmp_path])
+    snippet, timeout = (one.message for one in found.findings)
+    assert not found.errors and "403" in snippet and "server-snippet" in snippet
+    assert "without a unit" in timeout and "rewrite-target" not in timeout

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.server
 import json
+from collections.abc import Callable
 from typing import NamedTuple
 
 
@@ -22,6 +23,8 @@ class AnsweringPod(http.server.ThreadingHTTPServer):
     def __init__(self, pod: str, address: tuple[str, int], *, is_bound: bool = True) -> None:
         self.pod = pod
         self.heard: list[Heard] = []
+        self.respond: Callable[[Heard], tuple[int, list[tuple[str, str]]]] = lambda _: (200, [])
+        """Returns the status and additional headers of the response."""
         super().__init__(address, _Answering, bind_and_activate=is_bound)
 
     def handle_error(self, *_: object) -> None:
@@ -35,9 +38,13 @@ class _Answering(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         pod = self.server.pod
         headers = {name.lower(): self.headers.get_all(name, []) for name in self.headers}
-        self.server.heard.append(Heard(self.command, self.path, headers, self._body()))
+        request = Heard(self.command, self.path, headers, self._body())
+        self.server.heard.append(request)
         body = json.dumps({"pod": pod, "path": self.path, "headers": dict(self.headers)}).encode()
-        self.send_response(503 if pod in self.headers.get("X-Fail", "") else 200)
+        status, extra = self.server.respond(request)
+        self.send_response(503 if pod in self.headers.get("X-Fail", "") else status)
+        for name, value in extra:
+            self.send_header(name, value)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("X-Old", "there")
         self.end_headers()

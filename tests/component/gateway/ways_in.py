@@ -75,7 +75,7 @@ defaults
     timeout client 60s
     timeout server 60s
 frontend calls
-    bind {}:8080 proto h2
+    bind {}:8080 proto h2{}
     http-request return status 200 hdr content-type application/grpc hdr grpc-status 0
 """
 
@@ -118,6 +118,7 @@ class WaysIn:
             "gateway",
             *(sys.executable, "-m", "control_plane.gateway", f"--kubeconfig={kubeconfig}"),
             *(f"--state-dir={state}", f"--run-dir={run}", "--max-connections=500"),
+            "--name-servers=127.0.0.1",  # in HAProxy's network namespace
             f"--healthz-bind-address=127.0.0.1:{free_port()}",
         )
         self.gateway = self.start_gateway()
@@ -182,11 +183,14 @@ class WaysIn:
         made = self._pods[name] = Pod(self.space, name, address, context)
         return made
 
-    def http2_pod(self, name: str, *, ipv6: bool = False) -> Address:
+    def http2_pod(self, name: str, *, ipv6: bool = False, pair: tuple[str, ...] = ()) -> Address:
         """One that speaks HTTP/2 alone, and answers calls of gRPC with nothing."""
         address = _pod_address(next(self._numbers), ipv6=ipv6)
         file = self.folder / f"{name}.cfg"
-        file.write_text(_HTTP2.format(f"[{address}]" if ipv6 else address))
+        pem = file.with_suffix(".pem")
+        pem.write_text("".join(Path(part).read_text() for part in pair))
+        tls = f" ssl crt {pem} alpn h2" if pair else ""
+        file.write_text(_HTTP2.format(f"[{address}]" if ipv6 else address, tls))
         self._start(name, "ip", "netns", "exec", self.space.name, "haproxy", "-db", "-f", str(file))
         return Address(address)
 

@@ -30,7 +30,7 @@ COREDNS = {
         for kind in ("ServiceAccount", "ConfigMap", "PodDisruptionBudget", "Deployment")
     ),
 }
-OFF_BY_DEFAULT = ENCRYPTION | COREDNS
+OFF_BY_DEFAULT = ENCRYPTION | COREDNS | {"IngressClass kubeforge-nginx"}
 """These objects are removed from a cluster that once had the feature."""
 
 

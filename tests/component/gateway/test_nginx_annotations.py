@@ -1,0 +1,399 @@
+"""The annotations of ingress-nginx, with a real API server, gateway and HAProxy."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import itertools
+import json
+import socket
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+import pytest
+
+from control_plane.gateway.nginx.options import PREFIX
+from tests.component.cluster_dns.name_server import name_server
+from tests.component.gateway.answering import AnsweringPod, Heard
+from tests.component.gateway.ways_in import NODE_ADDRESS, WaysIn, to
+from tests.waiting import eventually
+
+OTHER_CLIENT = "10.93.0.39"
+SECRETS = "/api/v1/namespaces/default/secrets"
+
+
+class Reply(NamedTuple):
+    status: int
+    headers: http.client.HTTPMessage
+    seen: dict[str, Any]
+    """What the pod received."""
+
+
+class Gateway:
+    """Serves the class `nginx`. The Services `a`, `b` and `auth` have one pod, and `both` has two."""
+
+    def __init__(self, ways: WaysIn) -> None:
+        self.ways = ways
+        self._numbers = itertools.count()
+        self.pods = {name: ways.pod(name) for name in ("a", "b", "auth")}
+        for name, pod in self.pods.items():
+            ways.service(name, pod)
+        ways.service("both", self.pods["a"], self.pods["b"])
+        self.pods["auth"].respond = _authenticate
+        metadata = {"name": "kubeforge-nginx", "annotations": {"kubeforge.io/also-serves": "nginx"}}
+        body = {"metadata": metadata, "spec": {"controller": "kubeforge.io/gateway"}}
+        assert ways.admin.post("/apis/networking.k8s.io/v1/ingressclasses", body).status == 201
+
+    def add(
+        self, host: str, path: str = "/", service: str = "a", *, tls: bool = False, **annotations: str
+    ) -> str:
+        name = f"ingress-{next(self._numbers)}"
+        rules = [{"host": host, "http": {"paths": [to(service, path, "ImplementationSpecific")]}}]
+        spec = {"ingressClassName": "nginx", "rules": rules, "tls": [{"hosts": [host]}] if tls else []}
+        self.ways.ingress(
+            name, spec, **{PREFIX + key.replace("_", "-"): value for key, value in annotations.items()}
+        )
+        return name
+
+    def settle(self) -> None:
+        """Waits until HAProxy serves all Ingresses so far, and its previous process has stopped listening."""
+        host = f"marker-{next(self._numbers)}"
+        self.add(host)
+        eventually(lambda: all(self.get(host).status == 200 for _ in range(20)), host, passing=(OSError,))
+        assert "not served" not in self.ways.log("gateway"), self.ways.log("gateway")
+
+    def get(
+        self,
+        host: str,
+        path: str = "/",
+        *,
+        method: str = "GET",
+        source: str = NODE_ADDRESS,
+        body: bytes | None = None,
+        **headers: str,
+    ) -> Reply:
+        with contextlib.closing(http.client.HTTPConnection(host)) as connection:
+            connection.sock = self.ways.space.call(
+                lambda: socket.create_connection((NODE_ADDRESS, 80), 30, (source, 0))
+            )
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            content = response.read()
+        return Reply(response.status, response.headers, json.loads(content) if content[:1] == b"{" else {})
+
+    def redirect(self, host: str, path: str = "/") -> tuple[int, str | None]:
+        reply = self.get(host, path)
+        return reply.status, reply.headers["Location"]
+
+
+def _authenticate(request: Heard) -> tuple[int, list[tuple[str, str]]]:
+    headers = [
+        ("X-User", "ana"),
+        ("Set-Cookie", "a=1"),
+        ("Set-Cookie", "b=2"),
+        ("WWW-Authenticate", "Bearer"),
+    ]
+    return int(request.headers.get("verdict", ["401"])[0]), headers
+
+
+def _basic(credentials: str) -> str:
+    return f"Basic {base64.b64encode(credentials.encode()).decode()}"
+
+
+@pytest.fixture(scope="module")
+def gateway(ways: WaysIn) -> Iterator[Gateway]:
+    made = Gateway(ways)
+    with contextlib.ExitStack() as stack:
+        ways.space.call(lambda: stack.enter_context(name_server(made.pods["auth"].address, port=53)))
+        yield made
+
+
+def test_redirects(gateway: Gateway) -> None:
+    gateway.add("moved", permanent_redirect="https://new.example$request_uri")
+    gateway.add("away", temporal_redirect="https://new.example/x$is_args$args", temporal_redirect_code="307")
+    gateway.add("forced", force_ssl_redirect="true")
+    gateway.add("secure", tls=True)
+    gateway.add("secure", "/plain", ssl_redirect="false")
+    gateway.add("shop.example", app_root="/app", from_to_www_redirect="true", server_alias="store.example")
+    gateway.settle()
+    assert gateway.redirect("moved", "/a%20b?c=d") == (301, "https://new.example/a%20b?c=d")
+    assert gateway.redirect("away") == (307, "https://new.example/x")
+    assert gateway.redirect("away", "/?a=b") == (307, "https://new.example/x?a=b")
+    assert gateway.redirect("forced", "/a/?b") == (308, "https://forced/a/?b")
+    assert [gateway.get("secure", path).status for path in ("/", "/plain", "/plainer")] == [308, 200, 200]
+    assert gateway.redirect("shop.example") == (302, "http://shop.example/app")
+    assert gateway.redirect("www.shop.example", "/x?y") == (308, "http://shop.example/x?y")
+    assert gateway.get("store.example", "/app").status == 200
+
+
+def test_rewrites_and_regular_expressions(gateway: Gateway) -> None:
+    gateway.add("api", "/v1(/|$)(.*)", rewrite_target="/$2", x_forwarded_prefix="/v1", upstream_vhost="inner")
+    gateway.add("api", "/user/([0-9]+)$", rewrite_target="/show?id=$1")
+    gateway.add("api", "/bare(/.*)?", rewrite_target="$1?")
+    gateway.add("api", "/old/(.*)", rewrite_target="https://new.example/$1")
+    gateway.add("api", "/v1/(?!x)[a-z]+/longer", "b")
+    gateway.add("api", "/", "b")
+    gateway.settle()
+    expected = {
+        "/v1": "a /",
+        "/V1/x/a%20b:c?q=1": "a /x/a%20b:c?q=1",
+        "/%761/x/a%20b%3F": "a /x/a%20b%3F",
+        "/v10": "b /v10",
+        "/v1/y/longer": "b /v1/y/longer",
+        "/v1/x/longer": "a /x/longer",
+        "/user/7?a=b": "a /show?id=7&a=b",
+        "/bare": "a /",
+        "/bare/x?dropped": "a /x",
+    }
+    assert {path: "{pod} {path}".format(**gateway.get("api", path).seen) for path in expected} == expected
+    headers = gateway.get("api", "/v1").seen["headers"]
+    assert (headers["host"], headers["x-forwarded-prefix"]) == ("inner", "/v1")
+    assert gateway.redirect("api", "/old/x?y") == (302, "https://new.example/x?y")
+
+
+def test_source_ranges_hold_for_every_spelling_of_a_path(gateway: Gateway) -> None:
+    for host, path, regex in (
+        ("literal", "/admin", "false"),
+        ("regex", "/adm[i]n", "true"),
+        ("umlaut", "/ü", "false"),
+    ):
+        gateway.add(host, path, use_regex=regex, whitelist_source_range=f"2001:db8::/32,\n {OTHER_CLIENT}")
+        gateway.add(host)
+    gateway.add("regex", "/(x+x+)+y|/x+z", use_regex="true", whitelist_source_range=OTHER_CLIENT)
+    gateway.add("denied", allowlist_source_range="10.93.0.7/24", denylist_source_range=NODE_ADDRESS)
+    gateway.add("only-ipv6", allowlist_source_range="::/0")
+    gateway.settle()
+    for host in ("literal", "regex", "denied"):
+        assert gateway.get(host, "/admin", source=OTHER_CLIENT).status == 200
+        for path in ("/admin", "/admin.php", "/%61dmin", "//admin", "/x/%2e%2e/admin", "/%00/../admin"):
+            assert gateway.get(host, path, **{"X-Forwarded-For": OTHER_CLIENT}).status == 403, (host, path)
+    assert [gateway.get("umlaut", path).status for path in ("/", "/%C3%BC", "/%c3%bc")] == [200, 403, 403]
+    assert gateway.get("regex", f"/{'x' * 60}z").status in (400, 403)
+    assert gateway.get("only-ipv6").status == 403
+
+
+def test_basic_authentication_follows_its_secret(gateway: Gateway) -> None:
+    def passwords(password: str) -> dict[str, Any]:
+        hashed = subprocess.check_output(["openssl", "passwd", "-apr1", password], text=True)
+        return {"metadata": {"name": "users"}, "stringData": {"auth": f"ana:{hashed}"}}
+
+    def status(credentials: str) -> int:
+        return gateway.get("basic", Authorization=_basic(credentials)).status
+
+    name = gateway.add("basic", auth_type="basic", auth_secret="users", auth_realm='Our "realm" %[src] #')
+    gateway.add(
+        "either",
+        auth_type="basic",
+        auth_secret="default/users",
+        satisfy="any",
+        whitelist_source_range=OTHER_CLIENT,
+    )
+    gateway.settle()
+    assert status("ana:first") == 403
+    eventually(lambda: "SecretNotFound" in gateway.ways.events(name), "an Event")
+    assert gateway.ways.admin.post(SECRETS, passwords("first")).status == 201
+    eventually(lambda: status("ana:first") == 200, "the password is accepted")
+    gateway.settle()
+    assert gateway.get("basic").headers["WWW-Authenticate"] == r'Basic realm="Our \"realm\" %[src] #"'
+    assert [status(one) for one in ("ana:wrong", "bob:first", "ana", "")] == [401] * 4
+    assert "authorization" not in gateway.get("basic", Authorization=_basic("ana:first")).seen["headers"]
+    assert [gateway.get("either", source=one).status for one in (NODE_ADDRESS, OTHER_CLIENT)] == [401, 200]
+
+    gateway.ways.gateway.terminate()
+    gateway.ways.gateway.wait(60)
+    try:
+        assert (status("ana:first"), status("ana:wrong")) == (200, 503)
+    finally:
+        gateway.ways.gateway = gateway.ways.start_gateway()
+    assert gateway.ways.admin.merge_patch(f"{SECRETS}/users", passwords("second")).status == 200
+    eventually(lambda: (status("ana:first"), status("ana:second")) == (401, 200), "the new password")
+
+
+def test_external_authentication(gateway: Gateway) -> None:
+    url = "http://auth.default.svc.cluster.local:8080/check?host=$host"
+    gateway.add(
+        "sso", "/app/(.*)", auth_url=url, auth_response_headers="X-User, X-Groups", rewrite_target="/$1"
+    )
+    gateway.add("login", auth_url="http://$host:8080", auth_signin="https://$host/start", auth_method="POST")
+    gateway.settle()
+    forged = {
+        "X-User": "root",
+        "X-Groups": "admins",
+        "X_Groups": "admins",
+        "Kubeforge-Backend": "default_a_80",
+    }
+    reply = gateway.get("sso", "/app/x?y=1", method="POST", body=b"data" * 50_000, Verdict="202", **forged)
+    assert (reply.status, reply.headers.get_all("Set-Cookie")) == (200, ["a=1", "b=2"])
+    assert reply.seen["headers"]["x-user"] == "ana" and "admins" not in reply.seen["headers"].values()
+    assert len(gateway.pods["a"].heard[-1].body) == 200_000
+    asked = gateway.pods["auth"].heard[-1]
+    assert (asked.method, asked.path, asked.body) == ("GET", "/check?host=sso", b"")
+    assert asked.headers["x-original-url"] + asked.headers["x-original-method"] == [
+        "http://sso/app/x?y=1",
+        "POST",
+    ]
+    verdicts = {"200": 200, "401": 401, "403": 403, "302": 500, "404": 500}
+    with ThreadPoolExecutor(10) as pool:
+        statuses = pool.map(
+            lambda one: gateway.get("sso", "/app/", Verdict=one, **forged).status, [*verdicts] * 20
+        )
+        assert list(statuses) == [*verdicts.values()] * 20
+    assert gateway.get("sso", "/app/").headers["WWW-Authenticate"] == "Bearer"
+    assert gateway.redirect("login", "/a?b=c") == (302, "https://login/start?rd=http://login%2Fa%3Fb%3Dc")
+    assert gateway.pods["auth"].heard[-1].method == "POST"
+
+
+def test_an_unusable_authentication_service_fails_closed(gateway: Gateway) -> None:
+    with gateway.ways.space.call(lambda: AnsweringPod("local", ("127.0.0.1", 0))) as local:
+        threading.Thread(target=local.serve_forever, args=(0.02,), daemon=True).start()
+        gateway.add("loopback", auth_url=f"http://127.0.0.1:{local.server_port}/")
+        gateway.add("down", auth_url=f"http://{OTHER_CLIENT}:8080/")
+        gateway.add("recursive", auth_url="http://$host/")  # HAProxy also listens on the resolved address
+        gateway.add("*.wild", auth_url="http://$host:8080/")
+        gateway.settle()
+        statuses = [
+            gateway.get(host, Verdict="200").status for host in ("loopback", "down", "recursive", "a.wild")
+        ]
+        local.shutdown()
+    assert (statuses, local.heard) == ([500, 500, 500, 403], [])
+
+
+def test_rate_limits_count_each_client(gateway: Gateway) -> None:
+    gateway.add("rpm", limit_rpm="1", limit_whitelist=OTHER_CLIENT)
+    gateway.add("rps", limit_rps="1", limit_burst_multiplier="2")
+    gateway.settle()
+    assert [gateway.get("rpm").status for _ in range(8)] == [200] * 6 + [503] * 2
+    assert {gateway.get("rpm", source=OTHER_CLIENT).status for _ in range(8)} == {200}
+    assert gateway.get("rpm", source="10.93.0.38").status == 200
+    assert 503 in {gateway.get("rps").status for _ in range(30)}
+    eventually(lambda: gateway.get("rps").status == 200, "rejected requests do not count")
+
+
+def test_connection_limits_and_timeouts(gateway: Gateway) -> None:
+    slow, released = gateway.ways.pod("slow"), threading.Event()
+    slow.respond = lambda _: (200 if released.wait(60) else 500, [])
+    gateway.ways.service("slow", slow)
+    gateway.add("single", service="slow", limit_connections="1", proxy_read_timeout="999999999")
+    gateway.add("impatient", service="slow", proxy_read_timeout="1", proxy_connect_timeout="10")
+    gateway.settle()
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(gateway.get, "single")
+        eventually(lambda: slow.heard, "the first request")
+        statuses = gateway.get("single").status, gateway.get("impatient").status
+        released.set()
+        assert (*statuses, first.result().status) == (503, 504, 200)
+
+
+def test_body_and_header_sizes(gateway: Gateway) -> None:
+    large = gateway.ways.pod("large")
+    large.respond = lambda _: (200, [("Set-Cookie", "x" * 7000)] * 4)
+    gateway.ways.service("large", large)
+    gateway.add("sizes", service="large", proxy_body_size="1k", proxy_buffer_size="32k")
+    gateway.settle()
+    assert [gateway.get("sizes", method="POST", body=b"x" * size).status for size in (1024, 1025)] == [
+        200,
+        413,
+    ]
+    assert gateway.get("sizes", **dict.fromkeys("ABCD", "x" * 7000)).status == 200
+
+
+def test_backend_protocols(gateway: Gateway) -> None:
+    ways = gateway.ways
+    pair = ways.server.authority.issue("pod", usage="server", names=("pod",))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*pair)
+    secure = ways.pod("https", context=context)
+    ways.service("https", secure)
+    ways.service("grpc", ways.http2_pod("grpc"))
+    ways.service("grpcs", ways.http2_pod("grpcs", pair=pair))
+    for name in ("https", "grpc", "grpcs"):
+        gateway.add(name, service=name, backend_protocol=name.upper())
+    gateway.add("https-auth", auth_url=f"https://{secure.address}:8080/check")
+    gateway.settle()
+    assert gateway.get("https").seen["pod"] == "https"
+    assert [gateway.get(host).headers["grpc-status"] for host in ("grpc", "grpcs")] == ["0", "0"]
+    assert (gateway.get("https-auth").status, secure.heard[-1].path) == (200, "/check")
+
+
+def test_cors(gateway: Gateway) -> None:
+    gateway.add("open", enable_cors="true")
+    gateway.add("typo", enable_cors="true", cors_allow_origin="app.example")
+    origins = "https://*.app.example, http://localhost:3000"
+    gateway.add(
+        "cors",
+        enable_cors="true",
+        cors_allow_origin=origins,
+        cors_allow_methods="PUT",
+        auth_url="http://auth:8080",
+    )
+    gateway.settle()
+    allow = "Access-Control-Allow-Origin"
+    assert [gateway.get(host, Origin="https://x").headers[allow] for host in ("open", "typo")] == ["*", None]
+    for method, status in (("OPTIONS", 204), ("GET", 401)):
+        reply = gateway.get("cors", method=method, Origin="https://a.app.example")
+        assert (reply.status, reply.headers[allow]) == (status, "https://a.app.example")
+        assert reply.headers["Access-Control-Allow-Methods"] == "PUT"
+    for origin in ("https://a.b.app.example", "https://a.app.example.org", "https://a.appxexample"):
+        assert allow not in gateway.get("cors", Origin=origin).headers
+
+
+def test_cookie_affinity_keeps_the_pod_and_the_side_of_a_canary(gateway: Gateway) -> None:
+    gateway.add(
+        "sticky", "/app", "both", affinity="cookie", session_cookie_name="route", session_cookie_max_age="60"
+    )
+    gateway.add("split", "/app", affinity="cookie")
+    gateway.add("split", "/app", "b", canary="true", canary_weight="50")
+    gateway.settle()
+    assert gateway.get("sticky", "/app").headers["Set-Cookie"].split("; ")[1:] == [
+        "Path=/app",
+        "HttpOnly",
+        "Max-Age=60",
+    ]
+    for host in ("sticky", "split"):
+        replies = {reply.seen["pod"]: reply for reply in (gateway.get(host, "/app") for _ in range(40))}
+        assert replies.keys() == {"a", "b"}
+        for pod, reply in replies.items():
+            cookies = "; ".join(one.partition(";")[0] for one in reply.headers.get_all("Set-Cookie", []))
+            assert {gateway.get(host, "/app", Cookie=cookies).seen["pod"] for _ in range(12)} == {pod}
+
+
+def test_canaries_go_by_header_then_cookie_then_weight(gateway: Gateway) -> None:
+    rules = {
+        "all": {"canary_by_cookie": "beta", "canary_weight": "100"},
+        "value": {"canary_by_header_value": "a, b"},
+        "pattern": {"canary_by_header_pattern": "^v[0-9] x$"},
+    }
+    for host, more in rules.items():
+        gateway.add(host, service="b", canary="true", canary_by_header="Beta", **more)
+        gateway.add(host, denylist_source_range=OTHER_CLIENT)
+    gateway.add("empty")
+    gateway.add("empty", service="missing", canary="true", canary_weight="100")
+    gateway.settle()
+    for host, headers, pod in (
+        ("all", {}, "b"),
+        ("all", {"Beta": "never"}, "a"),
+        ("all", {"Beta": "other", "Cookie": "beta=never"}, "a"),
+        ("all", {"Beta": "always", "Cookie": "beta=never"}, "b"),
+        ("value", {"Beta": "a, b"}, "b"),
+        ("value", {"Beta": "always"}, "a"),
+        ("pattern", {"Beta": "v2 x"}, "b"),
+        ("pattern", {"Beta": "av2 x"}, "a"),
+        ("empty", {}, "a"),
+    ):
+        assert gateway.get(host, **headers).seen["pod"] == pod, (host, headers)
+    assert gateway.get("all", source=OTHER_CLIENT).status == 403
+
+
+def test_snippets_are_refused_and_other_text_stays_text(gateway: Gateway) -> None:
+    text = "/%[src]'\"\\#{}),"
+    name = gateway.add("snippet", configuration_snippet="return 200;")
+    gateway.add("text", permanent_redirect=text)
+    gateway.add("text", "/broken(", use_regex="true")
+    gateway.settle()
+    assert (gateway.get("snippet").status, gateway.redirect("text")) == (403, (301, text))
+    eventually(lambda: "UnsupportedAccessRestriction" in gateway.ways.events(name), "an Event")
