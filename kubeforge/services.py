@@ -58,6 +58,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         if inventory.settings.gateway.enabled:
             units += _GATEWAY
         units += ["log-shipper"] if inventory.settings.logs.store else []
+        units += ["metrics-relay"] if inventory.settings.monitoring.enabled else []
         units += [bgp.UNIT] if inventory.settings.network.bgp.peers_of(machine.labels) else []
     if machine in inventory.control_plane:
         units += ["cluster-dns"] if inventory.settings.dns.provider == "kubeforge" else []

@@ -48,6 +48,7 @@
           - /etc/systemd/system/gateway.service
           - /etc/systemd/system/gateway-haproxy.service
           - /etc/systemd/system/log-shipper.service
+          - /etc/systemd/system/metrics-relay.service
           - /etc/systemd/system/metrics-server.service
           - /etc/systemd/system/node-storage.service
           - /etc/systemd/system/cloud-controller-manager.service
@@ -118,5 +119,6 @@
           - /etc/systemd/system/*.service.d/*.conf
           - /usr/local/bin/ctr
           - /usr/local/bin/etcd[cu]tl
-        users: [kube-apiserver, kube-scheduler, kube-controller-manager, cluster-dns, metrics-server, cloud-controller-manager, gateway]
+        users: [kube-apiserver, kube-scheduler, kube-controller-manager, cluster-dns, metrics-server, cloud-controller-manager, gateway,
+                metrics-relay]
         group: kubernetes

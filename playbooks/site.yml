@@ -139,6 +139,14 @@
     - name: Log shipping
       ansible.builtin.import_role: {name: log_shipper, rolespec_validate: false}
 
+- name: Monitoring
+  hosts: metrics_relays
+  gather_facts: false
+  strategy: free
+  tasks:
+    - name: Metrics relay
+      ansible.builtin.import_role: {name: metrics_relay, rolespec_validate: false}
+
 - name: Controllers
   hosts: control_plane
   gather_facts: false

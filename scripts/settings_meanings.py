@@ -229,6 +229,11 @@ SECTIONS = (
         text="See [Cluster DNS](services.md#cluster-dns).",
     ),
     Section(
+        "Monitoring",
+        {"monitoring.enabled": "Lets Prometheus discover the components and scrape them with a token."},
+        text="See [Metrics](metrics.md#scraping-with-prometheus).",
+    ),
+    Section(
         "HTTP proxy",
         {
             "http_proxy.url": "The proxy for apt and containerd, such as `http://proxy.example.org:3128`.",
@@ -628,6 +633,7 @@ SECTIONS = (
             ),
             "cloud.access.ssh_from": "The networks that may connect to SSH.",
             "cloud.access.api_from": "The networks that may connect to the API.",
+            "cloud.access.metrics": "Opens the metrics ports between nodes. `monitoring.enabled` implies it.",
             "cloud.access.nodes_from": (
                 "The networks of [your own machines](cloud.md#hybrid-clusters) that join as nodes."
             ),

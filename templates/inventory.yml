@@ -89,6 +89,9 @@ all:
       #   stub_domains: {}          # corp.example.org: [192.0.2.53]
       #   hosts: {}                 # git.example.org: [192.0.2.7]
 
+      # monitoring:
+      #   enabled: false            # let Prometheus discover and scrape the components
+
       # A proxy for apt and containerd. The cluster's own networks are reached directly.
       # http_proxy:
       #   url: ""                   # http://proxy.example.org:3128

@@ -35,6 +35,7 @@ _PATHS = {
 }
 #: Tests that may skip in CI: the start of the test's ID, the start of its reason, and why that is acceptable.
 ALLOWED_SKIPS = (
+    ("tests/e2e/test_migrated_settings.py", "needs coredns", "Debian 12 does not package CoreDNS"),
     (
         "tests/component/kube_proxy/test_kube_proxy_ipvs.py",
         "this machine lacks ipvsadm, or its kernel IPVS",

@@ -24,7 +24,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.client import metrics as client_metrics
 from control_plane.client import rest
-from control_plane.component_base import ciphers, debug, metrics, zpages
+from control_plane.component_base import ciphers, debug, metrics, slis, zpages
 from control_plane.component_base.delegated import DelegatedAuth
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.http11 import server as http
@@ -133,6 +133,7 @@ class HealthServer:
         open_paths: what anybody may read; one that ends in ``*`` stands for all that begin so.
         name, flags: of the component, for /statusz and /flagz; those about metrics are obeyed here.
         profiling: serves /debug/pprof/ and /debug/flags/v.
+        relay: may answer an authorized request for /metrics with the metrics of another component.
     """
 
     def __init__(
@@ -149,6 +150,7 @@ class HealthServer:
         name: str,
         flags: Values,
         profiling: bool = False,
+        relay: Callable[[http.Request], Awaitable[http.Response | None]] | None = None,
     ) -> None:
         self._pages = zpages.Pages(name, flags.texts(), (*_PATHS, *(texts or ()), *(figures or ())))
         self._checks = dict(checks or {})
@@ -157,7 +159,9 @@ class HealthServer:
         self._auth = auth
         self._config = config or {}
         self._texts = dict(texts or {})
-        self._figures = dict(figures or {})
+        self._results = slis.Results()
+        self._figures: dict[str, Figures] = {slis.PATH: self._results.collect, **(figures or {})}
+        self._relay = relay
         self._open_paths = tuple(open_paths)
         self._debug = debug.Debug() if profiling else None
         self._shown = metrics.Shown(flags) if "disabled-metrics" in flags else None
@@ -196,7 +200,7 @@ class HealthServer:
             except StatusError as error:
                 return http.json_response(error.status, error.code)
         if health is not None:
-            return await _health(request, name, check, health)
+            return await _health(request, name, check, health, self._results)
         if request.path in zpages.PATHS:
             page = self._pages.answer(request.path, request.headers.get("accept", ""))
             return http.Response(page.body, page.status, page.content_type, page.headers)
@@ -207,6 +211,8 @@ class HealthServer:
         if profiling and self._debug is not None:
             answer = await self._debug.answer(request.method, request.path, request.query, request.body)
             return http.Response(answer.body, answer.status, answer.content_type, answer.headers)
+        if self._relay and request.path == "/metrics" and (relayed := await self._relay(request)):
+            return relayed
         if request.path in self._figures:
             found = self._figures[request.path]()
             body = await asyncio.to_thread(metrics.render_families, found)
@@ -225,12 +231,13 @@ def _is_among(path: str, patterns: Sequence[str]) -> bool:
 
 
 async def _health(
-    request: http.Request, name: str, wanted: str, checks: Mapping[str, Check]
+    request: http.Request, name: str, wanted: str, checks: Mapping[str, Check], results: slis.Results
 ) -> http.Response:
     if wanted and wanted not in checks and wanted != "ping":
         return http.text("404 page not found\n", 404)
     excluded = set(request.query.get("exclude", ()))
     lines, failed = ["[+]ping ok"], False
+    results.record("ping", name, passed=True)
     for check_name, check in checks.items():
         if wanted and check_name != wanted:
             continue
@@ -240,6 +247,7 @@ async def _health(
         result = check()
         problem = result if isinstance(result, str) else await result
         failed = failed or bool(problem)
+        results.record(check_name, name, passed=not problem)
         lines.append(f"[-]{check_name} failed: reason withheld" if problem else f"[+]{check_name} ok")
     if failed:
         return http.text("\n".join([*lines, f"{name} check failed", ""]), 500)

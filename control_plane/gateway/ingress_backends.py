@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
-from control_plane.gateway import annotations, limits
-from control_plane.gateway.annotations import Effect
+from control_plane.gateway import limits
+from control_plane.gateway.annotations import Effect, classify
 from control_plane.gateway.model import FORBIDDEN, Backend, Fault
 from control_plane.gateway.nginx import directives, htpasswd, options
 from control_plane.gateway.nginx.output import Output, password_key
@@ -47,7 +47,7 @@ class Backends:
         """Return the options of an Ingress, and record what cannot be honored."""
         given = annotations_of(ingress)
         found, unread = options.parse(given, namespace_of(ingress))
-        effects = annotations.classify({key: given[key] for key in unread})
+        effects = classify({key: given[key] for key in unread})
         shown = {key: f"{key} ({unread[key]})" if unread[key] else key for key in effects}
         if restricting := [shown[key] for key, effect in effects.items() if effect is not Effect.IGNORE]:
             cause = (

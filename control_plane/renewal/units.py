@@ -23,6 +23,7 @@ READS: Mapping[str, tuple[str, ...]] = {
     "node-storage": ("node-storage.conf",),
     "gateway": ("gateway.conf",),
     "log-shipper": ("log-shipper.conf",),
+    "metrics-relay": ("metrics-relay.conf",),
 }
 """What each unit reads when it starts, in the order in which they are restarted."""
 

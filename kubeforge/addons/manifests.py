@@ -16,7 +16,7 @@ from control_plane.api import node_storage as names
 from control_plane.api import resources as api_resources
 from control_plane.api.data_sources import SNAPSHOT_CLASSES
 from control_plane.api.meta import Object
-from kubeforge.addons import csi, definitions
+from kubeforge.addons import csi, definitions, scrape_targets
 from kubeforge.bundle import images
 from kubeforge.config import dns, node_storage
 from kubeforge.inventory import hybrid, model
@@ -127,6 +127,7 @@ def values(
         "node_storage": has_storage or storage.enabled is not None,
         "encryption": True,
         "nginx_class": True,
+        "scrape_targets": [one._replace(machines=()) for one in scrape_targets.possible(inventory)],
     }
     return {
         "cluster_name": settings.name,
@@ -164,6 +165,7 @@ def values(
         "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
         "node_storage_default_snapshots": not has_default_snapshots,
         "nginx_class": settings.gateway.nginx_class,
+        "scrape_targets": scrape_targets.wanted(inventory),
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
         "optional": optional,

@@ -39,6 +39,7 @@ UNITS = (
     "gateway",
     "gateway-haproxy",
     "log-shipper",
+    "metrics-relay",
     "kubeforge-firewall",
     "kubeforge-renewal",
 )

@@ -73,6 +73,8 @@ class AccessSettings(_Settings, frozen=True, kw_only=True):
     ssh_from: tuple[ipaddress.IPv4Network, ...] = (ipaddress.IPv4Network("0.0.0.0/0"),)
     api_from: tuple[ipaddress.IPv4Network, ...] = (ipaddress.IPv4Network("0.0.0.0/0"),)
     nodes_from: tuple[ipaddress.IPv4Network, ...] = ()
+    metrics: bool = False
+    """Whether nodes reach each other's metrics ports."""
 
     def is_public(self, *, node: bool) -> bool:
         """Whether a machine has a public address: nodes only have where they need it."""

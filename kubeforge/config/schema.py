@@ -22,6 +22,7 @@ from kubeforge.config import (
     logs,
     machines,
     metal,
+    monitoring,
     providers,
     registries,
     runtimes,
@@ -160,6 +161,7 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
     backup: backups.BackupSettings = backups.BackupSettings()
     images: ImageSettings = ImageSettings()
     logs: logs.LogSettings = logs.LogSettings()
+    monitoring: monitoring.MonitoringSettings = monitoring.MonitoringSettings()
     upgrade: UpgradeSettings = UpgradeSettings()
     watch: watching.WatchSettings = watching.WatchSettings()
     registries: dict[str, registries.RegistrySettings] = {}

@@ -21,6 +21,7 @@ from kubeforge.config import (
     hardening,
     kubelets,
     logs,
+    monitoring,
     network_plugins,
     registries,
     runtimes,
@@ -61,6 +62,7 @@ def build(
         "foreign_network": inventory.cluster if network_plugins.is_foreign(inventory.settings) else (),
         "without_kube_proxy": () if inventory.settings.kube_proxy else inventory.cluster,
         "log_shippers": inventory.cluster if has_logs else (),
+        "metrics_relays": inventory.cluster if "kubeforge_relayed_metrics" in variables else (),
         "upstream": tuple(machine for machine in inventory.cluster if upstream.chosen(inventory, machine)),
     }
     hosts = {m.name: host_variables(inventory, m, state, bundle_of) for m in inventory.machines}
@@ -170,6 +172,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         ),
         **_node_storage(settings, state),
         **_logs(settings, state),
+        **_monitoring(settings, state),
         **volume_tools.variables(settings.volume_tools),
         **cloud_variables(inventory, state),
         **backups.variables(settings, state, had=_had(state, "kubeforge_backup:")),
@@ -224,6 +227,14 @@ def _node_storage(settings: schema.ClusterSettings, state: states.ClusterState) 
     if not is_on and not _had(state, f"{name}:"):
         return {}
     return {name: is_on, f"{name}_path": settings.node_storage.path}
+
+
+def _monitoring(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
+    """An empty list removes metrics-relay from a cluster that had it."""
+    name = "kubeforge_relayed_metrics"
+    if settings.monitoring.enabled:
+        return {name: [f"{job}={port}" for job, port in monitoring.RELAYED.items()]}
+    return {name: []} if _had(state, f"{name}:") else {}
 
 
 def _logs(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:

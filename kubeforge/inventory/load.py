@@ -167,6 +167,11 @@ def _of_cloud(
         # Machines of a cloud are never in one subnet.
         network = msgspec.structs.replace(settings.network, mode="vxlan")
         settings = msgspec.structs.replace(settings, network=network)
+    if settings.monitoring.enabled:
+        access = msgspec.structs.replace(settings.cloud.access, metrics=True)
+        settings = msgspec.structs.replace(
+            settings, cloud=msgspec.structs.replace(settings.cloud, access=access)
+        )
     reader.problems += validate_made.in_cloud(settings, reader.where)
     inventory = model.Inventory(path=path, settings=settings, machines=())
     if reader.problems:

@@ -36,6 +36,7 @@ COMPONENTS = (
     "node-storage",
     "gateway",
     "log-shipper",
+    "metrics-relay",
     "cluster-dns",
     "metrics-server",
     "cloud-controller-manager",

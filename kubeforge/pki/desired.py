@@ -159,6 +159,8 @@ def wanted(inventory: model.Inventory, machine: model.Machine) -> Wanted:
             kubeconfigs += (_of_node("gateway", machine),)
         if inventory.settings.logs.store and inventory.settings.logs.pod_labels:
             kubeconfigs += (_of_node("log-shipper", machine),)
+        if inventory.settings.monitoring.enabled:
+            kubeconfigs += (_of_node("metrics-relay", machine),)
     if etcd or (control_plane and inventory.settings.datastore == "etcd"):
         shared.append("etcd/ca.crt")
     if etcd:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from kubeforge.config import bgp, families, gateway
+from kubeforge.config import bgp, families, gateway, monitoring
 from kubeforge.inventory import model
 from kubeforge.preflight import facts
 
@@ -31,6 +31,8 @@ def bindings(inventory: model.Inventory, machine: model.Machine) -> Iterator[Bin
             yield Binding(10256, "kube-proxy.service")
         if settings.network.bgp.peers_of(machine.labels):
             yield Binding(bgp.PORT, f"{bgp.UNIT}.service")
+        if settings.monitoring.enabled:
+            yield Binding(monitoring.RELAY_PORT, "metrics-relay.service")
         if settings.gateway.enabled:
             yield from (Binding(port, "gateway-haproxy.service") for port in gateway.PORTS)
     if is_balancer:

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from kubeforge.config import cloud
+from kubeforge.config import cloud, monitoring
 
 #: Of machines; `balancer` is the cloud's own load balancer for the API.
 Role = Literal["control_plane", "workers", "load_balancer", "bastion", "balancer"]
@@ -74,6 +74,20 @@ _ALWAYS = (
         for source in _NODES
     ),
 )
+_METRICS = (
+    *(_rule(to, "workers", "tcp", "10250", "Prometheus scrapes kubelets") for to in _NODES),
+    _rule("control_plane", "workers", "tcp", "4443", "Prometheus scrapes metrics servers"),
+    *(
+        _rule("control_plane", source, "tcp", "10257-10259", "Prometheus scrapes controllers")
+        for source in _NODES
+    ),
+    *(
+        _rule(to, source, "tcp", str(port), f"Prometheus scrapes {name}")
+        for name, port in (("node-exporter", 9100), ("metrics-relay", monitoring.RELAY_PORT))
+        for to in _NODES
+        for source in _NODES
+    ),
+)
 
 
 def roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
@@ -92,7 +106,7 @@ def networks(settings: cloud.CloudSettings, peer: Peer) -> list[str]:
 
 def rules(settings: cloud.CloudSettings) -> tuple[Rule, ...]:
     """The whole table for one cluster."""
-    found = list(_ALWAYS)
+    found = [*_ALWAYS, *(_METRICS if settings.access.metrics else ())]
     # A public address is called from outside, also by machines that are next to it.
     nodes: tuple[Peer, ...] = (
         ("control_plane", "workers") if settings.access.mode == "private" else ("nodes_outside",)

@@ -20,6 +20,7 @@ kubeforge_units: >-
      + ((['kubelet'] + kubeforge_network_units) if inventory_hostname in groups.cluster else [])
      + (['node-storage'] if kubeforge_node_storage | default(false) and inventory_hostname in groups.cluster else [])
      + (['gateway', 'gateway-haproxy'] if kubeforge_gateway is defined and inventory_hostname in groups.cluster else [])
+     + (['metrics-relay'] if kubeforge_is_monitored and inventory_hostname in groups.cluster else [])
      + (['log-shipper'] if kubeforge_logs is defined and inventory_hostname in groups.cluster else []) }}
 
 kubeforge_controller_units: >-
@@ -263,6 +264,18 @@ gateway_name_servers: ["{{ kubelet_cluster_dns }}"]
 gateway_access_log: "{{ kubeforge_gateway.access_log | default(true) }}"
 gateway_log_verbosity: "{{ kubeforge_log_verbosity }}"
 gateway_extra_flags: "{{ kubeforge_flags['gateway'] | default({}) }}"
+
+kubeforge_is_monitored: "{{ metrics_relay_components | length > 0 }}"
+kubeforge_metrics_address: "{{ kubeforge_any_address if kubeforge_is_monitored else '127.0.0.1' }}"
+kube_scheduler_bind_address: "{{ kubeforge_metrics_address }}"
+kube_controller_manager_bind_address: "{{ kubeforge_metrics_address }}"
+cloud_controller_manager_bind_address: "{{ kubeforge_metrics_address }}"
+metrics_relay_bind_address: "{{ kubeforge_metrics_address }}"
+metrics_relay_files: "{{ kubeforge_own_files }}"
+metrics_relay_state: "{{ 'present' if kubeforge_is_monitored else 'absent' }}"
+metrics_relay_components: "{{ kubeforge_relayed_metrics | default([]) }}"
+metrics_relay_log_verbosity: "{{ kubeforge_log_verbosity }}"
+metrics_relay_extra_flags: "{{ kubeforge_flags['metrics-relay'] | default({}) }}"
 
 log_shipper_files: "{{ kubeforge_own_files }}"
 log_shipper_node_name: "{{ kubeforge_node_name }}"

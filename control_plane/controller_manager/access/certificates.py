@@ -152,7 +152,7 @@ def is_of_own_service(request: x509.CertificateSigningRequest, spec: Object) -> 
     if organizations:
         return any(
             common == f"system:{service}:{node}" and organizations == [f"system:{service}s"]
-            for service in ("kube-network", "node-storage", "gateway", "log-shipper")
+            for service in ("kube-network", "node-storage", "gateway", "log-shipper", "metrics-relay")
         )
     return common == "system:kube-proxy"
 

@@ -18,7 +18,7 @@ import msgspec
 
 from control_plane.api import meta
 from control_plane.api.errors import StatusError, bad_request, internal, not_found
-from control_plane.component_base import delegated, metrics, zpages
+from control_plane.component_base import delegated, metrics, slis, zpages
 from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError
 from control_plane.http11 import server as http
@@ -83,6 +83,7 @@ class Listener:
         config = options.config
         self._deps = deps
         self._auth = auth
+        self._results = slis.Results()
         self._node_name = options.node_name
         self._files = tls.ServingFiles(options, addresses)
         self._root_dir = options.root_dir
@@ -231,6 +232,8 @@ class Listener:
 
     def _health(self) -> http.Response:
         problem = self._deps.healthy()
+        self._results.record("ping", "healthz", passed=True)
+        self._results.record("syncloop", "healthz", passed=not problem)
         return http.text(problem, 500) if problem else http.text("ok")
 
     async def _health_only(self, request: http.Request) -> http.Response:
@@ -292,6 +295,10 @@ class Listener:
 
     async def _metrics(self, request: http.Request) -> http.Response:
         path = request.path.rstrip("/")
+        if path == slis.PATH:
+            return http.Response(
+                metrics.render_families(self._results.collect()), content_type=metrics.CONTENT_TYPE
+            )
         if path in ("/metrics", "/metrics/probes"):
             text = await asyncio.to_thread(metrics.render)
             if path == "/metrics/probes":

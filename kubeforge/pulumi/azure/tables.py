@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import re
 import typing
 import uuid
@@ -54,10 +55,19 @@ _PORTS = (
     ("udp", firewall.VXLAN),
     ("tcp", 4443),
 )
+#: The rules for these ports come after all others.
+_METRICS_PRIORITY = 460
+_METRICS = tuple(
+    itertools.product(
+        (9100, 10257, 10269), ("control_plane", "workers"), ("control_plane", "workers", "nodes_from")
+    )
+)
 
 
 def priority(rule: firewall.Rule) -> int:
-    """From 100 to 459, the same for a rule whatever others there are: no change makes two of them meet."""
+    """From 100 to 477, the same for a rule whatever others there are: no change makes two of them meet."""
+    if (key := (rule.first, rule.to, rule.source)) in _METRICS:
+        return _METRICS_PRIORITY + _METRICS.index(key)
     roles, peers = typing.get_args(firewall.Role), typing.get_args(firewall.Peer)
     # Peers that came later stand behind all others, or the priorities of clusters that run would change.
     if rule.source in peers[:_FIRST_PEERS]:

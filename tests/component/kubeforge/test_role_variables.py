@@ -34,6 +34,7 @@ EVERYTHING = """all:
         docker.io: {mirrors: ["https://mirror.example"], username: me, password: secret}
         "*": {insecure: true}
       logs: {store: loki, url: "https://loki.example", pod_labels: [app], audit: true, journal: true}
+      monitoring: {enabled: true}
       runtimes: {crun: {}, gvisor: {path: /opt/containerd-shim-runsc-v1, config: /etc/runsc.toml}}
       component_flags: {kube-apiserver: {max-requests-inflight: "800"}, etcd: {snapshot-count: "5000"}}
   children:

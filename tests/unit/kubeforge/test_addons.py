@@ -12,7 +12,7 @@ import pytest
 
 from kubeforge import resources
 from kubeforge.addons import csi, manifests
-from kubeforge.config import cloud, node_storage, providers, schema
+from kubeforge.config import cloud, monitoring, node_storage, providers, schema
 from kubeforge.inventory import load
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories" / "local.yml")
@@ -30,7 +30,15 @@ COREDNS = {
         for kind in ("ServiceAccount", "ConfigMap", "PodDisruptionBudget", "Deployment")
     ),
 }
-OFF_BY_DEFAULT = ENCRYPTION | COREDNS | {"IngressClass kubeforge-nginx"}
+MONITORING = {
+    "ClusterRoleBinding kubeforge:metrics-relay",
+    *(
+        f"{kind} kube-system/kubeforge-{job}"
+        for kind in ("Service", "Endpoints")
+        for job in monitoring.DIRECT | monitoring.RELAYED
+    ),
+}
+OFF_BY_DEFAULT = MONITORING | ENCRYPTION | COREDNS | {"IngressClass kubeforge-nginx"}
 """These objects are removed from a cluster that once had the feature."""
 
 

@@ -372,6 +372,7 @@ def test_ansible_gets_groups_ways_in_places_and_identifiers(tmp_path: Path) -> N
         "foreign_network": [],
         "without_kube_proxy": [],
         "log_shippers": [],
+        "metrics_relays": [],
         "upstream": [],
         "node_storage": [],
     }

@@ -50,6 +50,7 @@ def test_ansible_gets_groups_addresses_and_each_nodes_bundle(tmp_path: Path) -> 
         "foreign_network": [],
         "without_kube_proxy": [],
         "log_shippers": [],
+        "metrics_relays": [],
         "upstream": [],
         "load_balancer": ["lb1"],
         "cluster": ["cp1", "cp2", "cp3", "w1", "w2"],

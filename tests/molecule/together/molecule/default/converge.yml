@@ -21,5 +21,6 @@
     - node_storage
     - gateway
     - log_shipper
+    - metrics_relay
     - cluster_backup
     - renewal

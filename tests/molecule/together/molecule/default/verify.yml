@@ -25,6 +25,8 @@
   ansible.builtin.import_playbook: ../../../../../roles/gateway/molecule/default/verify.yml
 - name: Log shipper
   ansible.builtin.import_playbook: ../../../../../roles/log_shipper/molecule/default/verify.yml
+- name: Metrics relay
+  ansible.builtin.import_playbook: ../../../../../roles/metrics_relay/molecule/default/verify.yml
 - name: Cluster backup
   ansible.builtin.import_playbook: ../../../../../roles/cluster_backup/molecule/default/verify.yml
 - name: Renewal

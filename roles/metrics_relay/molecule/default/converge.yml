@@ -1,0 +1,10 @@
+---
+- name: Converge
+  hosts: cluster
+  gather_facts: false
+  pre_tasks:
+    - name: Inspect the machine
+      kubeforge.machine.facts:
+  roles:
+    - python_services
+    - metrics_relay

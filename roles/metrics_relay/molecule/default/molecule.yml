@@ -1,0 +1,2 @@
+---
+# All is in the shared configuration.

@@ -1,0 +1,71 @@
+"""A real Prometheus, configured from the chart's values as the Prometheus Operator would."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tests.ports import free_port
+from tests.waiting import eventually
+
+VALUES = yaml.safe_load((Path(__file__).parents[3] / "examples/monitoring/values.yaml").read_text())
+RULES = VALUES["additionalPrometheusRulesMap"]["kubeforge"]
+
+
+def service_monitor(kubeconfig: Path, token: str) -> dict[str, Any]:
+    """Returns the scrape configuration for the ServiceMonitor in the values."""
+    (monitor,) = VALUES["prometheus"]["additionalServiceMonitors"]
+    (endpoint,) = monitor["endpoints"]
+
+    def label(name: str) -> str:
+        return f"__meta_kubernetes_service_label_{name.replace('.', '_').replace('/', '_')}"
+
+    kept = {label(name): value for name, value in monitor["selector"]["matchLabels"].items()}
+    kept["__meta_kubernetes_endpoint_port_name"] = endpoint["port"]
+    namespaces = {"names": monitor["namespaceSelector"]["matchNames"]}
+    return {
+        "job_name": monitor["name"],
+        "scheme": endpoint["scheme"],
+        "bearer_token": token,
+        "tls_config": {"insecure_skip_verify": endpoint["tlsConfig"]["insecureSkipVerify"]},
+        "kubernetes_sd_configs": [
+            {"role": "endpoints", "kubeconfig_file": str(kubeconfig), "namespaces": namespaces}
+        ],
+        "relabel_configs": [
+            *({"action": "keep", "source_labels": [name], "regex": value} for name, value in kept.items()),
+            {"source_labels": [label(monitor["jobLabel"])], "target_label": "job"},
+            *(
+                {"source_labels": one["sourceLabels"], "target_label": one["targetLabel"]}
+                for one in endpoint["relabelings"]
+            ),
+        ],
+    }
+
+
+@contextlib.contextmanager
+def running(directory: Path, *scrapes: dict[str, Any]) -> Iterator[Callable[[str], Any]]:
+    """Yields a function that returns the data of a path below /api/v1."""
+    config, port = directory / "prometheus.yml", free_port()
+    config.write_text(yaml.safe_dump({"global": {"scrape_interval": "3s"}, "scrape_configs": list(scrapes)}))
+
+    def get(path: str) -> Any:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+            connection.request("GET", f"/api/v1/{path}")
+            return json.load(connection.getresponse())["data"]
+
+    flags = (f"--config.file={config}", f"--storage.tsdb.path={directory}/data", "--log.level=warn")
+    with subprocess.Popen(
+        ["/usr/bin/prometheus", *flags, f"--web.listen-address=127.0.0.1:{port}"], env={}
+    ) as process:
+        try:
+            eventually(lambda: get("targets"), "Prometheus is ready", passing=(OSError, ValueError))
+            yield get
+        finally:
+            process.terminate()

@@ -1,0 +1,196 @@
+"""What a migrated cluster relies on: DNS settings, CoreDNS, a proxy, the class `nginx` and Prometheus."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import http.server
+import os
+import re
+import shutil
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kubeforge.bundle import oci
+from tests.component.cluster_dns.name_server import name_server
+from tests.component.monitoring import prometheus
+from tests.e2e.cluster import (
+    Cluster,
+    container,
+    copy_of,
+    eventually,
+    idle_pod,
+    pod,
+    run,
+    service,
+    web_deployment,
+)
+
+HOST, NODE = "10.82.39.1", "10.82.39.11"
+PASSWORD = 'top"secret $x'
+
+
+@pytest.fixture(scope="module")
+def migrated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    inventory = copy_of("single.yml", name="e2e-migrated", network="10.82.39.0/24")
+    inventory["all"]["vars"]["kubeforge"] |= {
+        "datastore": "etcd",
+        "dns": {
+            "address": "10.96.0.3",
+            "upstream_servers": [f"{HOST}:15353"],
+            "stub_domains": {"corp.example": [f"{HOST}:15354"]},
+            "hosts": {"git.corp.example": ["192.0.2.7"]},
+        },
+        "http_proxy": {"url": f"http://{HOST}:13128", "username": "me", "password": PASSWORD},
+        "gateway": {"enabled": True, "nginx_class": True},
+        "monitoring": {"enabled": True},
+    }
+    made = Cluster(tmp_path_factory.mktemp("migrated"), "e2e-migrated", inventory)
+    try:
+        made.up()
+        made.apply(idle_pod("client"), web_deployment("web", 1), service("web"), namespace="default")
+        made.wait("pod/client", condition="condition=Ready", namespace="default")
+        with name_server("192.0.2.1", HOST, 15353), name_server("192.0.2.2", HOST, 15354):
+            yield made
+    finally:
+        made.down()
+
+
+def change(cluster: Cluster, **settings: Any) -> None:
+    inventory = yaml.safe_load(cluster.inventory.read_text())
+    inventory["all"]["vars"]["kubeforge"] |= settings
+    cluster.inventory.write_text(yaml.safe_dump(inventory))
+
+
+def assert_names_resolve(cluster: Cluster) -> None:
+    names = {"a.example": "192.0.2.1", "a.corp.example": "192.0.2.2", "git.corp.example": "192.0.2.7"}
+    for name, address in names.items():
+        output = cluster.kubectl("exec", "client", "--", "nslookup", "-type=a", f"{name}.")
+        assert address in output and "10.96.0.3" in output
+
+
+def test_pods_use_the_dns_settings(migrated: Cluster) -> None:
+    assert_names_resolve(migrated)
+
+
+def test_apt_and_containerd_log_in_to_the_proxy(migrated: Cluster) -> None:
+    logins: dict[str, str] = {}
+
+    class Refusing(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            logins[self.path] = base64.b64decode(self.headers["Proxy-Authorization"].split()[1]).decode()
+            self.send_error(403)
+
+        do_CONNECT = do_GET
+
+    with http.server.HTTPServer((HOST, 13128), Refusing) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        migrated.on("node1", "/usr/lib/apt/apt-helper download-file http://apt.example/a /tmp/a", expect=None)
+        migrated.apply(pod("pull", container("true", image="registry.example/app")), namespace="default")
+        eventually(lambda: logins, lambda found: len(found) == 2, what="both requests")
+        proxy.shutdown()
+    migrated.kubectl("delete", "pod", "pull", "--wait=false")
+    assert logins == dict.fromkeys(("http://apt.example/a", "registry.example:443"), f"me:{PASSWORD}")
+    readable = "runuser -u nobody -- grep -rs 13128 /etc; systemctl show containerd; journalctl"
+    assert "top%22secret" not in migrated.on("node1", readable)
+    assert not run("grep", "-rlE", "top.{1,3}secret", migrated.state / "logs", expect=1).stdout
+
+
+def test_an_ingress_of_the_class_nginx_authenticates_with_a_secret_and_a_service(migrated: Cluster) -> None:
+    migrated.kubectl("create", "secret", "generic", "users", "--from-literal=auth=ana:{PLAIN}x")
+    annotations = ("type=basic", "secret=users", "url=http://web.default.svc.cluster.local")
+    flags = (f"--annotation=nginx.ingress.kubernetes.io/auth-{one}" for one in annotations)
+    migrated.kubectl("create", "ingress", "web", "--class=nginx", "--rule=/*=web:80", *flags)
+
+    def status(credentials: bytes) -> int:
+        with contextlib.closing(http.client.HTTPConnection(NODE, timeout=30)) as connection:
+            connection.request(
+                "GET", "/", headers={"Authorization": b"Basic " + base64.b64encode(credentials)}
+            )
+            return connection.getresponse().status
+
+    eventually(lambda: status(b"ana:x"), lambda code: code == 200, what="the Ingress is served")
+    assert status(b"ana:y") == 401
+
+
+def test_prometheus_discovers_and_scrapes_every_component(migrated: Cluster, tmp_path: Path) -> None:
+    migrated.kubectl("create", "serviceaccount", "prometheus")
+    binding = ("--clusterrole=system:monitoring", "--serviceaccount=default:prometheus")
+    migrated.kubectl("create", "clusterrolebinding", "prometheus", *binding)
+    ours = prometheus.service_monitor(
+        migrated.kubeconfig, migrated.kubectl("create", "token", "prometheus").strip()
+    )
+    standard = [
+        {key: ours[key] for key in ("scheme", "bearer_token", "tls_config")}
+        | {
+            "job_name": path,
+            "metrics_path": path,
+            "static_configs": [{"targets": [f"{NODE}:{one}" for one in ports]}],
+        }
+        for path, ports in {
+            "/metrics": (6443, 10250),
+            "/metrics/slis": (6443, 10250, 10257, 10259),
+            "/metrics/cadvisor": (10250,),
+            "/metrics/probes": (10250,),
+        }.items()
+    ]
+    jobs = {
+        *("kube-scheduler", "kube-controller-manager", "kube-etcd", "kube-proxy", "kube-network", "gateway"),
+        *("gateway-haproxy", "cluster-dns", "node-storage", "metrics-server", "metrics-relay"),
+        *(one["job_name"] for one in standard),
+    }
+    with prometheus.running(tmp_path, ours, *standard) as get:
+        eventually(
+            lambda: {
+                (one["labels"]["job"], one["lastError"] or one["health"])
+                for one in get("targets")["activeTargets"]
+            },
+            lambda found: found == {(job, "up") for job in jobs},
+            what="all targets are up",
+        )
+        alerted = set(re.findall(r"kubeforge_(?!logs)\w+", str(prometheus.RULES)))
+        assert alerted | {"etcd_server_has_leader", "haproxy_process_nbthread"} <= set(
+            get("label/__name__/values")
+        )
+        assert {"/etc/kubernetes/pki/etcd/server.crt", "/etc/kubernetes/metrics-relay.conf"} <= set(
+            get("label/path/values")
+        )
+
+
+def test_nothing_is_left_to_change(migrated: Cluster) -> None:
+    migrated.kubeforge("plan", seconds=300)
+
+
+def test_coredns_replaces_cluster_dns_and_the_other_settings_can_be_removed(migrated: Cluster) -> None:
+    program = shutil.which("coredns")
+    if program is None:
+        pytest.skip("needs coredns on the PATH")
+    image, arch = "localhost/coredns:test", "arm64" if os.uname().machine == "aarch64" else "amd64"
+    layers = [oci.layer([oci.File(path="coredns", data=Path(program).read_bytes())])]
+    archive = migrated.inventory.with_name("coredns.tar")
+    oci.write_image(archive, name=image, arch=arch, layers=layers, config={"Entrypoint": ["/coredns"]})
+    dns = migrated.settings["dns"]
+    change(migrated, dns=dns | {"provider": "coredns", "image": image}, images={"archives": [archive.name]})
+    change(migrated, http_proxy={}, monitoring={})
+    migrated.up()
+    assert_names_resolve(migrated)
+    assert (
+        migrated.on("node1", "systemctl is-active cluster-dns metrics-relay", expect=None).split()
+        == ["inactive"] * 2
+    )
+    assert not migrated.on("node1", "grep -rl :13128 /etc /proc/$(pidof containerd)/environ", expect=None)
+    assert not re.search(
+        "kubeforge-|kube-dns-node1", migrated.kubectl("get", "services,endpointslices", "-A")
+    )
+    migrated.kubeforge("plan", seconds=300)
+
+    change(migrated, dns=dns)
+    migrated.up()
+    assert_names_resolve(migrated)
+    assert not migrated.get("deployments", namespace="kube-system")["items"]
