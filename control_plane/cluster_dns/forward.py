@@ -113,6 +113,7 @@ class Forwarder:
         self._port = port
         self._timeout = timeout
         self._down: dict[str, float] = {}
+        self._sockets: upstream.IdleSockets = {}
         self._cache_bytes = 0
         self._cache: OrderedDict[bytes, tuple[float, upstream.Reply]] = OrderedDict()
 
@@ -183,7 +184,7 @@ class Forwarder:
         return _FAILURE
 
     async def _exchange(self, question: bytes, server: str) -> upstream.Reply:
-        return await upstream.ask(question, _endpoint(server, self._port), self._timeout)
+        return await upstream.ask(question, _endpoint(server, self._port), self._timeout, self._sockets)
 
 
 @functools.cache

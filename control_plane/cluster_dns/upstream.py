@@ -12,6 +12,7 @@ import asyncio
 import os
 import socket
 import struct
+import weakref
 from typing import Final
 
 import msgspec
@@ -31,6 +32,13 @@ _ADDRESSES: Final = ((1, 4), (28, 16))
 _COUNTS: Final = struct.Struct("!3H")
 _RECORD: Final = struct.Struct("!HHiH")
 _POINTER: Final = 0xC0
+#: A new socket costs as much as the rest of a query, so sockets are reused. After this many seconds or
+#: queries one is replaced, which keeps its source port hard to guess.
+_SOCKET_SECONDS: Final = 1.0
+_SOCKET_QUERIES: Final = 32
+
+#: The sockets that can be reused, by server.
+IdleSockets = dict[tuple[str, int], set["_Socket"]]
 
 
 class MalformedResponse(OSError):
@@ -53,13 +61,14 @@ class Reply(msgspec.Struct, frozen=True):
     size: int = 0
 
 
-async def ask(question: bytes, server: tuple[str, int], timeout: float) -> Reply:
+async def ask(question: bytes, server: tuple[str, int], timeout: float, sockets: IdleSockets) -> Reply:
     """Sends an encoded question section. Raises: OSError if there is no valid response in time."""
+    idle = sockets.setdefault(server, set())
     query = os.urandom(2) + _EDNS_HEADER + question + _OPT
-    wire = await _over_udp(query, question, server, timeout)
+    wire = await (idle.pop() if idle else _Socket(server, idle)).exchange(query, question, timeout)
     if wire[3] & 15 in _WITHOUT_EDNS:
         query = os.urandom(2) + _PLAIN_HEADER + question
-        wire = await _over_udp(query, question, server, timeout)
+        wire = await (idle.pop() if idle else _Socket(server, idle)).exchange(query, question, timeout)
     if wire[2] & 2:  # truncated
         async with asyncio.timeout(timeout):
             wire = await _over_tcp(query, server)
@@ -123,39 +132,71 @@ def _is_response(wire: bytes, query: bytes, question: bytes) -> bool:
     return echoed == question or normalized(echoed) == normalized(question)
 
 
-async def _over_udp(query: bytes, question: bytes, server: tuple[str, int], timeout: float) -> bytes:
-    """Each query gets a new socket, and with it a source port that is hard to guess."""
-    loop = asyncio.get_running_loop()
-    response: asyncio.Future[bytes] = loop.create_future()
+class _Socket:
+    """A connected UDP socket for one query at a time. Between queries, it is in ``idle``."""
 
-    def fail(error: type[OSError] | OSError) -> None:
-        if not response.done():
-            response.set_exception(error)
+    def __init__(self, server: tuple[str, int], idle: set[_Socket]) -> None:
+        self._idle, self._loop = idle, asyncio.get_running_loop()
+        self._queries_left = _SOCKET_QUERIES
+        self._pending: tuple[asyncio.Future[bytes], bytes, bytes] | None = None
+        self._socket = socket.socket(
+            socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM
+        )
+        self._close = weakref.finalize(self, self._socket.close)  # The loop may stop before the timer fires.
+        self._socket.setblocking(False)
+        # A connected socket receives only from the server, and reports when nothing listens there.
+        # Only getaddrinfo keeps the interface of a link-local address.
+        self._socket.connect(socket.getaddrinfo(*server)[0][4] if "%" in server[0] else server)
+        self._loop.add_reader(self._socket.fileno(), self._receive)
+        self._expiry = self._loop.call_later(_SOCKET_SECONDS, self._retire)
 
-    def receive() -> None:
+    async def exchange(self, query: bytes, question: bytes, timeout: float) -> bytes:
+        response: asyncio.Future[bytes] = self._loop.create_future()
+        self._pending = response, query, question
+        self._queries_left -= 1
+        timer = self._loop.call_later(timeout, self._fail, TimeoutError)
         try:
-            wire = connection.recv(65535)
+            self._socket.send(query)
+            return await response
+        except BaseException:
+            self._queries_left = 0
+            raise
+        finally:
+            timer.cancel()
+            self._pending = None
+            if self._queries_left:
+                self._idle.add(self)
+            else:
+                self._retire()
+
+    def _receive(self) -> None:
+        try:
+            wire = self._socket.recv(65535)
         except BlockingIOError:
             return
         except OSError as error:
-            fail(error)
+            self._fail(error)
             return
-        if not response.done() and _is_response(wire, query, question):
-            response.set_result(wire)
+        if self._pending is not None:
+            response, query, question = self._pending
+            if not response.done() and _is_response(wire, query, question):
+                response.set_result(wire)
+                return
+        self._retire()  # Somebody else may know this port.
 
-    family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as connection:
-        # A connected socket receives only from the server, and reports when nothing listens there.
-        # Only getaddrinfo keeps the interface of a link-local address.
-        connection.connect(socket.getaddrinfo(*server)[0][4] if "%" in server[0] else server)
-        connection.send(query)
-        loop.add_reader(connection.fileno(), receive)
-        timer = loop.call_later(timeout, fail, TimeoutError)
-        try:
-            return await response
-        finally:
-            timer.cancel()
-            loop.remove_reader(connection.fileno())
+    def _fail(self, error: type[OSError] | OSError) -> None:
+        if self._pending is not None and not self._pending[0].done():
+            self._pending[0].set_exception(error)
+        self._retire()
+
+    def _retire(self) -> None:
+        """Closes the socket as soon as no query is using it."""
+        self._queries_left = 0
+        if self._pending is None and self._close.alive:
+            self._idle.discard(self)
+            self._expiry.cancel()
+            self._loop.remove_reader(self._socket.fileno())
+            self._close()
 
 
 async def _over_tcp(query: bytes, server: tuple[str, int]) -> bytes:

@@ -31,6 +31,7 @@ class Upstream(asyncio.DatagramProtocol):
 
     def __init__(self) -> None:
         self.asked: list[str] = []
+        self.ports: set[int] = set()
         self.silent = False
         self.knows_edns = True
 
@@ -41,6 +42,7 @@ class Upstream(asyncio.DatagramProtocol):
         query = dns.message.from_wire(data)
         name = query.question[0].name.to_text()
         self.asked.append(name)
+        self.ports.add(addr[1])
         if self.silent:
             return
         response = dns.message.make_response(query)
@@ -195,6 +197,12 @@ async def test_a_name_server_that_does_not_know_edns_is_asked_again_without(setu
 
 async def test_packets_that_do_not_match_the_forwarded_query_are_ignored(setup: Setup) -> None:
     assert (await setup.ask("stray.example.com")).rcode() == dns.rcode.NXDOMAIN
+
+
+async def test_the_source_port_of_forwarded_queries_is_reused_but_keeps_changing(setup: Setup) -> None:
+    for number in range(130):
+        await setup.ask(f"{number}.example.com")
+    assert 4 <= len(setup.upstream.ports) < 100
 
 
 async def test_a_truncated_upstream_response_is_fetched_again_over_tcp(setup: Setup) -> None:
