@@ -14,6 +14,7 @@ import contextlib
 import fnmatch
 import importlib
 import json
+import multiprocessing
 import os
 import shutil
 import statistics
@@ -22,6 +23,7 @@ import sys
 import tempfile
 import traceback
 from collections.abc import Iterator, Sequence
+from concurrent import futures
 from pathlib import Path
 from typing import Any
 
@@ -67,8 +69,6 @@ def measure_side(
 ) -> None:
     """Adds one side's figures to ``results``, including those that were measured before an error."""
     module = GROUPS[group]
-    for row in rows:
-        results[who].pop(f"{group}/{row}", None)
     if module.NEEDS_ROOT and os.geteuid() != 0:
         raise Failure("This group needs root.")
 
@@ -83,12 +83,47 @@ def measure_side(
             version = subprocess.run([used, "--version"], capture_output=True, text=True, check=True)
             results["peers"][Path(used).name] = version.stdout.splitlines()[0]
     profiles = options.profile / group if options.profile and who == "ours" else None
-    side = Side(who == "ours", command, program, rows, options.scale, profiles)
+    side = Side(f"{group} ({who})", who == "ours", command, program, rows, options.scale, profiles)
     try:
         with tempfile.TemporaryDirectory(prefix="bench-") as name, contextlib.redirect_stdout(sys.stderr):
             module.run(side, Path(name))
     finally:
         results[who] |= {f"{group}/{row}": value for row, value in side.figures.items()}
+
+
+def measure_group(group: str, rows: list[str], options: argparse.Namespace) -> tuple[Results, list[str]]:
+    """Measures the sides in turn. Returns their figures and a message for each side that failed."""
+    results: Results = {"peers": {}}
+    failures = []
+    for who in [options.only] if options.only else SIDES:
+        print(f"Measuring {group} ({who}) in process {os.getpid()}", file=sys.stderr, flush=True)
+        results[who] = dict.fromkeys(f"{group}/{row}" for row in rows)  # Replaces older figures.
+        try:
+            measure_side(group, rows, who, options, results)
+        except (Exception, SystemExit) as error:
+            traceback.print_exception(error, limit=0 if isinstance(error, Failure) else None)
+            failures.append(f"{group} ({who}) is incomplete: {str(error)[:300]}")
+    return results, failures
+
+
+def measure_groups(
+    groups: dict[str, list[str]], options: argparse.Namespace
+) -> Iterator[tuple[Results, list[str]]]:
+    """Yields each group's outcome when it is ready. Each group gets a new process."""
+
+    def in_process(group: str) -> tuple[Results, list[str]]:
+        with futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+            try:
+                return process.submit(measure_group, group, groups[group], options).result()
+            except futures.BrokenExecutor:
+                return {}, [f"{group} was not measured: its process was killed."]
+
+    threads = futures.ThreadPoolExecutor(options.jobs)
+    try:
+        for task in futures.as_completed([threads.submit(in_process, group) for group in groups]):
+            yield task.result()
+    finally:
+        threads.shutdown(cancel_futures=True)
 
 
 def table(results: Results) -> Iterator[str]:
@@ -134,6 +169,7 @@ def main() -> int:
     add("--rows", nargs="+", default=["*"], help="groups, or patterns of GROUP/ROW")
     add("--list", action="store_true", help="list the rows and exit")
     add("--scale", type=float, default=1.0, help="factor for the number of objects, at least 0.01")
+    add("--jobs", type=int, choices=range(1, len(GROUPS) + 1), default=1, help="groups to run at once")
     add("--only", choices=SIDES, help="measure only this side")
     add("--update", type=Path, help="like --out, but keep the file's figures for what is not measured now")
     add("--source", type=Path, default=measure.ROOT, help="measure this checkout of KubeForge")
@@ -141,7 +177,8 @@ def main() -> int:
     options = parser.parse_args()
     if not options.scale >= 0.01:
         parser.error("--scale must be at least 0.01.")
-    for path in (*options.peers, options.source / "control_plane"):
+    outputs = (file.parent for file in (options.out, options.update) if file)
+    for path in (*options.peers, *outputs, options.source / "control_plane"):
         if not path.exists():
             parser.error(f"{path} does not exist.")
     try:
@@ -153,16 +190,12 @@ def main() -> int:
             print(*(f"{group + '/' + row:36}{GROUPS[group].ROWS[row]}" for row in rows), sep="\n")
         return 0
     failures = []
-    for group, rows in groups.items():
-        for who in [options.only] if options.only else SIDES:
-            print(f"Measuring {group} ({who})", file=sys.stderr, flush=True)
-            try:
-                measure_side(group, rows, who, options, results)
-            except (Exception, SystemExit) as error:
-                traceback.print_exception(error, limit=0 if isinstance(error, Failure) else None)
-                failures.append(f"{group} ({who}) is incomplete: {str(error)[:300]}")
-            for file in filter(None, (options.out, options.update)):
-                file.write_text(json.dumps(results, indent=1) + "\n")
+    for found, failed in measure_groups(groups, options):
+        failures += failed
+        for part, values in found.items():
+            results[part] |= values
+        for file in filter(None, (options.out, options.update)):
+            file.write_text(json.dumps(results, indent=1) + "\n")
     facts = {**results["machine"], **results["peers"], "client": results["client"], "scale": options.scale}
     print(*(f"{name}: {value}" for name, value in facts.items()), "", *table(results), *failures, sep="\n")
     if options.scale != 1:

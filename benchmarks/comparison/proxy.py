@@ -26,7 +26,8 @@ ROWS = {
     "memory": "RSS with 5,000 Services",
 }
 POD_NETWORK = ipaddress.ip_network("10.128.0.0/9")
-CHANGES = 5
+#: With nftables 1.0, each change takes upstream several seconds.
+CHANGES = 2
 
 
 def _cluster_ip(number: int) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import subprocess
 import sys
@@ -41,6 +42,7 @@ class Side:
     ``program`` returns the command of another program of the same side.
     """
 
+    label: str
     is_ours: bool
     command: list[str]
     program: Callable[[str], list[str]]
@@ -60,7 +62,7 @@ class Side:
     def record(self, row: str, value: float) -> None:
         if row in self.rows:
             self.figures[row] = value
-            print(f"  {row}: {shown(row, value)}", file=sys.stderr, flush=True)
+            print(f"  {self.label} {row}: {shown(row, value)}", file=sys.stderr, flush=True)
 
     def record_memory(self, row: str = MEMORY) -> None:
         self.record(row, measure.memory_mib(self.pid))
@@ -78,7 +80,9 @@ class Side:
     def running(self, arguments: Sequence[str], log: Path) -> Iterator[None]:
         """Runs the program during the block. An error gets the end of its log as a note."""
         with log.open("wb") as output:
-            process = subprocess.Popen([*self.command, *arguments], stdout=output, stderr=output)
+            process = subprocess.Popen(
+                [*self.command, *arguments], stdout=output, stderr=output, process_group=0
+            )
         self._process, self.pid = process, process.pid
         try:
             yield
@@ -87,7 +91,8 @@ class Side:
             raise
         finally:
             self._process = None
-            process.kill()
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
     def wait(self, condition: Callable[[], object], what: str, interval: float = 0.2) -> None:

@@ -43,4 +43,5 @@ def test_every_row_can_be_measured_on_our_services(tmp_path):
     done = compare("--only=ours", f"--out={tmp_path / 'results.json'}")
     assert done.returncode == 0, done.stderr
     rows = {line.split()[0] for line in compare("--list").stdout.splitlines()}
-    assert json.loads((tmp_path / "results.json").read_text())["ours"].keys() == rows
+    figures = json.loads((tmp_path / "results.json").read_text())["ours"]
+    assert figures.keys() == rows and all(figures.values())
