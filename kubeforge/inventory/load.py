@@ -266,7 +266,10 @@ class Reader:
         self._refuse_misspelt(shared, ("all", "vars"))
         raw = self._block(shared)
         if self._from_kubespray and self.machines and isinstance(raw, dict | None):
-            return result.merged(self._kubespray_settings(), raw or {})
+            imported = self._kubespray_settings()
+            if tracking.Tracked(raw)["dns.provider"].value == "external" and imported.pop("dns", None):
+                self.unread["the DNS variables"] = "dns.provider is external"
+            return result.merged(imported, raw or {})
         return raw
 
     def tracked(self, host: str, without: Collection[str]) -> tracking.Tracked:

@@ -6,6 +6,7 @@ decides whether the Ingress then fails closed.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
@@ -177,7 +178,9 @@ def _parse(annotations: tuple[tuple[str, str], ...], namespace: str) -> tuple[Op
         ssl_redirect=read("ssl-redirect", boolean, True),
         force_ssl_redirect=read("force-ssl-redirect", boolean, False),
         www_redirect=read("from-to-www-redirect", boolean, False),
-        app_root=read("app-root", values.matching(r"/[!-#%-~]+", "a path other than /"), ""),
+        app_root=read(
+            "app-root", values.matching(re.compile(r"/[!-#%-~]+", re.ASCII), "a path other than /"), ""
+        ),
         aliases=read("server-alias", values.items, ()),
         use_regex=read("use-regex", boolean, False),
         rewrite=read("rewrite-target", values.template, ""),
@@ -222,10 +225,14 @@ def _access(read: _Reader, namespace: str) -> Access:
 def _basic(read: _Reader, namespace: str) -> BasicAuth | None:
     if not read("auth-type", choice("basic"), ""):
         return None
-    name = values.matching(r"[a-z0-9][a-z0-9.-]{0,252}", "a Secret in the namespace of the Ingress")
+    name = values.matching(
+        re.compile(r"[a-z0-9][a-z0-9.-]{0,252}", re.ASCII), "a Secret in the namespace of the Ingress"
+    )
     secret = read("auth-secret", lambda value: name(value.removeprefix(f"{namespace}/")), "")
     is_map = read("auth-secret-type", choice("auth-file", "auth-map"), "") == "auth-map"
-    realm = read("auth-realm", values.matching(r"[^\x00-\x1f\x7f]{1,256}", "one short line"), "")
+    realm = read(
+        "auth-realm", values.matching(re.compile(r"[^\x00-\x1f\x7f]{1,256}", re.ASCII), "one short line"), ""
+    )
     if not secret:
         read.unread[f"{PREFIX}auth-type"] = "it requires a valid auth-secret"
     return BasicAuth(secret, is_map, realm) if secret else None

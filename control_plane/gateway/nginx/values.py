@@ -35,24 +35,27 @@ _MAPPED = ipaddress.IPv6Network("::ffff:0:0/96")
 _FRAMING = ("connection", "content-length", "host", "te", "transfer-encoding", "upgrade")
 
 
-def matching(pattern: str, expected: str) -> Callable[[str], str]:
+def matching(pattern: re.Pattern[str], expected: str) -> Callable[[str], str]:
     def parse(value: str) -> str:
         if len(value) > limits.ANNOTATION_BYTES:
             raise ValueError(f"expected at most {limits.ANNOTATION_BYTES} characters")
-        if not re.fullmatch(pattern, value, re.ASCII):
+        if not pattern.fullmatch(value):
             raise ValueError(f"expected {expected}")
         return value
 
     return parse
 
 
-printable = matching(r"[ -~]+", "printable ASCII characters on one line")
-token = matching(r"\w[\w.-]{0,127}", "a name of letters, digits, dots, dashes and underscores")
-domain = matching(r"\.?[A-Za-z0-9][A-Za-z0-9.-]{0,252}", "a domain")
-cookie_path = matching(r"/[\w/.~%@:+-]{0,255}", "a path")
-_word = matching(r"[!-~]+", "ASCII characters without spaces")
+printable = matching(re.compile(r"[ -~]+", re.ASCII), "printable ASCII characters on one line")
+token = matching(
+    re.compile(r"\w[\w.-]{0,127}", re.ASCII), "a name of letters, digits, dots, dashes and underscores"
+)
+domain = matching(re.compile(r"\.?[A-Za-z0-9][A-Za-z0-9.-]{0,252}", re.ASCII), "a domain")
+cookie_path = matching(re.compile(r"/[\w/.~%@:+-]{0,255}", re.ASCII), "a path")
+_word = matching(re.compile(r"[!-~]+", re.ASCII), "ASCII characters without spaces")
 _origin = matching(
-    r"\*|null|[a-z][a-z0-9+.-]{0,30}://(\*\.)?[\w.-]{1,253}(:\d{1,5})?", "origins such as https://example.org"
+    re.compile(r"\*|null|[a-z][a-z0-9+.-]{0,30}://(\*\.)?[\w.-]{1,253}(:\d{1,5})?", re.ASCII),
+    "origins such as https://example.org",
 )
 
 

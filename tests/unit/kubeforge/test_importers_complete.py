@@ -292,6 +292,13 @@ def test_a_kubespray_inventory_used_directly_warns_once(tmp_path: Path, capsys: 
     assert load.load(path).settings.http_proxy.password == "s3cret"
 
 
+def test_external_dns_overrides_kubesprays_dns_variables(tmp_path: Path) -> None:
+    path = tmp_path / "hosts.yml"
+    path.write_text(kubespray_inventory(kubeforge={"dns": {"provider": "external"}}))
+    inventory = load.load(path)
+    assert not inventory.settings.dns.stub_domains and "the DNS variables" in inventory.unread
+
+
 def test_an_extension_in_capitals_is_named_as_the_cause(tmp_path: Path) -> None:
     path = tmp_path / "hosts.YML"
     path.write_text(kubespray_inventory())
