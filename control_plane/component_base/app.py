@@ -133,6 +133,7 @@ async def _supervise(serve: Serve) -> None:
     # Modules are never garbage, and looking through them is most of a full collection's stall.
     gc.freeze()
     nesting.support_stored_depth()
+    memory.reuse_buffers()
     with stalls.Monitor().running(), memory.Releaser().running():
         await serve(stop)
 

@@ -34,6 +34,15 @@ def trim() -> None:
         malloc_trim(0)
 
 
+def reuse_buffers() -> None:
+    """Makes glibc keep up to 4 MiB of freed buffers, instead of faulting in new pages for each large read.
+
+    Freeing one large block raises its thresholds for mmap and for trimming. Unlike with ``mallopt``, they can
+    still rise further. Source: mallopt(3), M_MMAP_THRESHOLD.
+    """
+    bytes(2 << 20)
+
+
 class Releaser:
     """``cpu_clock`` returns seconds, and ``objects`` the number of allocated objects."""
 

@@ -29,7 +29,7 @@ from control_plane.kubelet import limits
 
 log = logging.getLogger(__name__)
 
-_CHUNK: Final = 65536
+_CHUNK: Final = 256 << 10
 _CONNECT_SECONDS: Final = 10.0
 _KEEP_ALIVE_SECONDS: Final = 15
 _DROPPED: Final = frozenset({"host", "authorization", "content-length", "transfer-encoding", "expect"})
@@ -137,7 +137,7 @@ async def run(
 ) -> None:
     """One tunnel, to its end."""
     loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader(limit=4 * _CHUNK)
+    reader = asyncio.StreamReader(limit=_CHUNK)
     protocol = asyncio.StreamReaderProtocol(reader)
     transport.set_protocol(protocol)
     protocol.connection_made(transport)

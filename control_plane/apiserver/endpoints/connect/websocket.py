@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import functools
 import hashlib
 import struct
 
@@ -165,9 +166,13 @@ def decoded(digit: int, data: bytes) -> tuple[int, bytes]:
 
 
 def unmask(data: bytes, mask: bytes) -> bytes:
-    """XOR with the repeated mask, as one big integer."""
-    size = len(data)
-    if not size:
-        return data
-    repeated = (mask * (size // 4 + 1))[:size]
-    return (int.from_bytes(data, "little") ^ int.from_bytes(repeated, "little")).to_bytes(size, "little")
+    """XORs the data with the repeated mask of four bytes."""
+    result = bytearray(data)
+    for offset, key in enumerate(mask):
+        result[offset::4] = result[offset::4].translate(_xor_table(key))
+    return bytes(result)
+
+
+@functools.cache
+def _xor_table(key: int) -> bytes:
+    return bytes(value ^ key for value in range(256))
