@@ -16,7 +16,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import NamedTuple
 
-from control_plane.api.errors import StatusError, is_gone
+from control_plane.api.errors import StatusError, is_gone, is_not_found
 from control_plane.api.meta import Object, ObjectKey, key_of, resource_version_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
@@ -26,6 +26,9 @@ log = logging.getLogger(__name__)
 
 _FIRST_BACKOFF = 0.1
 _MAX_BACKOFF = 10.0
+#: Upstream's older API servers, which may run instead of ours, lack these. They then count as empty, because
+#: waiting for them would stop the scheduler and all controllers.
+_MAY_BE_MISSING = frozenset({"clustertrustbundles", "devicetaintrules", "podcertificaterequests"})
 #: A watch that ends sooner and has told nothing failed, whatever the server says.
 _SHORT_WATCH = 1.0
 _PAGE = 500
@@ -219,6 +222,10 @@ class Informer:
                     if not relisted:
                         relisted = True
                         continue
+                elif is_not_found(error) and self.resource.resource in _MAY_BE_MISSING:
+                    if not self.has_synced:
+                        log.warning("%s: this API server does not serve them", self.resource.resource)
+                    self._synced.set()
                 else:
                     log.warning("%s: list or watch was rejected: %s", self.resource.resource, error)
             except Unavailable as error:

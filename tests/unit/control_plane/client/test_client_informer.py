@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import errors
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.api.resources import CONFIG_MAPS, PODS
+from control_plane.api.resources import CONFIG_MAPS, DEVICE_TAINT_RULES, PODS
 from control_plane.client.informer import Informer, Lister
 from control_plane.client.rest import WatchEvent
 from control_plane.component_base.clock import FakeClock
@@ -198,3 +199,19 @@ async def test_a_server_that_never_lets_one_watch_is_not_asked_without_a_pause(
     await clock.advance(60)
     task.cancel()
     assert 5 < server.asked < 20
+
+
+@pytest.mark.parametrize(("resource", "synced"), [(DEVICE_TAINT_RULES, True), (PODS, False)])
+async def test_only_a_resource_that_older_servers_lack_counts_as_empty(resource, synced):
+    class OlderServer:
+        async def list(self, resource, *arguments, **options):
+            raise errors.not_found(resource.resource, "")
+
+    clock = FakeClock()
+    informer = Informer(OlderServer(), resource, clock=clock)
+    task = asyncio.create_task(informer.run())
+    await clock.settle()
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert informer.has_synced == synced
