@@ -21,6 +21,7 @@ PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
 NODE_ADDRESS = "192.0.2.1"
 #: Upstream's clients limit their own rate. Waiting for that would add idle CPU time to their figures.
 UNTHROTTLED = ("--kube-api-qps=2000", "--kube-api-burst=2000")
+_CLONE_FS = 0x200
 _NAMESPACE_FLAGS = {"net": 0x40000000, "mnt": 0x20000}
 
 
@@ -82,6 +83,8 @@ def isolated() -> Iterator[None]:
             original = stack.enter_context(open(f"/proc/thread-self/ns/{name}", "rb"))
             check(libc.unshare(flag))
             stack.callback(lambda file: check(libc.setns(file.fileno(), 0)), original)
+        # setns fails while a thread that was started in the block shares this one's root directory.
+        stack.callback(libc.unshare, _CLONE_FS)
         run("mount", "--make-rprivate", "/")
         for command in (
             "link add eth0 type veth peer name unused",

@@ -22,6 +22,7 @@ import dns.rcode
 import dns.rrset
 import private_server
 
+from comparison import cluster
 from comparison.side import Side
 from tests import dataset
 
@@ -143,6 +144,7 @@ def measure_queries(side: Side, change: Callable[[], object]) -> None:
 def run(side: Side, directory: Path) -> None:
     options = argparse.Namespace(start="sqlite", workers=0)
     with (
+        cluster.isolated(),
         private_server.running(options, service_cluster_ip_range="10.96.0.0/16") as (server, _),
         socketserver.UDPServer(UPSTREAM, ExternalNames) as upstream,
         contextlib.ExitStack() as stack,
