@@ -59,7 +59,7 @@ class Releaser:
         used, objects = self._cpu_clock() - self._cpu, self._objects()
         self._cpu += used
         if used > _QUIET * INTERVAL:
-            self._settled = 0
+            self._settled = -1  # The count is always 0 with PYTHONMALLOC=malloc.
             return
         if abs(objects - self._settled) > _CHANGE * objects:
             memo.clear_all()
