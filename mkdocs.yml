@@ -48,6 +48,7 @@ nav:
       - compatibility.md
       - api-differences.md
       - performance.md
+      - scaling.md
       - versioning.md
   - Project:
       - architecture.md
