@@ -49,6 +49,6 @@ all:
           # nodes_from: []          # networks of your own machines, which you list in the group `workers`
         # dns: {name: api.example.org, zone: Z123}  # a DNS name for the API in an existing zone
         # csi: true                 # the cloud's CSI driver, with a default StorageClass
-        # image: ""                 # defaults to the official Debian 12 image
+        # image: ""                 # defaults to the official Debian 13 image
         # tags: {}
         # backend: ""               # any Pulumi backend; defaults to the state directory next to this file

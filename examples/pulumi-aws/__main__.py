@@ -13,6 +13,7 @@ config = pulumi.Config()
 region = config.require("region")
 settings = CloudSettings(
     region=region,
+    debian_release=13,
     pools=(
         NodePool(name="default", count=config.require_int("workers")),
         # Arm spot instances, for work that tolerates interruptions.

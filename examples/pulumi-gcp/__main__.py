@@ -12,6 +12,7 @@ config = pulumi.Config()
 settings = CloudSettings(
     region=config.require("region"),
     project=config.require("project"),
+    debian_release=13,
     pools=(
         NodePool(name="default", count=config.require_int("workers")),
         # Arm spot instances, for work that tolerates interruptions.

@@ -17,6 +17,8 @@ POOL_NAME = r"^[a-z]([-a-z0-9]{0,14}[a-z0-9])?$"
 POOL_NAME_IN_WORDS = "at most 16 lowercase letters, digits and dashes, starting with a letter"
 Architecture = Literal["x86_64", "aarch64"]
 Count = Annotated[int, msgspec.Meta(ge=0, le=1000)]
+DebianRelease = Literal[12, 13]
+NEW_CLUSTER_RELEASE: DebianRelease = 13
 Gibibytes = Annotated[int, msgspec.Meta(ge=10, le=16384)]
 
 
@@ -114,7 +116,8 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
 
     `region` must be given. `zones` empty takes the region's first three. `project` is GCP's, `subscription`
     Azure's. `backend` is any Pulumi backend (empty: the cluster's state folder). `image` is an image's own
-    identifier (empty: Debian 12 of its publisher). `csi` installs the cloud's driver for volumes.
+    identifier (empty: Debian's official image of `debian_release`). `csi` installs the cloud's driver for
+    volumes.
     """
 
     region: str = ""
@@ -132,6 +135,12 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
     tags: dict[str, str] = {}
     backend: str = ""
     csi: bool = True
+    debian_release: DebianRelease | None = None
+
+    @property
+    def debian(self) -> DebianRelease:
+        """`up` always sets the release. Pulumi programs that do not may have a cluster on Debian 12."""
+        return self.debian_release or 12
 
 
 class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
@@ -166,3 +175,4 @@ class CloudOutputs(msgspec.Struct, frozen=True, kw_only=True):
     ssh_user: str
     zones: tuple[str, ...] = ()
     details: dict[str, Any] = {}
+    debian_release: DebianRelease = 12

@@ -198,7 +198,7 @@ _KNOWN: tuple[tuple[str, str, str], ...] = (
     ),
     (
         r"query returned no results",
-        "there is no Debian 12 image in this region",
+        "there is no official Debian image in this region",
         "set cloud.image to the identifier of one",
     ),
     (

@@ -80,7 +80,12 @@ class StackProvider:
         )
 
     def _settled(self, outputs: cloud.CloudOutputs | None) -> cloud.CloudSettings:
-        return layout.settled(self.settings, outputs.zones) if outputs else self.settings
+        """A cluster keeps its zones and its Debian release, so that new machines match the others."""
+        release = outputs.debian_release if outputs else cloud.NEW_CLUSTER_RELEASE
+        settings = msgspec.structs.replace(
+            self.settings, debian_release=self.settings.debian_release or release
+        )
+        return layout.settled(settings, outputs.zones) if outputs else settings
 
     def _planned(self) -> tuple[tuple[layout.Planned, ...], tuple[layout.Planned, ...]]:
         """Machines that are asked for, and those that shall leave.
@@ -155,6 +160,7 @@ class StackProvider:
         ):
             # One that was stopped has another address since it was started.
             outputs = msgspec.convert(stack.up(self._step(progress)).outputs, cloud.CloudOutputs)
+        outputs = msgspec.structs.replace(outputs, debian_release=self._settled(before).debian)
         self._forget_hosts(before, outputs)
         joined = {one.provider_id for one in before.machines if one.joined} if before else set()
         clouds.write_outputs(self.state, outputs, joined)

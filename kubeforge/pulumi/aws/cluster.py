@@ -22,7 +22,7 @@ from kubeforge.config import cloud, layout
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.aws import tables
 
-#: Debian's own account; images are named debian-12-<arch>-<date>.
+#: Debian's own account; images are named debian-<release>-<arch>-<date>.
 DEBIAN_OWNER = "136693071363"
 SSH_USER = "admin"
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -271,7 +271,9 @@ class AwsCluster(pulumi.ComponentResource):
         if image:
             return image
         filters = [
-            aws.ec2.GetAmiFilterArgs(name="name", values=[f"debian-12-{_ARCHITECTURES[architecture]}-*"]),
+            aws.ec2.GetAmiFilterArgs(
+                name="name", values=[f"debian-{self._settings.debian}-{_ARCHITECTURES[architecture]}-*"]
+            ),
             aws.ec2.GetAmiFilterArgs(name="virtualization-type", values=["hvm"]),
         ]
         found = aws.ec2.get_ami_output(

@@ -16,7 +16,7 @@ from kubeforge.pulumi import bastion
 from kubeforge.pulumi.azure.site import Site
 
 SSH_USER = "kubeforge"
-_SKUS = {"x86_64": "12-gen2", "aarch64": "12-arm64"}
+_SKUS = {"x86_64": "gen2", "aarch64": "arm64"}
 #: The first Arm series, alone of what runs today, cannot check what boots.
 _WITHOUT_TRUSTED_LAUNCH = re.compile(r"Standard_[A-Z]\d+p\w*_v5", re.IGNORECASE)
 #: At any price up to the ordinary one.
@@ -36,12 +36,15 @@ _IGNORED = (
 _BASTION_DATA = base64.b64encode(bastion.BOOT_SCRIPT.encode()).decode()
 
 
-def image_reference(image: str, architecture: str) -> azure.compute.ImageReferenceArgs:
+def image_reference(image: str, architecture: str, release: int = 12) -> azure.compute.ImageReferenceArgs:
     """One's own, or Debian's. Raises ValueError."""
     if image:
         return azure.compute.ImageReferenceArgs(**known.image(image))
     return azure.compute.ImageReferenceArgs(
-        publisher="Debian", offer="debian-12", sku=_SKUS[architecture], version="latest"
+        publisher="Debian",
+        offer=f"debian-{release}",
+        sku=f"{release}-{_SKUS[architecture]}",
+        version="latest",
     )
 
 
@@ -106,7 +109,7 @@ def machine(
         zones=[site.zones[one.zone]],
         hardware_profile=azure.compute.HardwareProfileArgs(vm_size=one.size),
         storage_profile=azure.compute.StorageProfileArgs(
-            image_reference=image_reference(one.image, one.architecture),
+            image_reference=image_reference(one.image, one.architecture, site.settings.debian),
             os_disk=azure.compute.OSDiskArgs(
                 name=one.name,
                 create_option="FromImage",

@@ -27,7 +27,7 @@ from kubeforge.config.providers import gcp as known
 from kubeforge.pulumi import bastion, firewall
 from kubeforge.pulumi.gcp import network, tables
 
-#: Debian's own project; its families are debian-12 and debian-12-arm64.
+#: Debian's own project; its families are named like debian-13 and debian-13-arm64.
 DEBIAN_PROJECT = "debian-cloud"
 SSH_USER = "kubeforge"
 #: Where probes of passthrough balancers come from.
@@ -36,7 +36,7 @@ HEALTH_CHECKS = ("35.191.0.0/16", "209.85.152.0/22", "209.85.204.0/22")
 #: Where Google's proxy for people comes from. Source: cloud.google.com/iap/docs/using-tcp-forwarding.
 IAP = "35.235.240.0/20"
 INTERNAL_HEALTH_CHECKS = ("35.191.0.0/16", "130.211.0.0/22")
-_IMAGES = {"x86_64": "debian-12", "aarch64": "debian-12-arm64"}
+_IMAGES = {"x86_64": "debian-{}", "aarch64": "debian-{}-arm64"}
 _IGNORED = (
     # A newer image must not replace a running machine.
     "bootDisk.initializeParams.image",
@@ -222,7 +222,7 @@ class GcpCluster(pulumi.ComponentResource):
         if image:
             return image
         found = gcp.compute.get_image_output(
-            family=_IMAGES[architecture],
+            family=_IMAGES[architecture].format(self._settings.debian),
             project=DEBIAN_PROJECT,
             opts=pulumi.InvokeOutputOptions(parent=self, depends_on=self._services),
         )

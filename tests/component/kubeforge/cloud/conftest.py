@@ -24,13 +24,14 @@ from tests.component.cloud_controller_manager.aws_world import AwsServer
 from tests.component.kubeforge.cloud import plugin
 
 _ROOT = Path(__file__).parents[4]
-#: Debian 12 in two builds for both architectures, and an image of somebody else that only looks like it.
+#: Builds of Debian 13 and 12, and a third party's image that only looks like one.
 NEWEST = {"x86_64": "ami-00000000000000002", "arm64": "ami-00000000000000012"}
 _IMAGES = (
-    ("ami-00000000000000001", "debian-12-amd64-20260101-1", "x86_64", component.DEBIAN_OWNER, "01"),
-    (NEWEST["x86_64"], "debian-12-amd64-20260901-1", "x86_64", component.DEBIAN_OWNER, "09"),
-    (NEWEST["arm64"], "debian-12-arm64-20260901-1", "arm64", component.DEBIAN_OWNER, "09"),
-    ("ami-00000000000000003", "debian-12-amd64-20261001-1", "x86_64", "999999999999", "10"),
+    ("ami-00000000000000004", "debian-12-amd64-20261101-1", "x86_64", component.DEBIAN_OWNER, "11"),
+    ("ami-00000000000000001", "debian-13-amd64-20260101-1", "x86_64", component.DEBIAN_OWNER, "01"),
+    (NEWEST["x86_64"], "debian-13-amd64-20260901-1", "x86_64", component.DEBIAN_OWNER, "09"),
+    (NEWEST["arm64"], "debian-13-arm64-20260901-1", "arm64", component.DEBIAN_OWNER, "09"),
+    ("ami-00000000000000003", "debian-13-amd64-20261001-1", "x86_64", "999999999999", "10"),
 )
 
 

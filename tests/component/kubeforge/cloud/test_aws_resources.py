@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
 import kubeforge.pulumi
@@ -28,6 +29,7 @@ class Made:
         self.engine = AwsEngine(aws.client)
         self.before = self.everything()
         key = keys.generate().public
+        settings = msgspec.structs.replace(settings, debian_release=13)
         found = graph.build(self.engine, lambda: kubeforge.pulumi.AwsCluster(CLUSTER, settings, key))
         self.outputs = found.outputs
 
