@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help venv up down status plan docs lock format clean lint lint-quick lint-ansible test test-tier2 test-all \
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
-	test-flannel test-cloud fuzz collection bench
+	test-flannel test-vm test-trixie-ha test-cloud fuzz collection bench
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -110,7 +110,7 @@ format: $(STAMP)  ## formats the code
 TIER1 := lint test-unit test-sqlite test-single-node
 TIER2 := test-system test-roles test-ha
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
-	test-flannel test-emulated test-upstream
+	test-flannel test-trixie-ha test-vm test-emulated test-upstream
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -156,6 +156,12 @@ test-clusters: $(STAMP) $(APT_STAMP) .cache/bin/kubectl .cache/bin/pulumi
 
 test-trixie test-jammy: test-%: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
 	E2E_RELEASE=$* $(BIN)/pytest -q tests/e2e/test_single_machine.py
+
+test-trixie-ha: $(STAMP) $(APT_STAMP) .cache/bin/kubectl
+	E2E_RELEASE=trixie $(BIN)/pytest -q tests/e2e/test_layouts.py -k load-balancers
+
+test-vm: $(STAMP) $(APT_STAMP) .cache/bin/kubectl  ## clusters on a libvirt VM: cgroup v2, reboots, power cuts; needs root
+	$(BIN)/pytest -v -rs --capture=no --durations=20 tests/vm
 
 test-component: $(STAMP) $(APT_STAMP) $(CLIENTS) $(GO_PROGRAMS)  ## the component tests of all tiers
 	$(COMPONENT_TESTS)

@@ -15,6 +15,7 @@ nav:
       - install.md
       - adopt.md
       - coming-from.md
+      - libvirt.md
       - cloud.md
   - Operations:
       - operate.md

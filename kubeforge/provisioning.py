@@ -3,13 +3,15 @@ inventory."""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import msgspec
 
 from kubeforge import errors, provision
 from kubeforge import state as states
-from kubeforge.config import families
+from kubeforge.bundle import cache
+from kubeforge.config import families, libvirt
 from kubeforge.config import machines as sizes
 from kubeforge.inventory import clouds, examples, hybrid, model, source
 from kubeforge.provision import interface
@@ -34,6 +36,8 @@ def provider(inventory: model.Inventory, state: states.ClusterState) -> interfac
             image=local.image,
             release=local.release,
         ),
+        libvirt=_libvirt(inventory),
+        cache_dir=cache.default_root(),
         cloud=inventory.settings.cloud,
         backup_target=inventory.settings.backup.role_target if inventory.settings.provider == "aws" else "",
     )
@@ -41,6 +45,17 @@ def provider(inventory: model.Inventory, state: states.ClusterState) -> interfac
         return provision.provider_for(settings)
     except interface.ProvisionError as error:
         raise failed(error) from error
+
+
+def _libvirt(inventory: model.Inventory) -> libvirt.LibvirtSettings:
+    """The settings with the image's absolute path, and with both subnets of a dual-stack cluster."""
+    settings = inventory.settings.libvirt
+    image = settings.image
+    if image and "://" not in image:
+        image = str(inventory.path.parent / os.path.expanduser(image))
+    second = families.for_machines(settings.network, is_dual=inventory.settings.pod_cidr.second is not None)
+    network = families.Networks(settings.network.first, second)
+    return msgspec.structs.replace(settings, image=image, network=network)
 
 
 def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
@@ -57,17 +72,21 @@ def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
 
 def specs(inventory: model.Inventory) -> tuple[interface.MachineSpec, ...]:
     """Of all machines that the provider makes."""
-    return tuple(_spec(machine) for machine in inventory.machines if not hybrid.is_own(machine))
+    return tuple(_spec(inventory, machine) for machine in inventory.machines if not hybrid.is_own(machine))
 
 
-def _spec(machine: model.Machine) -> interface.MachineSpec:
-    size = sizes.parse_size(machine.size)
+def _spec(inventory: model.Inventory, machine: model.Machine) -> interface.MachineSpec:
+    if inventory.settings.provider == "libvirt":
+        size = inventory.settings.libvirt.size(machine.groups, machine.size)
+    else:
+        size = sizes.parse_size(machine.size)
     return interface.MachineSpec(
         name=machine.name,
         address=machine.address,
         groups=machine.groups,
         memory=size.memory,
         cpus=size.cpu,
+        disk=size.disk,
     )
 
 
@@ -100,15 +119,16 @@ def _reached(machine: model.Machine, made: interface.Machine | None) -> model.Ma
 def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
     """Return the inventory with how machines are reached by what the state has, whether they exist or not;
     where it has too little, without machines."""
-    if inventory.settings.provider != "local":
+    if not inventory.settings.is_hosted:
         return inventory
+    user = libvirt.USER if inventory.settings.provider == "libvirt" else "root"
     key = state.root / "machines/id_ed25519"
     if not key.exists():
         return msgspec.structs.replace(inventory, machines=())
     return msgspec.structs.replace(
         inventory,
         machines=tuple(
-            _reached(one, interface.Machine(name=one.name, address=one.address, ssh_key=key))
+            _reached(one, interface.Machine(name=one.name, address=one.address, ssh_user=user, ssh_key=key))
             for one in inventory.machines
         ),
     )

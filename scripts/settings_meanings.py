@@ -75,7 +75,8 @@ SECTIONS = (
             "name": "The cluster's name. Its state directory is `.kubeforge/<name>/` next to the inventory.",
             "provider": (
                 "Where the machines come from. `none` uses existing machines, `local` starts them on "
-                "this computer, and `aws`, `gcp` and `azure` create them in [a cloud](cloud.md)."
+                "this computer, `libvirt` creates [VMs](libvirt.md), and `aws`, `gcp` and `azure` "
+                "create them in [a cloud](cloud.md)."
             ),
             "kubernetes_version": "The Kubernetes version. Only the default is supported.",
             "datastore": (
@@ -283,8 +284,8 @@ SECTIONS = (
         "Volumes on the nodes' disks",
         {
             "node_storage.enabled": (
-                "Enables local volumes. By default they are enabled with the providers `none` and "
-                "`local`, and disabled in a cloud. `false` is rejected while volumes exist."
+                "Enables local volumes. By default they are enabled with the providers `none`, "
+                "`local` and `libvirt`, and disabled in a cloud. `false` is rejected while volumes exist."
             ),
             "node_storage.path": (
                 "A dedicated directory for the volumes on every node. Choose it before you create the "
@@ -589,6 +590,36 @@ SECTIONS = (
         machines.LocalPool,
     ),
     Section(
+        "Virtual machines on libvirt",
+        {
+            "libvirt.uri": "The hypervisor. `qemu+ssh://USER@HOST/system` requires `bridge`.",
+            "libvirt.image": (
+                "A qcow2 cloud image: a URL, or a path on the admin host, relative to the inventory. "
+                "Defaults to the latest Debian 13 image."
+            ),
+            "libvirt.image_checksum": (
+                "`sha256:DIGEST`, `sha512:DIGEST` or the https URL of a checksum list. Required with a URL."
+            ),
+            "libvirt.storage_directory": "Where the cluster's storage pool is created on the hypervisor.",
+            "libvirt.network": "The VMs' subnet. You can add one of the other IP family after a comma.",
+            "libvirt.bridge": "An existing Linux bridge on the hypervisor, instead of a NAT network.",
+            "libvirt.gateway": "The router of the bridge's network. Defaults to the subnet's first address.",
+            "libvirt.dns_servers": "The DNS servers of new VMs. Defaults to the gateway.",
+            "libvirt.sizes.control_plane": "The CPUs, memory and disk of each control-plane VM.",
+            "libvirt.sizes.workers": "The size of each worker, and the default for pools.",
+            "libvirt.sizes.etcd": "The size of each VM in the group `etcd`.",
+            "libvirt.sizes.load_balancer": "The size of each load balancer.",
+            "libvirt.pools": (
+                "Pools of workers, with the [keys of local pools](#each-of-localpools). A pool's `size` "
+                "overrides parts of `sizes.workers`."
+            ),
+            "libvirt.pool_addresses": (
+                "The range or subnet from which pools get addresses. Required for pools on a bridge."
+            ),
+        },
+        text="These settings apply to `provider: libvirt`. See [virtual machines](libvirt.md).",
+    ),
+    Section(
         "Machines in a cloud",
         {
             "cloud.region": "The region. Required.",
@@ -641,7 +672,11 @@ SECTIONS = (
                 "A DNS name for the API, such as `api.example.org`. Defaults to the load balancer's own name."
             ),
             "cloud.dns.zone": "The cloud's ID of the existing DNS zone in which the record is created.",
-            "cloud.image": "The cloud's ID of the machine image. Defaults to the official Debian 12 image.",
+            "cloud.image": "The cloud's ID of the machine image. Defaults to the official Debian image.",
+            "cloud.debian_release": (
+                "The release of the official Debian image. By default, a new cluster gets 13 and an existing "
+                "one keeps its release. A change applies only to machines that are created later."
+            ),
             "cloud.tags": "Tags for all cloud resources.",
             "cloud.backend": "Any Pulumi backend, for Pulumi's state. Defaults to the state directory.",
             "cloud.csi": (

@@ -10,6 +10,7 @@ all:
     kubeforge:
       name: my-cluster
       # none: the machines below already exist. local: KubeForge starts them on this computer.
+      # For VMs or a cloud, start from `kubeforge init --provider NAME`.
       provider: none
 
       # Additional workers on this computer, for provider local. `kubeforge watch` scales pools that have a max.

@@ -26,20 +26,24 @@ _ALLOW, _REJECT = "30000", "30001"
 """Rule priorities: after the local table, before the main one."""
 
 
-def restrict(cluster: str, subnet: str, *, mirror_for: str = "") -> None:
-    """Replaces the cluster's rules. ``mirror_for`` is the release whose package mirror stays reachable."""
+def restrict(cluster: str, subnet: str, *, mirror_for: str = "", bridge: str = "") -> None:
+    """Replaces the cluster's rules. ``mirror_for`` is the release whose package mirror stays reachable.
+
+    ``bridge`` defaults to that of the local provider.
+    """
+    bridge = bridge or _bridge(cluster)
     host.prepare(lambda machine, step: None, mirror_for or "bookworm")
-    release(cluster)
+    release(cluster, bridge)
     allowed = [[one] for one in subnet.split(",")]
     if mirror_for:
         allowed += [[address] for address in _mirror_addresses(mirror_for)]
         allowed += [[address, "dport", "53"] for address in _name_servers()]
     for target in allowed:
         family = "-6" if ":" in target[0] else "-4"
-        _rule(family, "add", _ALLOW, cluster, "to", *target, "lookup", "main").check_returncode()
-    _rule("-4", "add", _REJECT, cluster, "prohibit").check_returncode()
+        _rule(family, "add", _ALLOW, bridge, "to", *target, "lookup", "main").check_returncode()
+    _rule("-4", "add", _REJECT, bridge, "prohibit").check_returncode()
     if Path("/proc/sys/net/ipv6").exists():
-        _rule("-6", "add", _REJECT, cluster, "prohibit").check_returncode()
+        _rule("-6", "add", _REJECT, bridge, "prohibit").check_returncode()
 
 
 def restrict_inventory(settings: Mapping[str, Any], *, mirror: bool = False) -> None:
@@ -57,16 +61,19 @@ def restrict_inventory(settings: Mapping[str, Any], *, mirror: bool = False) -> 
     restrict(settings["name"], local["network"], mirror_for=name if mirror or installs else "")
 
 
-def release(cluster: str) -> None:
+def release(cluster: str, bridge: str = "") -> None:
     """Removes the cluster's rules, if there are any."""
     for family in ("-4", "-6"):
         for priority in (_ALLOW, _REJECT):
-            while _rule(family, "delete", priority, cluster).returncode == 0:
+            while _rule(family, "delete", priority, bridge or _bridge(cluster)).returncode == 0:
                 pass
 
 
-def _rule(family: str, action: str, priority: str, cluster: str, *rest: str) -> subprocess.CompletedProcess:
-    bridge = network.Network(cluster=cluster, subnet="").bridge
+def _bridge(cluster: str) -> str:
+    return network.Network(cluster=cluster, subnet="").bridge
+
+
+def _rule(family: str, action: str, priority: str, bridge: str, *rest: str) -> subprocess.CompletedProcess:
     command = ["ip", family, "rule", action, "priority", priority, "iif", bridge, *rest]
     return subprocess.run(command, capture_output=True, check=False)
 

@@ -12,7 +12,8 @@ from kubeforge.cli import common, init_from
 from kubeforge.config import providers
 
 OWN = "templates/inventory.yml"
-_CLOUDS = " or ".join(", ".join(providers.CLOUDS).rsplit(", ", 1))
+_PROVIDERS = (*providers.CLOUDS, "libvirt")
+_CHOICES = " or ".join(", ".join(_PROVIDERS).rsplit(", ", 1))
 
 
 def init(
@@ -28,8 +29,8 @@ def init(
         str,
         typer.Option(
             "--provider",
-            metavar="CLOUD",
-            help=f"Write an inventory for a cloud: {_CLOUDS}.",
+            metavar="NAME",
+            help=f"Write an inventory for machines that KubeForge creates: {_CHOICES}.",
             show_default=False,
         ),
     ] = "",
@@ -59,9 +60,9 @@ def init(
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")] = False,
 ) -> None:
-    """Write a commented inventory for your own machines or a cloud, or convert another installer's file."""
-    if provider and provider not in providers.CLOUDS:
-        raise errors.ConfigError([f"provider {provider} is not one of {', '.join(providers.CLOUDS)}"])
+    """Write a commented inventory for your machines, VMs or a cloud, or convert another installer's file."""
+    if provider and provider not in _PROVIDERS:
+        raise errors.ConfigError([f"provider {provider} is not one of {', '.join(_PROVIDERS)}"])
     if corefile and not origin:
         raise errors.ConfigError(
             ["--corefile requires --from"], hint="run: kubeforge init --from KIND FILE --corefile FILE"
@@ -71,12 +72,14 @@ def init(
         return
     target = output or file or Path("inventory.yml")
     init_from.refuse_existing(target, force=force)
-    init_from.save(target, _of_cloud(provider) if provider else resources.path(OWN).read_text())
-    todo = "Set the region and sizes" if provider else "Add your machines"
+    init_from.save(target, _of_provider(provider) if provider else resources.path(OWN).read_text())
+    todo = {"": "Add your machines", "libvirt": "Check the sizes"}.get(provider, "Set the region and sizes")
     common.console.print(f"Wrote {target}. {todo}, then run: kubeforge up -i {target}", soft_wrap=True)
 
 
-def _of_cloud(provider: str) -> str:
+def _of_provider(provider: str) -> str:
+    if provider == "libvirt":
+        return resources.path("templates/libvirt.yml").read_text()
     text = resources.path("templates/cloud.yml").read_text()
     return text.replace("provider: aws", f"provider: {provider}").replace(
         "        region: eu-central-1\n", providers.CLOUDS[provider].example

@@ -10,26 +10,27 @@ import msgspec
 from control_plane.api import quantity
 from kubeforge.config import cloud, families, kubelets
 
-_LEAST = {"cpu": 0.1, "memory": 512 * 1024**2}
+_LEAST = {"cpu": 0.1, "memory": 512 * 1024**2, "disk": 2 * 1024**3}
 """Below this a node's own services do not run."""
 
 
 class Size(msgspec.Struct, frozen=True):
-    """What a machine has: cores, and bytes of memory; None is all that the computer has."""
+    """A machine's CPUs, and its memory and disk in bytes. None leaves the amount to the provider."""
 
     cpu: float | None = None
     memory: int | None = None
+    disk: int | None = None
 
 
-def parse_size(text: str) -> Size:
-    """Read `cpu=1,memory=2Gi`, of which either may be left out.
+def parse_size(text: str, *, has_disk: bool = False) -> Size:
+    """Read `cpu=1,memory=2Gi`, and with `has_disk` also `disk=30Gi`. Each part is optional.
 
     Raises: ValueError.
     """
     found: dict[str, float] = {}
     for part in filter(None, text.split(",")):
         name, _, amount = part.partition("=")
-        if name.strip() not in _LEAST:
+        if name.strip() not in _LEAST or (name.strip() == "disk" and not has_disk):
             raise ValueError(f"{part.strip()!r} is not a size; write it like cpu=1,memory=2Gi")
         try:
             found[name.strip()] = float(quantity.parse(amount.strip()))
@@ -38,11 +39,9 @@ def parse_size(text: str) -> Size:
                 f"{amount.strip()!r} is not a quantity; write it like cpu=1,memory=2Gi"
             ) from error
         if found[name.strip()] < _LEAST[name.strip()]:
-            raise ValueError(
-                f"{part.strip()} is too little for a node; the minimum is cpu=100m and memory=512Mi"
-            )
-    memory = found.get("memory")
-    return Size(found.get("cpu"), None if memory is None else int(memory))
+            least = "cpu=1, memory=512Mi and disk=2Gi" if has_disk else "cpu=100m and memory=512Mi"
+            raise ValueError(f"{part.strip()} is too little for a node; the minimum is {least}")
+    return Size(found.get("cpu"), int(found.get("memory", 0)) or None, int(found.get("disk", 0)) or None)
 
 
 def reserved(text: str) -> dict[str, str]:

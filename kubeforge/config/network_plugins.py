@@ -152,12 +152,12 @@ def problems(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...]
                 "that plugin's own settings"
             ),
         )
-    if settings.network.bgp.peers and settings.provider not in ("none", "local"):
+    if settings.network.bgp.peers and settings.provider not in ("none", "local", "libvirt"):
         yield (
             ("network", "bgp"),
             f"not supported with provider {settings.provider}, whose network manages its own routes",
         )
-    if settings.network.encryption != "none" and settings.provider not in ("none", "local"):
+    if settings.network.encryption != "none" and settings.provider not in ("none", "local", "libvirt"):
         yield (
             ("network", "encryption"),
             f"not supported with provider {settings.provider}, whose firewall blocks it",
@@ -216,7 +216,11 @@ def kept(settings: schema.ClusterSettings, runs: str, found: str) -> str:
 def units(settings: schema.ClusterSettings) -> tuple[str, ...]:
     """Services of ours that every node has for its network. With another plug-in, kube-network is there only
     to announce addresses."""
-    announces = bool(settings.metal_load_balancer.all_addresses) and settings.provider in ("none", "local")
+    announces = bool(settings.metal_load_balancer.all_addresses) and settings.provider in (
+        "none",
+        "local",
+        "libvirt",
+    )
     return (
         *(("kube-proxy",) if settings.kube_proxy else ()),
         *(("kube-network",) if announces or not is_foreign(settings) else ()),

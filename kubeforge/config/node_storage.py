@@ -25,4 +25,4 @@ class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_on(settings: NodeStorageSettings, provider: str) -> bool:
-    return provider in ("none", "local") if settings.enabled is None else settings.enabled
+    return provider in ("none", "local", "libvirt") if settings.enabled is None else settings.enabled

@@ -20,6 +20,7 @@ _ENCODED = (
     *(("addons",), ("cloud",), ("local", "pools"), ("logs",), ("registries",), ("scheduler",)),
     *(("backup", "s3"), ("backup", "schedule"), ("network", "bgp"), ("watch",), ("component_flags",)),
     ("http_proxy",),
+    ("libvirt", "pools"),
 )
 """Settings that are parsed, or written as JSON or YAML, and may hold certificates or scripts. Flags have
 their own check."""

@@ -31,12 +31,13 @@ from kubeforge.config import (
     volume_tools,
 )
 from kubeforge.config import cloud as clouds
+from kubeforge.config import libvirt as vms
 from kubeforge.config import node_storage as disks
 from kubeforge.config import scheduler as scheduling
 from kubeforge.config import watch as watching
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
-Provider = Literal["none", "local", providers.Name]
+Provider = Literal["none", "local", "libvirt", providers.Name]
 Algorithm = Literal["ecdsa-p256", "ecdsa-p384", "rsa-2048", "rsa-3072", "rsa-4096"]
 DNS_LABEL = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 DNS_SUBDOMAIN = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
@@ -127,6 +128,7 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
     ] = "kubeforge"
     provider: Provider = "none"
     local: machines.LocalSettings = machines.LocalSettings()
+    libvirt: vms.LibvirtSettings = vms.LibvirtSettings()
     cloud: clouds.CloudSettings = clouds.CloudSettings()
     kubernetes_version: str = "1.37.0"
     datastore: Literal["etcd", "sqlite"] = "etcd"
@@ -172,3 +174,13 @@ class ClusterSettings(_Settings, frozen=True, kw_only=True):
     component_flags: dict[str, dict[str, str]] = {}
     scheduler: scheduling.SchedulerSettings = scheduling.SchedulerSettings()
     log_verbosity: Annotated[int, msgspec.Meta(ge=0, le=10)] = 2
+
+    @property
+    def is_hosted(self) -> bool:
+        """Whether KubeForge runs the machines on one host, as containers or as VMs."""
+        return self.provider in ("local", "libvirt")
+
+    @property
+    def hosted(self) -> machines.LocalSettings | vms.LibvirtSettings:
+        """The settings with the network and the pools of such machines."""
+        return self.libvirt if self.provider == "libvirt" else self.local

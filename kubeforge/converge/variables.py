@@ -341,7 +341,8 @@ def host_variables(
         result["kubeforge_node_labels"] = permitted
         result["kubeforge_node_taints"] = [dict(taint) for taint in inventory.node_taints(machine)]
         is_local = inventory.settings.provider == "local"
-        if wanted := kubelets.configuration(machine.kubelet, sizes.reserved(machine.size), is_local=is_local):
+        reserved = sizes.reserved(machine.size) if is_local else {}
+        if wanted := kubelets.configuration(machine.kubelet, reserved, is_local=is_local):
             result["kubeforge_kubelet_config"] = wanted
         flags = inventory.settings.component_flags.get("kubelet", {})
         if "control_plane" in machine.groups and not kubelets.reserves_memory(machine.kubelet, flags):

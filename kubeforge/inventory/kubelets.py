@@ -27,7 +27,8 @@ def problems(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str]]:
     for place, size, settings in _all(inventory):
         if settings == kubelets.KubeletSettings():
             continue
-        for keys, text in kubelets.problems(settings, machines.reserved(size)):
+        reserved = machines.reserved(size) if inventory.settings.provider == "local" else {}
+        for keys, text in kubelets.problems(settings, reserved):
             yield (*place, "kubelet", *keys), text
         for flag, name in _FLAGS.items():
             if flag in flags and getattr(settings, name):
@@ -37,7 +38,7 @@ def problems(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str]]:
 
 def _all(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str, kubelets.KubeletSettings]]:
     """Those of the pools first: their machines have the same."""
-    provider = "local" if inventory.settings.provider == "local" else "cloud"
+    provider = inventory.settings.provider if inventory.settings.is_hosted else "cloud"
     seen = []
     for number, pool in enumerate(scaled.pools(inventory.settings), start=1):
         seen.append(pool.kubelet)

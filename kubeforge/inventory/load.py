@@ -92,7 +92,7 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
     else:
         machines = tuple(reader.machine(name, resolve) for name in reader.machines)
         inventory = model.Inventory(path=path, settings=settings, machines=machines, others=reader.others)
-        if settings.local.pools:
+        if settings.local.pools or settings.hosted.pools:
             inventory = _with_pools(reader, inventory)
     if not reader.problems:
         reader.problems += validate.problems(inventory, reader.where)
@@ -110,7 +110,7 @@ def _with_pools(reader: Reader, inventory: model.Inventory) -> model.Inventory:
     try:
         planned = local_pools.planned(settings, inventory.machines, members.read(state))
     except ValueError as error:
-        reader.problem((*places.SETTINGS, "local", "network"), str(error))
+        reader.problem((*places.SETTINGS, settings.provider, "network"), str(error))
         return inventory
     made = tuple(reader.joined(machine) for machine in planned)
     return msgspec.structs.replace(inventory, settings=settings, machines=(*inventory.machines, *made))

@@ -27,7 +27,7 @@ def problems(inventory: model.Inventory) -> Found:
                 ("the list is empty, so nothing is announced; add addresses or remove metal_load_balancer"),
             )
         return
-    if inventory.settings.provider not in ("none", "local"):
+    if inventory.settings.provider not in ("none", "local", "libvirt"):
         yield (
             place,
             (
@@ -97,14 +97,15 @@ def _conflicts(inventory: model.Inventory, one: AddressRange) -> Iterator[str]:
         for taken in networks.all:
             if one.overlaps(metal.as_range(taken)):
                 yield f"{one} overlaps {name} {taken}; choose free addresses of the machines' network"
-    if settings.provider == "local":
-        first = settings.local.network.first
-        second = families.for_machines(settings.local.network, is_dual=settings.pod_cidr.second is not None)
+    if settings.is_hosted:
+        first = settings.hosted.network.first
+        second = families.for_machines(settings.hosted.network, is_dual=settings.pod_cidr.second is not None)
         network = second if second and one.is_ipv6 != (first.version == 6) else first
         is_elsewhere = settings.network.bgp.has_load_balancers and not one.overlaps(metal.as_range(network))
         if not is_elsewhere and not (int(network[2]) <= one.first and one.last <= int(network[-2])):
             yield (
-                f"{one} is not within {network[2]}-{network[-2]}, the usable range of local.network {network}"
+                f"{one} is not within {network[2]}-{network[-2]}, the usable range of "
+                f"{settings.provider}.network {network}"
             )
     owners = {
         text: machine.name for machine in inventory.machines for text in (machine.address, machine.second)

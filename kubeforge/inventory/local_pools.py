@@ -1,4 +1,4 @@
-"""The machines of `local.pools`, with their addresses; pure."""
+"""The machines of `local.pools` or `libvirt.pools`, with their addresses; pure."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ def planned(
     free = _free(settings, hosts, present)
     named = {host.name for host in hosts}
     found = []
-    for pool in settings.local.pools:
+    for pool in settings.hosted.pools:
         for name in _names(pool, named, present):
             address = present[name].address if name in present else next(free, "")
             if not address:
-                raise ValueError(f"{settings.local.network} has no address left for pool {pool.name}")
+                addresses = settings.libvirt.pool_addresses or settings.hosted.network
+                raise ValueError(f"{addresses} has no address left for pool {pool.name}")
             found.append(
                 model.Machine(
                     name=name,
@@ -65,13 +66,17 @@ def _free(
 ) -> Iterator[str]:
     """The last ones first: people give theirs out from the other end."""
     used = {host.address for host in hosts} | {member.address for member in present.values()}
-    used |= {str(settings.api.vip), str(settings.local.network.first[1])}
+    used |= {str(settings.api.vip), str(settings.libvirt.gateway)}
     try:
         reserved = settings.metal_load_balancer.ranges
     except ValueError:
         reserved = ()  # told with all other faults
-    room = families.room(settings.local.network, is_dual=settings.pod_cidr.second is not None)
-    for number in range(room - 2, 1, -1):
-        address = settings.local.network.first[number]
+    room = families.room(settings.hosted.network, is_dual=settings.pod_cidr.second is not None)
+    lowest, highest = 2, room - 2
+    if settings.provider == "libvirt" and settings.libvirt.pool_addresses:
+        allowed, start = settings.libvirt.pool_range(), int(settings.hosted.network.first[0])
+        lowest, highest = max(lowest, allowed.first - start), min(highest, allowed.last - start)
+    for number in range(highest, lowest - 1, -1):
+        address = settings.hosted.network.first[number]
         if str(address) not in used and not any(int(address) in one for one in reserved):
             yield str(address)

@@ -154,7 +154,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         settings = self.settings
         kubelets = [machine.kubelet for machine in self.machines]
         kubelets += [pool.kubelet for pool in settings.cloud.pools]
-        kubelets += [pool.kubelet for pool in settings.local.pools]
+        kubelets += [pool.kubelet for pool in settings.hosted.pools]
         traced = "tracing-config-file" in settings.component_flags.get("kube-apiserver", {}) or any(
             one.config.get("tracing") is not None for one in kubelets
         )

@@ -30,8 +30,8 @@ def problems(inventory: model.Inventory) -> Found:
 
 def _overlaps(settings: schema.ClusterSettings) -> Found:
     named = {"pod_cidr": settings.pod_cidr, "service_cidr": settings.service_cidr}
-    if settings.provider == "local":
-        named["local.network"] = settings.local.network
+    if settings.is_hosted:
+        named[f"{settings.provider}.network"] = settings.hosted.network
     if clouds.is_cloud(settings):
         named["cloud.network"] = families.Networks(settings.cloud.network)
     for one, two in itertools.combinations(named, 2):
@@ -74,7 +74,7 @@ def _two_families(settings: schema.ClusterSettings) -> Found:
                 "use to reach each other; choose an address in that family"
             ),
         )
-    if settings.provider == "local":
+    if settings.is_hosted:
         yield from _of_local_machines(settings)
     name = settings.network.plugin
     plugin = network_plugins.PLUGINS.get(name)
@@ -94,13 +94,13 @@ def _shown(networks: families.Networks) -> str:
 
 def _of_local_machines(settings: schema.ClusterSettings) -> Found:
     """They have an address of each family of the cluster, the first one's first."""
-    pods, network = settings.pod_cidr, settings.local.network
+    pods, network = settings.pod_cidr, settings.hosted.network
     second = families.for_machines(network, is_dual=pods.second is not None)
     found = families.Networks(network.first, second)
     if found.versions[: len(pods.versions)] != pods.versions:
         example = ",".join({4: "10.77.0.0/24", 6: "fd00:77::/64"}[version] for version in pods.versions)
         yield (
-            (*_SETTINGS, "local", "network"),
+            (*_SETTINGS, settings.provider, "network"),
             (
                 f"{network} gives machines {_shown(found)}, but pod_cidr is {_shown(pods)}; use a "
                 f"network like {example}"
@@ -130,7 +130,7 @@ def _machines(inventory: model.Inventory) -> Found:
                         place(machine),
                         (f"the machine's address {text} is inside {name} {networks}; choose another {name}"),
                     )
-        if settings.provider == "local" and (text := _outside(settings, machine.address)):
+        if settings.is_hosted and (text := _outside(settings, machine.address)):
             yield place(machine), f"{machine.address} is not {text}; give the machine an address from it"
         let_in = settings.cloud.access.nodes_from
         if hybrid.is_own(machine) and not any(ipaddress.ip_address(machine.address) in one for one in let_in):
@@ -146,9 +146,9 @@ def _machines(inventory: model.Inventory) -> Found:
 def _outside(settings: schema.ClusterSettings, text: str) -> str:
     """Where a local machine's address is not, "" where it can be used: its second one has the same place in
     the second network, which may be smaller."""
-    network, address = settings.local.network, ipaddress.ip_address(text)
+    network, address = settings.hosted.network, ipaddress.ip_address(text)
     if address not in network:
-        return f"in local.network {network}"
+        return f"in {settings.provider}.network {network}"
     room = families.room(network, is_dual=settings.pod_cidr.second is not None)
     last = network.first[room - 2]
     if int(address) <= int(last):

@@ -49,8 +49,8 @@ def write(state: states.ClusterState, notes: Notes) -> None:
 
 def pools(settings: schema.ClusterSettings) -> Sequence[cloud.NodePool | machines.LocalPool]:
     """The pools of the cluster's provider."""
-    if settings.provider == "local":
-        return settings.local.pools
+    if settings.is_hosted:
+        return settings.hosted.pools
     return settings.cloud.pools if settings.provider != "none" else ()
 
 
@@ -62,6 +62,9 @@ def apply(settings: schema.ClusterSettings, notes: Notes) -> schema.ClusterSetti
     return replace(
         settings,
         local=replace(settings.local, pools=tuple(_scaled(pool, notes) for pool in settings.local.pools)),
+        libvirt=replace(
+            settings.libvirt, pools=tuple(_scaled(pool, notes) for pool in settings.libvirt.pools)
+        ),
         cloud=replace(settings.cloud, pools=tuple(_scaled(pool, notes) for pool in settings.cloud.pools)),
     )
 

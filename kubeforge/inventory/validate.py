@@ -23,7 +23,16 @@ from kubeforge.config import (
     scheduler,
     schema,
 )
-from kubeforge.inventory import clouds, hybrid, kubelets, load_balancing, model, networks, upstream
+from kubeforge.inventory import (
+    clouds,
+    hybrid,
+    kubelets,
+    load_balancing,
+    model,
+    networks,
+    upstream,
+    validate_libvirt,
+)
 
 COMPONENTS = (
     "etcd",
@@ -71,6 +80,7 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         load_balancing.problems,
         kubelets.problems,
         upstream.problems,
+        validate_libvirt.problems,
     )
     return [f"{where(path)}: {text}" for check in checks for path, text in check(inventory)]
 
@@ -320,7 +330,7 @@ def _bgp(inventory: model.Inventory) -> Found:
         yield _setting("network", "bgp", *keys), text
     for number, peer in enumerate(settings.peers, start=1):
         having = [machine for machine in inventory.cluster if peer in settings.peers_of(machine.labels)]
-        if not having and not inventory.settings.local.pools:
+        if not having and not inventory.settings.hosted.pools:
             yield (
                 _setting("network", "bgp", "peers", str(number), "node_selector"),
                 "no machine has these labels; set them with kubeforge_node_labels",

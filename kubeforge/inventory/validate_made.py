@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from kubeforge.config import cloud, decode, layout, machines, providers, schema
+from kubeforge.config import cloud, decode, layout, libvirt, machines, providers, schema
 from kubeforge.config.providers import interface
 
 CLOUD_NAME = 20
@@ -122,18 +122,24 @@ def _cloud_pools(settings: schema.ClusterSettings) -> Found:
 
 
 def _local_pools(settings: schema.ClusterSettings) -> Found:
-    if settings.provider != "local":
+    if settings.local.pools and settings.provider != "local":
         yield (
             _setting("local", "pools"),
             (f"these pools are for provider local, but the provider is {settings.provider}; remove them"),
         )
         return
-    yield from _pools(settings.local.pools, _setting("local", "pools"))
-    for number, pool in enumerate(settings.local.pools, start=1):
+    yield from _pools(settings.hosted.pools, _setting(settings.provider, "pools"))
+    if settings.libvirt.pool_addresses:
         try:
-            machines.parse_size(pool.size)
+            settings.libvirt.pool_range()
         except ValueError as error:
-            yield _setting("local", "pools", str(number), "size"), f"pool {pool.name}: {error}"
+            yield _setting("libvirt", "pool_addresses"), str(error)
+    parse_size = libvirt.parse_size if settings.provider == "libvirt" else machines.parse_size
+    for number, pool in enumerate(settings.hosted.pools, start=1):
+        try:
+            parse_size(pool.size)
+        except ValueError as error:
+            yield _setting(settings.provider, "pools", str(number), "size"), f"pool {pool.name}: {error}"
 
 
 def _pools(pools: Sequence[cloud.NodePool | machines.LocalPool], place: tuple[str, ...]) -> Found:

@@ -59,6 +59,8 @@ def run(
             # A stack that is kept elsewhere needs the passphrase that stays.
             where = state if inventory.settings.cloud.backend else copy
             missing = _resources(inventory, where, found, cluster, progress)
+        elif inventory.settings.provider == "libvirt":
+            missing = _resources(inventory, state, found, cluster, progress)
         else:
             missing = _machines(inventory, state, found)
         cluster += _keys(inventory, copy, now, found)
@@ -146,7 +148,7 @@ def _resources(
     cluster: list[model.Item],
     progress: Progress,
 ) -> set[str]:
-    """Note what would change in the cloud; return machines that cannot be looked at."""
+    """Note what would change in the cloud or on the hypervisor; return machines that cannot be looked at."""
     provider = provisioning.provider(inventory, state)
     if provider is None:
         return set()

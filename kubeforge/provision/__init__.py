@@ -18,10 +18,14 @@ def provider_for(settings: interface.ProvisionSettings) -> interface.Provider | 
             from kubeforge.provision.local import provider
 
             return provider.LocalProvider(settings)
+        case "libvirt":
+            from kubeforge.provision.libvirt import provider as libvirt
+
+            return libvirt.LibvirtProvider(settings)
         case name if name in providers.CLOUDS:
             from kubeforge.provision.stacks import provider as stacks
 
             return stacks.StackProvider(settings)
         case name:
-            known = ", ".join(sorted((*providers.CLOUDS, "local", "none")))
+            known = ", ".join(sorted((*providers.CLOUDS, "libvirt", "local", "none")))
             raise interface.ProvisionError(f"provider {name!r} is unknown", hint=f"valid providers: {known}")

@@ -22,7 +22,7 @@ from typing import Literal, Protocol
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import cloud
+from kubeforge.config import cloud, libvirt
 
 Progress = Callable[[str, str], None]
 """Called as `progress(machine, step)`; machine is "" for what concerns all of them.  May be called from any
@@ -82,6 +82,9 @@ class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
     provider: str = "none"
     local: LocalSettings = LocalSettings()
     cloud: cloud.CloudSettings = cloud.CloudSettings()
+    libvirt: libvirt.LibvirtSettings = libvirt.LibvirtSettings()
+    cache_dir: Path | None = None
+    """Where downloads are kept for all clusters."""
     backup_target: str = ""
     """An `s3://` URL that the control plane's IAM role needs access to; only for AWS."""
 

@@ -16,6 +16,8 @@ from kubeforge.inventory import clouds, local_pools, members, model, scaled
 Pool = cloud.NodePool | machines.LocalPool
 EVICTION = 100 * 1024**2
 """Bytes that a kubelet keeps free."""
+_GUEST_MEMORY = 0.94
+"""An estimate of the share of a VM's memory that its kernel reports as capacity."""
 
 
 def scaling(inventory: model.Inventory) -> list[Pool]:
@@ -45,7 +47,9 @@ def described(
                 max=pool.max or 0,
                 nodes=have,
                 coming=tuple(coming),
-                allocatable=_offered(pool) if isinstance(pool, machines.LocalPool) else {},
+                allocatable=_offered(inventory.settings, pool)
+                if isinstance(pool, machines.LocalPool)
+                else {},
                 paused=pool.name in paused,
             )
         )
@@ -87,8 +91,12 @@ def _cloud_labels(settings: schema.ClusterSettings, machine: layout.Planned) -> 
     }
 
 
-def _offered(pool: machines.LocalPool) -> dict[str, str]:
-    size = machines.parse_size(pool.size)
+def _offered(settings: schema.ClusterSettings, pool: machines.LocalPool) -> dict[str, str]:
+    if settings.provider == "libvirt":
+        size = settings.libvirt.size(("workers",), pool.size)
+        size = machines.Size(size.cpu, int((size.memory or 0) * _GUEST_MEMORY))
+    else:
+        size = machines.parse_size(pool.size)
     kept = kubelets.kept(pool.kubelet)
     memory = (size.memory or machines.computer_memory()) - EVICTION
     return {

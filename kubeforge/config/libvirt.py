@@ -1,0 +1,70 @@
+"""Settings of virtual machines on a libvirt hypervisor: the key `libvirt` of the cluster settings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import urlsplit
+
+import msgspec
+
+from control_plane.api import address_ranges
+from kubeforge.config import families, machines
+
+USER = "kubeforge"
+"""The account that cloud-init creates, with sudo and without a password."""
+
+
+class Sizes(msgspec.Struct, frozen=True, kw_only=True):
+    """The size of each group's VMs. A resource that a size omits keeps the default."""
+
+    control_plane: str = "cpu=2,memory=4Gi,disk=30Gi"
+    workers: str = "cpu=2,memory=4Gi,disk=30Gi"
+    etcd: str = "cpu=2,memory=2Gi,disk=20Gi"
+    load_balancer: str = "cpu=1,memory=1Gi,disk=10Gi"
+
+
+class LibvirtSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The hypervisor, and the image, network and sizes of its VMs; see docs/libvirt.md."""
+
+    uri: str = "qemu:///system"
+    image: str = ""
+    image_checksum: str = ""
+    storage_directory: str = "/var/lib/libvirt/images"
+    network: families.Networks = families.parse("10.78.0.0/24")
+    bridge: str = ""
+    gateway: families.Address | None = None
+    dns_servers: tuple[str, ...] = ()
+    sizes: Sizes = Sizes()
+    pools: tuple[machines.LocalPool, ...] = ()
+    pool_addresses: str = ""
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the hypervisor is another computer."""
+        return urlsplit(self.uri).hostname not in (None, "localhost", "127.0.0.1", "::1")
+
+    def pool_range(self) -> address_ranges.AddressRange:
+        """Return `pool_addresses`.
+
+        Raises: ValueError.
+        """
+        return address_ranges.parse_all([self.pool_addresses])[0]
+
+    def size(self, groups: Sequence[str], pool_size: str = "") -> machines.Size:
+        """Return a VM's complete size. In several groups, it gets the largest amount of each resource."""
+        found = [
+            parse_size(f"{getattr(Sizes(), group)},{getattr(self.sizes, group)},{pool_size}")
+            for group in groups
+        ]
+        return machines.Size(*map(max, zip(*map(msgspec.structs.astuple, found), strict=True)))
+
+
+def parse_size(text: str) -> machines.Size:
+    """Read `cpu=2,memory=4Gi,disk=30Gi`.
+
+    Raises: ValueError.
+    """
+    size = machines.parse_size(text, has_disk=True)
+    if size.cpu is not None and not size.cpu.is_integer():
+        raise ValueError(f"a VM cannot have {size.cpu} CPUs; use a whole number")
+    return size

@@ -1,0 +1,111 @@
+"""Checks the settings of `provider: libvirt` without contacting the hypervisor; pure."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+import msgspec
+
+from kubeforge.config import libvirt
+from kubeforge.inventory import model, networks, places
+
+_Problems = Iterator[tuple[str, str]]
+_CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}|https://\S+", re.IGNORECASE)
+_URI = re.compile(r"qemu(\+(ssh|libssh2?|tls|unix))?://[^/\s]*/system(\?\S*)?")
+_HOSTNAME_LENGTH = 63
+
+
+def problems(inventory: model.Inventory) -> networks.Found:
+    """Yield the keys and the description of each error."""
+    settings, here = inventory.settings.libvirt, (*places.SETTINGS, "libvirt")
+    if (provider := inventory.settings.provider) != "libvirt":
+        if settings != libvirt.LibvirtSettings():
+            yield here, f"these settings are for provider libvirt, but the provider is {provider}"
+        return
+    for check in (_hypervisor, _image, _network, _sizes):
+        for key, text in check(settings):
+            yield (*here, *key.split(".")), text
+    for machine in inventory.machines:
+        for text in _machine(settings, machine):
+            yield networks.place(machine), text
+
+
+def _is_url(text: str) -> bool:
+    try:
+        return urlsplit(text).port != 0
+    except ValueError:
+        return False
+
+
+def _hypervisor(settings: libvirt.LibvirtSettings) -> _Problems:
+    if not _URI.fullmatch(settings.uri) or not _is_url(settings.uri):
+        yield "uri", "this is not a supported URI; write qemu:///system or qemu+ssh://USER@HOST/system"
+    elif settings.is_remote and not settings.bridge:
+        yield (
+            "uri",
+            (
+                "this computer cannot reach VMs behind another hypervisor's NAT; set libvirt.bridge, or run "
+                "kubeforge on the hypervisor"
+            ),
+        )
+    if not settings.storage_directory.startswith("/"):
+        yield "storage_directory", "this must be an absolute path on the hypervisor"
+
+
+def _image(settings: libvirt.LibvirtSettings) -> _Problems:
+    forms = "sha256:DIGEST, sha512:DIGEST or the https URL of a checksum list"
+    if "://" in settings.image:
+        if not re.fullmatch(r"https?://[^/@\s]+/[!-~]+", settings.image) or not _is_url(settings.image):
+            yield "image", "write a path, or an http or https URL without credentials"
+        elif not settings.image_checksum:
+            yield "image", f"a downloaded image must be verified; set libvirt.image_checksum to {forms}"
+    checksum = settings.image_checksum
+    if checksum and not (_CHECKSUM.fullmatch(checksum) and _is_url(checksum)):
+        yield "image_checksum", f"this is not a checksum; write {forms}"
+
+
+def _network(settings: libvirt.LibvirtSettings) -> _Problems:
+    if not re.fullmatch(r"[\w.-]{0,15}", settings.bridge, re.ASCII):
+        yield "bridge", f"{settings.bridge!r} is not the name of a network interface"
+    if settings.gateway and not settings.bridge:
+        yield "gateway", "the hypervisor is the gateway of a NAT network; remove this, or set libvirt.bridge"
+    elif settings.gateway and settings.gateway not in settings.network.first:
+        yield "gateway", f"{settings.gateway} is not in libvirt.network {settings.network.first}"
+    for server in settings.dns_servers:
+        try:
+            ipaddress.ip_address(server)
+        except ValueError:
+            yield "dns_servers", f"{server!r} is not an IP address"
+    if settings.bridge and settings.pools and not settings.pool_addresses:
+        yield (
+            "pools",
+            (
+                "other devices share the bridge's network; set libvirt.pool_addresses to a range that is "
+                "reserved for the pools"
+            ),
+        )
+
+
+def _sizes(settings: libvirt.LibvirtSettings) -> _Problems:
+    for group, size in msgspec.structs.asdict(settings.sizes).items():
+        try:
+            libvirt.parse_size(size)
+        except ValueError as error:
+            yield f"sizes.{group}", str(error)
+
+
+def _machine(settings: libvirt.LibvirtSettings, machine: model.Machine) -> Iterator[str]:
+    network = settings.network.first
+    if machine.address in (str(network[0]), str(settings.gateway or network.network_address + 1)):
+        yield f"{machine.address} is the address of the network or of its gateway; choose another one"
+    if len(machine.name) > _HOSTNAME_LENGTH:
+        yield f"a VM's name is its hostname, which can have at most {_HOSTNAME_LENGTH} characters"
+    if machine.second:
+        yield "a VM's second address follows from its first; remove it from kubeforge_address"
+    fixed = {"ansible_user": libvirt.USER, "ansible_port": "22", "ansible_ssh_private_key_file": ""}
+    for name, value in fixed.items():
+        if str(machine.variables.get(name) or value) != value:
+            yield f"KubeForge connects to its VMs as {libvirt.USER}, with a generated key; remove {name}"

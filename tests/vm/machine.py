@@ -1,0 +1,115 @@
+"""A single-node cluster on a libvirt VM, with deadlines that allow for emulation."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import yaml
+
+from kubeforge import provisioning
+from kubeforge import state as states
+from kubeforge.inventory import load
+from kubeforge.provision import interface
+from kubeforge.provision.libvirt import model
+from kubeforge.provision.libvirt.virsh import Virsh
+from tests import egress
+from tests.e2e.cluster import CHEAP_LOGINS, Cluster, Object, eventually, kubeforge_command, run
+from tests.vm import cloud_image
+
+NODE = "cp1"
+SLOW = 600
+"""Seconds for anything but `up`."""
+KEPT = os.environ.get("VM_DIRECTORY", "")
+"""A directory in which the VMs are kept, paused, from one run to the next."""
+
+
+def up(cluster: Cluster, *options: str) -> None:
+    """Runs `up` with its progress and times in the test's output."""
+    command = [*kubeforge_command(), "up", "-i", str(cluster.inventory), *options]
+    subprocess.run(command, stdin=subprocess.DEVNULL, check=True, timeout=6 * SLOW)
+
+
+class Vm(Cluster):
+    @functools.cached_property
+    def _provider(self) -> interface.Provider:
+        provider = provisioning.provider(load.load(self.inventory), states.ClusterState(self.state))
+        assert provider is not None
+        return provider
+
+    def create(self) -> None:
+        """Creates or starts the VM, and installs nothing."""
+        self._provider.ensure(provisioning.specs(load.load(self.inventory)), print)
+
+    def shell(self, script: str, expect: int | None = 0) -> str:
+        """Runs a script as root."""
+        keys = self.state / "machines"
+        options = (f"-i{keys}/id_ed25519", f"-oUserKnownHostsFile={keys}/known_hosts", "-oBatchMode=yes")
+        options += ("-oKexAlgorithms=curve25519-sha256", "-oConnectTimeout=60", "-oServerAliveInterval=30")
+        target = f"kubeforge@{self.addresses[NODE]}"
+        return run(
+            "ssh", *options, target, "sudo sh -e", text=script, seconds=SLOW, expect=expect
+        ).stdout.strip()
+
+    def start(self, *objects: Object) -> None:
+        """Creates objects, and waits until the pods among them are ready."""
+        self.apply(*objects, namespace="default")
+        pods = [f"pod/{one['metadata']['name']}" for one in objects if one["kind"] == "Pod"]
+        self.wait(*pods, condition="condition=Ready", seconds=SLOW)
+
+    def inside(self, pod: str, script: str) -> str:
+        return self.kubectl("exec", pod, "--", "sh", "-c", script, seconds=SLOW).strip()
+
+    def finished(self, pod: str) -> Object:
+        """Returns a pod's status once it has succeeded or failed."""
+        return eventually(
+            lambda: self.get("pod", pod)["status"],
+            lambda status: status["phase"] in ("Succeeded", "Failed"),
+            seconds=SLOW,
+            what=f"the end of pod {pod}",
+        )
+
+    def boot_id(self) -> str:
+        """Empty while the VM is unreachable."""
+        return self.shell("cat /proc/sys/kernel/random/boot_id", expect=None)
+
+    def wait_until_ready(self) -> None:
+        """Waits until the kubelet of the current boot reports that the node is ready."""
+        wanted = f"{self.boot_id()} True"
+        path = '{.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}'
+        ask = ("get", "node", NODE, "--request-timeout=20s", f"--output=jsonpath={path}")
+        eventually(
+            lambda: self.try_kubectl(*ask, seconds=SLOW).stdout == wanted, seconds=SLOW, what="a ready node"
+        )
+
+
+@contextlib.contextmanager
+def defined(virsh: Virsh, directory: Path, name: str, prefix: str, **variables: object) -> Iterator[Vm]:
+    """Yields the cluster that `kubeforge init` writes, without its worker, in the network ``prefix``.0/24."""
+    file = directory / f"{name}.yml"
+    run(*kubeforge_command(), "init", "--provider", "libvirt", "--force", file)
+    inventory = yaml.safe_load(file.read_text().replace("10.78.0", prefix))
+    del inventory["all"]["children"]["workers"]
+    inventory["all"]["vars"] |= CHEAP_LOGINS | variables
+    settings = inventory["all"]["vars"]["kubeforge"]
+    settings["name"] = name
+    settings.pop("software", None)  # the VM reaches only the package mirror
+    settings["libvirt"] |= {"uri": virsh.uri, "image": str(cloud_image.ensure())}
+    vm, owner = Vm(directory, name, inventory), model.Owner(name, "")
+    egress.restrict(name, f"{prefix}.0/24", mirror_for=cloud_image.RELEASE, bridge=owner.bridge)
+    try:
+        if owner.domain(NODE) in virsh.lines("list", "--name", "--state-paused"):
+            vm.create()
+            vm.shell(f"date --set=@{time.time() + 1}")
+        yield vm
+    finally:
+        if not KEPT:
+            vm.down()
+        elif owner.domain(NODE) in virsh.lines("list", "--name"):
+            virsh.run("suspend", owner.domain(NODE))
+        egress.release(name, owner.bridge)

@@ -1,0 +1,192 @@
+"""What only a machine with its own kernel shows: cgroup v2, AppArmor, swap, reboots and power cuts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from concurrent import futures
+from pathlib import Path
+
+import pytest
+
+from kubeforge.provision.libvirt.virsh import Virsh
+from tests.e2e.cluster import Object, container, eventually, idle_pod, pod, service, web_deployment
+from tests.vm import machine
+from tests.vm.machine import NODE, SLOW, Vm
+
+_KUBELET = {
+    "shutdown_grace_period": "90s",
+    "shutdown_grace_period_critical_pods": "15s",
+    "eviction_hard": {"memory.available": "1500Mi", "nodefs.available": "10%"},
+    "config": {"memorySwap": {"swapBehavior": "LimitedSwap"}, "evictionPressureTransitionPeriod": "10s"},
+}
+_MIB = 1 << 20
+_DATA = [{"name": "data", "mountPath": "/data"}]
+
+
+@pytest.fixture(scope="module")
+def installed(virsh: Virsh, directory: Path) -> Iterator[Vm]:
+    with machine.defined(virsh, directory, "vm", "10.79.201", kubelet=_KUBELET) as made:
+        if not (made.state / "installed").exists():
+            machine.up(made)
+            (made.state / "installed").touch()
+        yield made
+
+
+@pytest.fixture
+def vm(installed: Vm) -> Vm:
+    """The cluster, running and without the objects of earlier tests."""
+    installed.power_on(NODE)
+    installed.wait_until_ready()
+    installed.kubectl("delete", "deployments,pods,pvc,configmaps", "--all", seconds=SLOW)
+    return installed
+
+
+def _script(name: str, script: str, volume: Object | None = None, **fields: object) -> Object:
+    """A pod that runs a script once, with ``volume`` at /data."""
+    main = container("sh", "-c", script, volumeMounts=_DATA, **fields)
+    return pod(name, main, restartPolicy="Never", volumes=[{"name": "data", **(volume or {"emptyDir": {}})}])
+
+
+def _with_pvc(name: str, size: str) -> tuple[Object, Object]:
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
+    pvc = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec}
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]
+    return pvc, pod(name, container("sleep", "infinity", volumeMounts=_DATA), volumes=volumes)
+
+
+def _output(vm: Vm, name: str, *command: str) -> str:
+    """The output of a command in a pod, as soon as there is any."""
+    return eventually(
+        lambda: vm.try_kubectl("exec", name, "--", *command, seconds=SLOW).stdout.strip(),
+        seconds=SLOW,
+        what=f"{command} in {name}",
+    )
+
+
+def test_the_vm_is_as_the_inventory_says_and_nothing_is_left_to_change(vm: Vm) -> None:
+    facts = vm.shell(
+        "hostname; nproc; stat -fc %T /sys/fs/cgroup; systemctl is-active systemd-resolved apparmor"
+    )
+    assert facts.split() == [NODE, "2", "cgroup2fs", "active", "active"]
+    assert int(vm.shell("df --output=size -BG / | tail -n 1").removesuffix("G")) in (29, 30)
+    assert vm.shell("systemctl --failed --no-legend") == ""
+    assert json.loads(vm.kubeforge("plan", "-o", "json", seconds=SLOW).stdout)["changes"] == []
+    assert json.loads(vm.kubeforge("status", "-o", "json", seconds=SLOW).stdout)["healthy"]
+
+
+def test_limits_swap_apparmor_and_dns_settings_reach_a_container(vm: Vm) -> None:
+    resources = {"requests": {"memory": "64Mi"}, "limits": {"cpu": "500m", "memory": "128Mi"}}
+    limited = pod("limited", container("sleep", "infinity", resources=resources), dnsPolicy="Default")
+    vm.start(limited, idle_pod("best-effort"))
+    *limits, swap = vm.inside("limited", "cd /sys/fs/cgroup; cat cpu.max memory.max memory.swap.max").split()
+    assert limits == ["50000", "100000", str(128 * _MIB)]
+    # Its share of 256 MiB of swap is its share of the node's 4 GiB.
+    assert int(swap) == pytest.approx(4 * _MIB, rel=0.1)
+    assert vm.inside("best-effort", "cat /sys/fs/cgroup/memory.swap.max") == "0"
+    assert vm.inside("limited", "cat /proc/1/attr/current") == "cri-containerd.apparmor.d (enforce)"
+    assert vm.inside("limited", "grep nameserver /etc/resolv.conf") == "nameserver 10.79.201.1"
+    vm.inside("limited", "timeout 5 sh -c 'while :; do :; done' || true")
+    assert int(vm.inside("limited", "grep nr_throttled /sys/fs/cgroup/cpu.stat").split()[1]) > 0
+    eventually(lambda: "limited" in vm.try_kubectl("top", "pod").stdout, seconds=SLOW, what="pod metrics")
+
+
+def test_an_oom_kill_stops_the_whole_container(vm: Vm) -> None:
+    script = "sleep 5; dd if=/dev/zero of=/dev/null bs=200M count=1; sleep infinity"
+    vm.apply(_script("greedy", script, resources={"limits": {"memory": "32Mi"}}), namespace="default")
+    stopped = vm.finished("greedy")["containerStatuses"][0]["state"]["terminated"]
+    assert (stopped["reason"], stopped["exitCode"]) == ("OOMKilled", 137)
+
+
+@pytest.mark.parametrize(
+    ("resource", "medium", "size"), [("memory", "Memory", "2000M"), ("ephemeral-storage", "", "25G")]
+)
+def test_node_pressure_evicts_only_the_pod_that_causes_it(
+    vm: Vm, resource: str, medium: str, size: str
+) -> None:
+    vm.start(idle_pod("bystander"))
+    script = f"fallocate -l {size} /data/file && sleep infinity"
+    vm.apply(_script("hog", script, {"emptyDir": {"medium": medium}}), namespace="default")
+    status = vm.finished("hog")
+    assert status.get("reason") == "Evicted", status
+    assert f"The node was low on resource: {resource}." in status["message"]
+    for pressure in ("MemoryPressure", "DiskPressure"):
+        vm.wait(f"node/{NODE}", condition=f"condition={pressure}=False", seconds=SLOW)
+    assert vm.get("pod", "bystander")["status"]["phase"] == "Running"
+    vm.start(idle_pod("later"))
+
+
+def test_a_container_gets_no_more_huge_pages_than_its_limit(vm: Vm) -> None:
+    vm.shell("sysctl vm.nr_hugepages=16; systemctl restart kubelet")
+    vm.wait(f"node/{NODE}", condition="jsonpath={.status.allocatable.hugepages-2Mi}=32Mi", seconds=SLOW)
+    resources = {"limits": {"memory": "64Mi", "hugepages-2Mi": "4Mi"}}
+    huge = _script("huge", "sleep infinity", {"emptyDir": {"medium": "HugePages"}}, resources=resources)
+    # With a second container, the pod's limit is not what stops the first.
+    huge["spec"]["containers"].append(container("sleep", "infinity", name="second", resources=resources))
+    vm.start(huge, idle_pod("plain"))
+    limit = "cat /sys/fs/cgroup/hugetlb.2MB.max"
+    assert (vm.inside("huge", limit), vm.inside("plain", limit)) == (str(4 * _MIB), "0")
+    vm.inside("huge", "fallocate -l 4M /data/within")
+    assert "No space left" in vm.inside("huge", "fallocate -l 2M /data/beyond 2>&1 || true")
+
+
+def test_project_quotas_enforce_the_size_of_a_pvc(vm: Vm) -> None:
+    vm.start(*_with_pvc("quota", "16Mi"))
+    write = "dd if=/dev/zero of=/data/file bs=1M count=24 2>&1 || true"
+    assert "quota exceeded" in vm.inside("quota", write).lower()
+    vm.kubectl("patch", "pvc", "quota", "-p", '{"spec":{"resources":{"requests":{"storage":"32Mi"}}}}')
+    vm.wait("pvc/quota", condition="jsonpath={.status.capacity.storage}=32Mi", seconds=SLOW)
+    assert "24+0 records out" in vm.inside("quota", write)
+
+
+def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: Vm) -> None:
+    script = "rm -f /data/last; trap 'sleep 10; echo saved >/data/last; exit 1' TERM; sleep infinity & wait"
+    saver = _script("saver", script, {"hostPath": {"path": "/srv"}})
+    saver["spec"]["terminationGracePeriodSeconds"] = 60
+    vm.start(saver, web_deployment("web", 1), service("web"))
+    before = vm.boot_id()
+    vm.shell("systemctl reboot", expect=None)
+    eventually(lambda: vm.boot_id() not in ("", before), seconds=SLOW, what="the reboot")
+    assert vm.shell("cat /srv/last") == "saved"
+    vm.wait_until_ready()
+    assert vm.finished("saver")["message"] == "Pod was terminated in response to imminent node shutdown."
+    vm.start(idle_pod("client"))
+    assert _output(vm, "client", "wget", "-qO-", "http://web").startswith("web-")
+
+
+def test_a_power_cut_during_writes_loses_nothing_that_was_acknowledged(vm: Vm) -> None:
+    vm.start(*_with_pvc("database", "16Mi"))
+    vm.inside("database", "echo kept | dd of=/data/file conv=fsync")
+    acknowledged: list[str] = []
+
+    def write() -> None:
+        for number in range(10_000):
+            if vm.try_kubectl("create", "configmap", f"c{number}", "--request-timeout=20s").returncode:
+                return
+            acknowledged.append(f"configmap/c{number}")
+
+    with futures.ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        eventually(lambda: len(acknowledged) >= 20, seconds=SLOW, what="writes")
+        assert not writer.done()
+        vm.power_off(NODE)
+    vm.power_on(NODE)
+    vm.wait_until_ready()
+    assert set(acknowledged) <= set(vm.kubectl("get", "configmaps", "-o", "name").split())
+    assert _output(vm, "database", "cat", "/data/file") == "kept"
+    assert "quota exceeded" in vm.inside("database", "fallocate -l 24M /data/big 2>&1 || true").lower()
+
+
+def test_up_with_packages_boots_a_new_kernel(vm: Vm) -> None:
+    before = vm.shell("uname -r")
+    machine.up(vm, "--packages")
+    node = vm.get("node", NODE)
+    assert before != vm.shell("uname -r") == node["status"]["nodeInfo"]["kernelVersion"]
+    assert not node["spec"].get("unschedulable")
+
+
+def test_down_removes_the_vm_with_its_disks_and_network(installed: Vm, virsh: Virsh, directory: Path) -> None:
+    installed.down()
+    for listing in ("list", "net-list", "pool-list"):
+        assert "vm-" not in virsh.run(listing, "--all", "--name")
+    assert not list(directory.glob("lib/images/kubeforge-vm-*"))
