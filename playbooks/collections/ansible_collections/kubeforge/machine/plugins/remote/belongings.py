@@ -6,7 +6,7 @@ import glob
 import os
 import shutil
 
-from ansible_collections.kubeforge.machine.plugins.remote import systemd
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, systemd
 
 ROOT = "/var/lib/kubeforge"
 SIGNATURE = b"Written by KubeForge"
@@ -22,6 +22,7 @@ def keep_file(path: str, content: bytes, root: str = ROOT) -> None:
     shutil.copy2(path, kept)
     found = os.stat(path)
     os.chown(kept, found.st_uid, found.st_gid)
+    atomic_write.sync(kept)
 
 
 def written(patterns: list[str]) -> list[str]:
@@ -53,6 +54,7 @@ def note_service(name: str, root: str = ROOT) -> None:
         os.makedirs(root, mode=0o755, exist_ok=True)
         with open(f"{root}/services", "a") as file:
             file.write(f"{name}\n")
+        atomic_write.sync(f"{root}/services")
 
 
 def services(root: str = ROOT) -> set[str]:

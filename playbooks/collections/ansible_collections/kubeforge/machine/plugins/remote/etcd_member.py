@@ -83,6 +83,8 @@ def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]])
     cluster = ",".join(f"{name}={url}" for name, url in urls)
     with open(path, "w") as file:
         file.write(f"ETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE={state}\n")
+        file.flush()
+        os.fsync(file.fileno())
     shutil.chown(path, params["owner"], params["owner"])
 
 

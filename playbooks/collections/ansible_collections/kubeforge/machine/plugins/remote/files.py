@@ -9,10 +9,9 @@ import pwd
 import re
 import shutil
 import stat
-import tempfile
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import belongings, health, undo
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings, health, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 UNIT_FILE = re.compile(r"/systemd/system/([^/]+)\.service(\.d/[^/]+)?$")
@@ -93,16 +92,7 @@ class Changes:
         folder = os.path.dirname(path)
         if not os.path.isdir(folder):
             os.makedirs(folder, mode=0o755)
-        descriptor, partial = tempfile.mkstemp(dir=folder, prefix=f".{os.path.basename(path)}.")
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(content)
-                os.fchown(file.fileno(), uid, gid)
-                os.fchmod(file.fileno(), mode)
-            os.replace(partial, path)
-        except BaseException:
-            os.unlink(partial)
-            raise
+        atomic_write.write(path, content, mode=mode, owner=(uid, gid))
 
     def remove(self, path: str) -> None:
         """Remove a file, link or whole folder."""

@@ -36,6 +36,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         )
         if done.returncode:
             raise Failure(f"{name}: {done.stderr.strip()[-400:]}")
+        # containerd flushes its records but not the unpacked files, which a power cut would leave empty.
+        subprocess.run(["sync", "--file-system", "/var/lib/containerd/"], capture_output=True, check=False)
         if name not in present():
             raise Failure(f"{path} contains no image named {name}; it contains: {done.stdout.strip()[-400:]}")
     diff = {"prepared": "".join(f"image {name}: imported\n" for name in imported)} if imported else {}

@@ -65,6 +65,8 @@ def change(name: str, value: str, *, optional: bool) -> str:
         os.makedirs(os.path.dirname(ORIGINALS), mode=0o755, exist_ok=True)
         with open(ORIGINALS, "a") as file:
             file.write(f"{name} {original}\n")
+            file.flush()
+            os.fsync(file.fileno())
     return write(name, value, optional=optional)
 
 

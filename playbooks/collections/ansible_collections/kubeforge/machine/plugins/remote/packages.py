@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import glob
 import os
 import subprocess
 import time
+from collections.abc import Iterator
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import belongings
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 RECORD = "/var/lib/kubeforge/packages"
 POLICY = "/usr/sbin/policy-rc.d"
+POLICY_TEXT = b"#!/bin/sh\n# Written by KubeForge for the duration of a package installation.\nexit 101\n"
+PENDING = "/var/lib/kubeforge/packages-pending"
+"""Exists while apt runs for KubeForge, and lists the packages that it may add."""
+LISTS = "/var/lib/apt/lists"
 APT = ("apt-get", "-q", "-y", "-o", "DPkg::Lock::Timeout=300", "-o", "Acquire::Retries=3")
 APT_TIMEOUT = 900
 LISTS_LOCK = "/var/lib/apt/lists/lock"
@@ -82,13 +88,76 @@ def displaced(names: list[str]) -> list[str]:
     return [line.split()[1] for line in done.stdout.splitlines() if line.startswith("Remv ")]
 
 
+@contextlib.contextmanager
+def _locked() -> Iterator[None]:
+    """Wait for an installation that has outlived its SSH connection."""
+    os.makedirs(os.path.dirname(PENDING), mode=0o755, exist_ok=True)
+    descriptor = os.open(os.path.dirname(PENDING), os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.contextmanager
+def _services_held() -> Iterator[None]:
+    """Keep packages from starting their services, unless the administrator has a policy."""
+    if not os.path.lexists(POLICY):
+        atomic_write.write(POLICY, POLICY_TEXT, mode=0o755)
+    try:
+        yield
+    finally:
+        if os.path.exists(POLICY) and belongings.written([POLICY]):
+            os.unlink(POLICY)
+
+
+def _finish() -> None:
+    # Neither apt nor the packages' scripts flush what they write.
+    subprocess.run(["sync", "--file-system", PENDING, "/usr"], check=False)
+    os.unlink(PENDING)
+
+
+@contextlib.contextmanager
+def transaction(names: list[str]) -> Iterator[None]:
+    """Surround runs of apt that may add `names`, so that `recover` can finish them after a power cut."""
+    with _locked():
+        atomic_write.write(PENDING, "\n".join(names).encode())
+        try:
+            with _services_held():
+                yield
+        except Failure:
+            _finish()
+            raise
+        _finish()
+
+
+def recover() -> None:
+    """Finish an interrupted `transaction`. Until then, apt refuses to install or remove anything."""
+    if not os.path.exists(PENDING):
+        return
+    with _locked():
+        if not os.path.exists(PENDING):
+            return
+        # Downloads may be truncated, and apt does not verify them again.
+        apt("clean")
+        for path in glob.glob(f"{LISTS}/*_*"):
+            os.unlink(path)
+        update_lists()
+        with _services_held():
+            # This fails for packages that are only half unpacked, which apt then installs again.
+            configure = ["dpkg", "--force-confold", "--configure", "--pending"]
+            environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
+            subprocess.run(configure, capture_output=True, check=False, env=environment)
+            install([], "--fix-broken")
+        with open(PENDING) as file:
+            if names := file.read().split():
+                record(list(present(names)))
+        _finish()
+
+
 def install(names: list[str], *options: str) -> None:
-    """Install packages with their services kept from starting, or starting anew."""
-    held = os.path.exists(POLICY)
-    if not held:
-        with open(POLICY, "w") as file:
-            file.write("#!/bin/sh\nexit 101\n")
-        os.chmod(POLICY, 0o755)
+    """Install packages, within a `transaction`."""
     try:
         apt(
             "-o",
@@ -101,15 +170,12 @@ def install(names: list[str], *options: str) -> None:
         )
     except Failure as error:
         others = displaced(names)
-        if not others:
+        if not others or not names:
             raise
         raise Failure(
             f"{', '.join(names)} conflicts with the installed {', '.join(others)}; remove that if "
             "it is unused, or use another machine"
         ) from error
-    finally:
-        if not held:
-            os.unlink(POLICY)
 
 
 def update_lists() -> None:
@@ -143,6 +209,8 @@ def record(names: list[str]) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Install what is missing."""
+    if not check:
+        recover()
     choices = [name.split("|") for name in params["names"]]
     wanted = [name for names in choices for name in names]
     installed = present(wanted)
@@ -150,7 +218,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if params.get("service") and not check and len(missing) < len(choices):
         belongings.note_service(params["service"])
     if missing and not check:
-        record(install_missing(missing))
+        with transaction([name for names in missing for name in names]):
+            record(install_missing(missing))
         installed = present(wanted)
     names = [names[0] for names in missing]
     diff = {"prepared": "".join(f"package {name}: installed\n" for name in names)} if names else {}

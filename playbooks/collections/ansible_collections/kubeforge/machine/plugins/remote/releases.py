@@ -14,7 +14,7 @@ import shutil
 import tempfile
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import belongings
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings
 
 ROOT = "/opt/kubeforge"
 IDENTITY = "/etc/kubeforge/machine.json"
@@ -66,10 +66,7 @@ def note(identity: dict[str, Any], top: str = "") -> bool:
                 return False
     except FileNotFoundError:
         os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
-    with open(f"{path}.new", "w") as file:
-        file.write(text)
-    os.chmod(f"{path}.new", 0o644)
-    os.replace(f"{path}.new", path)
+    atomic_write.write(path, text.encode(), mode=0o644)
     return True
 
 
@@ -83,14 +80,11 @@ def files(top: str = "") -> list[str]:
 def copy(source: str, target: str) -> None:
     """Copy a file with its mode and owner; it has its name when it is whole, and the time of now."""
     os.makedirs(os.path.dirname(target), exist_ok=True)
-    partial = os.path.join(os.path.dirname(target), f".{os.path.basename(target)}.new")
     found = os.stat(source)
-    with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        with open(source, "rb") as content:
-            shutil.copyfileobj(content, file)
-        os.fchown(file.fileno(), found.st_uid, found.st_gid)
-        os.fchmod(file.fileno(), found.st_mode & 0o7777)
-    os.replace(partial, target)
+    with open(source, "rb") as file:
+        atomic_write.write(
+            target, file.read(), mode=found.st_mode & 0o7777, owner=(found.st_uid, found.st_gid)
+        )
 
 
 def kept(top: str = "") -> list[str]:

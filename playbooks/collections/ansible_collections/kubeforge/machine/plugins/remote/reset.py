@@ -18,6 +18,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     systemd,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
+from ansible_collections.kubeforge.machine.plugins.remote.packages import recover
 
 
 def unescape(text: str) -> str:
@@ -133,6 +134,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 
     Services and files that were there before, and packages that others need, stay or come back as they were.
     """
+    if not check:
+        recover()
     packages = purge.recorded()
     if check:
         return _result(_notes(params, packages, belongings.services()))

@@ -58,15 +58,18 @@ def restart(name: str) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Ask apt for newer versions, install them, restart what they concern."""
-    names = chosen(installed())
     if not check:
-        packages.apt("update")
+        packages.recover()
+        with packages.transaction([]):
+            packages.update_lists()
+    names = chosen(installed())
     done = subprocess.run(
         ["apt-get", "--simulate", "install", *UPGRADE, *names], capture_output=True, text=True, check=False
     )
     updated = outdated(done.stdout) if names else []
     if updated and not check:
-        packages.install(names, *UPGRADE)
+        with packages.transaction([]):
+            packages.install(names, *UPGRADE)
         for name in restarts(updated, params["units"]):
             restart(name)
         ready.wait({"names": params["units"], "timeout": 120})
