@@ -1,7 +1,7 @@
 """Builds a cloud image of Debian 13 with mmdebstrap, for tests that cannot download Debian's own.
 
-Like Debian's image, it has GRUB, cloud-init, netplan, systemd-resolved, AppArmor and cgroup v2, and none of
-the packages that the roles install. It also has swap, project quotas and an outdated kernel.
+Like Debian's image, it has GRUB, cloud-init, netplan, systemd-resolved, AppArmor and cgroup v2. It also has
+swap, project quotas and an outdated kernel. apt is slow under emulation, so the roles only install conntrack.
 
     python -m tests.vm.cloud_image
 """
@@ -34,6 +34,7 @@ _PACKAGES = (
         "initramfs-tools",
         "grub-pc-bin",
     ),
+    *(name for name in image.SERVICE_PACKAGES if name not in ("conntrack", "haproxy", "keepalived")),
 )
 _MIB, _SECTOR = 1 << 20, 512
 _ROOT_BYTES, _SWAP_BYTES = 2048 * _MIB, 256 * _MIB
@@ -49,7 +50,7 @@ def ensure() -> Path:
     with tempfile.TemporaryDirectory(dir=_CACHE) as directory:
         tree, disk, partial = (Path(directory, name) for name in ("tree", "disk", "partial"))
         spec = msgspec.structs.replace(image.specify("bare", RELEASE), packages=_PACKAGES)
-        changes = {"-": str(tree), "--format=tar": "--format=directory"}
+        changes = {"-": str(tree), "--format=tar": "--skip=cleanup/apt/lists"}
         # In a mount namespace, so that an interrupted build leaves nothing mounted in the directory.
         _run("unshare", "--mount", *(changes.get(word, word) for word in image.build_command(spec, _SCRIPT)))
         _write_disk(tree, disk)

@@ -2,7 +2,7 @@
 
     VM_DIRECTORY=$PWD/.cache/vm/kept .venv/bin/pytest -s tests/vm -k huge_pages
 
-The last test of each file removes its VM.
+The last test removes the VM.
 """
 
 from __future__ import annotations
@@ -24,5 +24,5 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def virsh(directory: Path) -> Iterator[Virsh]:
-    with hypervisor.running(directory) as connection:
+    with hypervisor.running(directory), hypervisor.over_ssh(directory) as connection:
         yield connection

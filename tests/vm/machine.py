@@ -23,7 +23,7 @@ from tests.e2e.cluster import CHEAP_LOGINS, Cluster, Object, eventually, kubefor
 from tests.vm import cloud_image
 
 NODE = "cp1"
-SLOW = 600
+SLOW = 900
 """Seconds for anything but `up`."""
 KEPT = os.environ.get("VM_DIRECTORY", "")
 """A directory in which the VMs are kept, paused, from one run to the next."""
@@ -100,6 +100,8 @@ def defined(virsh: Virsh, directory: Path, name: str, prefix: str, **variables: 
     settings["name"] = name
     settings.pop("software", None)  # the VM reaches only the package mirror
     settings["libvirt"] |= {"uri": virsh.uri, "image": str(cloud_image.ensure())}
+    # Emulated CPUs spend much of their time waiting for each other.
+    settings["libvirt"]["sizes"] = {"control_plane": "cpu=1"}
     vm, owner = Vm(directory, name, inventory), model.Owner(name, "")
     egress.restrict(name, f"{prefix}.0/24", mirror_for=cloud_image.RELEASE, bridge=owner.bridge)
     try:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path
 
 import pytest
+import yaml
 
 from kubeforge.provision.libvirt.virsh import Virsh
-from tests.e2e.cluster import Object, container, eventually, idle_pod, pod, service, web_deployment
+from tests.e2e.cluster import Cluster, Object, container, eventually, idle_pod, pod, service, web_deployment
 from tests.vm import machine
 from tests.vm.machine import NODE, SLOW, Vm
 
@@ -22,15 +24,53 @@ _KUBELET = {
 }
 _MIB = 1 << 20
 _DATA = [{"name": "data", "mountPath": "/data"}]
+#: Makes dpkg hang while it unpacks conntrack, until the next boot.
+_FREEZE_DPKG = """
+cp /usr/bin/dpkg-deb /tmp/dpkg-deb
+cat >/tmp/freeze <<'END'
+#!/bin/sh
+case "$*" in --fsys-tarfile*conntrack_*) touch /run/frozen; sleep infinity;; esac
+exec /tmp/dpkg-deb "$@"
+END
+chmod +x /tmp/freeze
+mount --bind /tmp/freeze /usr/bin/dpkg-deb
+"""
+_FOOTPRINT = """
+find /etc /opt /srv /usr/local /usr/sbin /var/lib/kube* /var/lib/containerd/* /var/lib/etcd/* /var/lib/cni |
+  grep -v '^/etc/.*-$' || true
+find /sys/fs/cgroup -type d -name 'kubepods*'
+sysctl net.ipv4.ip_forward kernel.panic vm.overcommit_memory fs.inotify.max_user_instances
+dpkg-query -W -f='package ${Package} ${db:Status-Status}\\n' | grep -v linux-
+findmnt --raw --noheadings --output TARGET | grep -Ev '^/run/(user|credentials)'
+swapon --noheadings --show=NAME
+cat /etc/fstab /etc/hosts
+ip -o link | cut -d: -f2
+ip route
+systemctl --failed --no-legend
+ps -eo comm= | grep -E 'kube|containerd|etcd|pause' || true
+"""
 
 
 @pytest.fixture(scope="module")
-def installed(virsh: Virsh, directory: Path) -> Iterator[Vm]:
+def defined(virsh: Virsh, directory: Path) -> Iterator[Vm]:
     with machine.defined(virsh, directory, "vm", "10.79.201", kubelet=_KUBELET) as made:
-        if not (made.state / "installed").exists():
-            machine.up(made)
-            (made.state / "installed").touch()
         yield made
+
+
+@pytest.fixture(scope="module")
+def created(defined: Vm) -> Vm:
+    if not (defined.state / "footprint").exists():
+        defined.create()
+        (defined.state / "footprint").write_text(defined.shell(_FOOTPRINT))
+    return defined
+
+
+@pytest.fixture(scope="module")
+def installed(created: Vm) -> Vm:
+    if not (created.state / "installed").exists():
+        machine.up(created)
+        (created.state / "installed").touch()
+    return created
 
 
 @pytest.fixture
@@ -64,23 +104,46 @@ def _output(vm: Vm, name: str, *command: str) -> str:
     )
 
 
+def test_the_first_up_reports_a_power_cut_while_dpkg_runs(created: Vm) -> None:
+    """The next test continues from here."""
+    created.shell(_FREEZE_DPKG)
+    frozen = "timeout 120 sh -c 'until ls /run/frozen; do sleep 3; done'"
+    with created.start_up() as process:
+        try:
+            eventually(
+                lambda: process.poll() is not None or created.shell(frozen, expect=None),
+                seconds=SLOW,
+                what="dpkg",
+            )
+            assert process.poll() is None, process.communicate()[0]
+            created.power_off(NODE)
+            created.power_on(NODE)
+            output = process.communicate(timeout=SLOW)[0]
+        finally:
+            process.kill()
+    print(output)
+    assert process.returncode != 0
+    assert "Traceback" not in output
+    assert created.shell("dpkg --audit", expect=None)
+
+
 def test_the_vm_is_as_the_inventory_says_and_nothing_is_left_to_change(vm: Vm) -> None:
     facts = vm.shell(
         "hostname; nproc; stat -fc %T /sys/fs/cgroup; systemctl is-active systemd-resolved apparmor"
     )
-    assert facts.split() == [NODE, "2", "cgroup2fs", "active", "active"]
+    assert facts.split() == [NODE, "1", "cgroup2fs", "active", "active"]
     assert int(vm.shell("df --output=size -BG / | tail -n 1").removesuffix("G")) in (29, 30)
-    assert vm.shell("systemctl --failed --no-legend") == ""
+    assert vm.shell("systemctl --failed --no-legend; dpkg --audit; find /usr/sbin -name policy-rc.d") == ""
     assert json.loads(vm.kubeforge("plan", "-o", "json", seconds=SLOW).stdout)["changes"] == []
     assert json.loads(vm.kubeforge("status", "-o", "json", seconds=SLOW).stdout)["healthy"]
 
 
 def test_limits_swap_apparmor_and_dns_settings_reach_a_container(vm: Vm) -> None:
-    resources = {"requests": {"memory": "64Mi"}, "limits": {"cpu": "500m", "memory": "128Mi"}}
+    resources = {"requests": {"memory": "64Mi"}, "limits": {"cpu": "200m", "memory": "128Mi"}}
     limited = pod("limited", container("sleep", "infinity", resources=resources), dnsPolicy="Default")
     vm.start(limited, idle_pod("best-effort"))
     *limits, swap = vm.inside("limited", "cd /sys/fs/cgroup; cat cpu.max memory.max memory.swap.max").split()
-    assert limits == ["50000", "100000", str(128 * _MIB)]
+    assert limits == ["20000", "100000", str(128 * _MIB)]
     # Its share of 256 MiB of swap is its share of the node's 4 GiB.
     assert int(swap) == pytest.approx(4 * _MIB, rel=0.1)
     assert vm.inside("best-effort", "cat /sys/fs/cgroup/memory.swap.max") == "0"
@@ -185,8 +248,23 @@ def test_up_with_packages_boots_a_new_kernel(vm: Vm) -> None:
     assert not node["spec"].get("unschedulable")
 
 
-def test_down_removes_the_vm_with_its_disks_and_network(installed: Vm, virsh: Virsh, directory: Path) -> None:
-    installed.down()
+def test_down_leaves_an_existing_machine_as_it_was(vm: Vm, tmp_path: Path) -> None:
+    """With `provider: none`, the same VM is a server that `down` cleans instead of deleting it."""
+    vm.start(*_with_pvc("left", "16Mi"))
+    inventory = yaml.safe_load(vm.inventory.read_text())
+    login = {"ansible_user": "kubeforge", "ansible_ssh_private_key_file": f"{vm.state}/machines/id_ed25519"}
+    inventory["all"]["vars"] |= login | {"kubeforge": {"name": vm.name}}
+    server = Cluster(tmp_path, vm.name, inventory)
+    shutil.copytree(vm.state, server.state, symlinks=True)
+    server.kubeforge("down", "--yes", seconds=SLOW)
+    (vm.state / "installed").unlink()
+    before = set((vm.state / "footprint").read_text().splitlines())
+    after = set(vm.shell(_FOOTPRINT).splitlines())
+    assert (sorted(after - before), sorted(before - after)) == ([], [])
+
+
+def test_down_removes_the_vm_with_its_disks_and_network(created: Vm, virsh: Virsh, directory: Path) -> None:
+    created.down()
     for listing in ("list", "net-list", "pool-list"):
         assert "vm-" not in virsh.run(listing, "--all", "--name")
     assert not list(directory.glob("lib/images/kubeforge-vm-*"))
