@@ -6,6 +6,9 @@ all:
     kubeforge:
       name: my-cluster
       provider: libvirt
+      # etcd, containerd, runc and the CNI plugins: upstream releases, or `distribution` packages.
+      software:
+        source: upstream
       libvirt:
         # uri: qemu:///system       # or qemu+ssh://USER@HOST/system, which needs a bridge
 

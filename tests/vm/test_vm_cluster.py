@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
 from collections.abc import Iterator
 from concurrent import futures
 from pathlib import Path
@@ -24,12 +25,12 @@ _KUBELET = {
 }
 _MIB = 1 << 20
 _DATA = [{"name": "data", "mountPath": "/data"}]
-#: Makes dpkg hang while it unpacks conntrack, until the next boot.
+#: Makes dpkg hang while it unpacks etcd-client, until the next boot.
 _FREEZE_DPKG = """
 cp /usr/bin/dpkg-deb /tmp/dpkg-deb
 cat >/tmp/freeze <<'END'
 #!/bin/sh
-case "$*" in --fsys-tarfile*conntrack_*) touch /run/frozen; sleep infinity;; esac
+case "$*" in --fsys-tarfile*etcd-client_*) touch /run/frozen; sleep infinity;; esac
 exec /tmp/dpkg-deb "$@"
 END
 chmod +x /tmp/freeze
@@ -60,7 +61,9 @@ def defined(virsh: Virsh, directory: Path) -> Iterator[Vm]:
 @pytest.fixture(scope="module")
 def created(defined: Vm) -> Vm:
     if not (defined.state / "footprint").exists():
+        began = time.monotonic()
         defined.create()
+        print(f"The VM was created and booted in {time.monotonic() - began:.0f} s.")
         (defined.state / "footprint").write_text(defined.shell(_FOOTPRINT))
     return defined
 
