@@ -88,7 +88,7 @@ def bridge() -> Iterator[str]:
 
 def test_a_cluster_is_planned_and_grows_and_shrinks(lab: Lab, directory: Path) -> None:
     lab.provider()
-    assert "create VM cp1" in run(*kubeforge_command(), "plan", "-i", lab.file, seconds=300).stdout
+    assert "create VM cp1" in run(*kubeforge_command(), "plan", "-i", lab.file, seconds=300, expect=2).stdout
     assert lab.objects() == []
     lab.ensure()
     started, pools = lab.virsh.run("domid", "lab-cp1"), [{"name": "burst", "count": 1, "size": "disk=5Gi"}]

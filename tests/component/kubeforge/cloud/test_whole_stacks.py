@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import re
 import stat
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -209,31 +207,3 @@ def test_without_credentials_there_is_one_line(
     monkeypatch.setattr("kubeforge.pulumi.credentials.runs_on", lambda vendor: False)
     with pytest.raises(interface.ProvisionError, match="there are no credentials for"):
         made.ensure(provisioning.specs(inventory), lambda machine, words: None)
-
-
-@pytest.mark.parametrize("cloud", ["gcp", "azure"])
-def test_only_new_clusters_get_debian_13_and_no_machine_is_replaced_for_it(
-    cloud: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    account: Account = request.getfixturevalue(cloud)
-
-    def releases() -> set[str]:
-        (stack,) = clouds.folder(account.state).glob("backend/.pulumi/stacks/**/*.json")
-        return set(re.findall(r"debian-(1\d)", stack.read_text()))
-
-    with monkeypatch.context() as earlier:
-        earlier.setattr("kubeforge.config.cloud.NEW_CLUSTER_RELEASE", 12)
-        account.up()
-    file = clouds.outputs_file(account.state)
-    outputs = json.loads(file.read_text())
-    del outputs["debian_release"]
-    file.write_text(json.dumps(outputs))
-    account.up(2)
-    assert releases() == {"12"}
-    with monkeypatch.context() as changed:
-        changed.setitem(globals(), "_INVENTORY", f"{_INVENTORY}        debian_release: 13\n")
-        assert account.plan(2) == set()
-    account.down()
-    account.up()
-    assert releases() == {"13"}
-    assert clouds.read_outputs(account.state).debian_release == 13

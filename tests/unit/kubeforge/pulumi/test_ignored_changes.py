@@ -9,7 +9,7 @@ import pytest
 from pulumi.runtime import mocks
 
 from kubeforge.pulumi import bastion
-from tests.unit.kubeforge.pulumi import test_azure, test_gcp
+from tests.unit.kubeforge.pulumi import test_aws, test_azure, test_gcp
 
 Ignored = dict[tuple[str, str], set[str]]
 
@@ -47,3 +47,14 @@ def test_azure_leaves_disks_routes_and_rules_to_the_cluster(ignored: Ignored) ->
     assert "storageProfile.osDisk.diskSizeGB" in ignored["VirtualMachine", "prod-bastion"]
     assert "routes" in ignored["RouteTable", "prod"]
     assert "securityRules" in ignored["NetworkSecurityGroup", "prod"]
+
+
+def test_another_debian_release_replaces_no_machine(ignored: Ignored) -> None:
+    assert test_aws.build(debian_release=13).of("Instance")["prod-cp1"]["ami"] == "debian-13-amd64-*"
+    assert "ami" in ignored["Instance", "prod-cp1"]
+    disk = test_gcp.build(debian_release=13).of("Instance")["prod-cp1"]["bootDisk"]
+    assert disk["initializeParams"]["image"] == "image:debian-13"
+    assert "bootDisk.initializeParams.image" in ignored["Instance", "prod-cp1"]
+    storage = test_azure.build(debian_release=13).of("VirtualMachine")["prod-cp1"]["storageProfile"]
+    assert (storage["imageReference"]["offer"], storage["imageReference"]["sku"]) == ("debian-13", "13-gen2")
+    assert "storageProfile.imageReference" in ignored["VirtualMachine", "prod-cp1"]
