@@ -40,6 +40,7 @@ def lines_run(work: Callable[[], object]) -> int:
 
 def test_the_manual_lists_every_limit_with_its_value() -> None:
     manual = (Path(__file__).parents[4] / "docs/limits.md").read_text()
+    manual = manual.partition("\n## API server\n")[2].partition("\n## ")[0]
     units = {"": 1, " s": 1, " KiB": limits.KIB, " MiB": limits.MIB}
     rows = re.findall(
         r"^\|[^|]+\| ([\d,]+)( s| KiB| MiB|) \|[^|]+\| `([A-Z0-9_]+)` \|$", manual, re.MULTILINE
