@@ -73,7 +73,8 @@ class Imported(msgspec.Struct, kw_only=True):
                 lines += textwrap.wrap(printable, 105, initial_indent="#   ", subsequent_indent="#     ")
         children = {name: {"hosts": hosts} for name, hosts in self.groups.items() if hosts}
         name = {"name": self.settings["name"]} if "name" in self.settings else {}
-        content = {"vars": {**self.variables, "kubeforge": name | self.settings}, "children": children}
+        settings = name | {"software": {"source": "upstream"}} | self.settings
+        content = {"vars": {**self.variables, "kubeforge": settings}, "children": children}
         body = yaml.dump(
             {"all": _literal(content)},
             sort_keys=False,

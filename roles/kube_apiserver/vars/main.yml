@@ -51,6 +51,8 @@ __kube_apiserver_flags:
   service-cluster-ip-range: "{{ kube_apiserver_service_cluster_ip_range }}"
   service-node-port-range: "{{ kube_apiserver_service_node_port_range }}"
   shutdown-delay-duration: "{{ kube_apiserver_shutdown_delay if kube_apiserver_shutdown_delay != '0s' else none }}"
+  # Without it, upstream's server waits a minute for its watches when it stops.
+  shutdown-watch-termination-grace-period: "{{ '2s' if kube_apiserver_upstream else none }}"
   tls-cert-file: "{{ __kube_apiserver_pki }}/apiserver.crt"
   tls-private-key-file: "{{ __kube_apiserver_pki }}/apiserver.key"
   v: "{{ kube_apiserver_log_verbosity }}"
