@@ -105,7 +105,7 @@ def defined(virsh: Virsh, directory: Path, name: str, prefix: str, **variables: 
     vm, owner = Vm(directory, name, inventory), model.Owner(name, "")
     egress.restrict(name, f"{prefix}.0/24", mirror_for=cloud_image.RELEASE, bridge=owner.bridge)
     try:
-        if owner.domain(NODE) in virsh.lines("list", "--name", "--state-paused"):
+        if owner.domain(NODE) in virsh.lines("list", "--name", "--state-paused", "--state-shutoff", "--all"):
             vm.create()
             vm.shell(f"date --set=@{time.time() + 1}")
         yield vm

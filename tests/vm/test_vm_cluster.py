@@ -71,6 +71,7 @@ def created(defined: Vm) -> Vm:
 @pytest.fixture(scope="module")
 def installed(created: Vm) -> Vm:
     if not (created.state / "installed").exists():
+        created.shell("echo vm.nr_hugepages=16 | tee /usr/lib/sysctl.d/huge.conf | sysctl -p -")
         machine.up(created)
         (created.state / "installed").touch()
     return created
@@ -78,8 +79,7 @@ def installed(created: Vm) -> Vm:
 
 @pytest.fixture
 def vm(installed: Vm) -> Vm:
-    """The cluster, running and without the objects of earlier tests."""
-    installed.power_on(NODE)
+    """The cluster, ready and without the objects of earlier tests."""
     installed.wait_until_ready()
     installed.kubectl("delete", "deployments,pods,pvc,configmaps", "--all", seconds=SLOW)
     return installed
@@ -141,6 +141,19 @@ def test_the_vm_is_as_the_inventory_says_and_nothing_is_left_to_change(vm: Vm) -
     assert json.loads(vm.kubeforge("status", "-o", "json", seconds=SLOW).stdout)["healthy"]
 
 
+def test_a_container_gets_no_more_huge_pages_than_its_limit(vm: Vm) -> None:
+    vm.wait(f"node/{NODE}", condition="jsonpath={.status.allocatable.hugepages-2Mi}=32Mi", seconds=SLOW)
+    resources = {"limits": {"memory": "64Mi", "hugepages-2Mi": "4Mi"}}
+    huge = _script("huge", "sleep infinity", {"emptyDir": {"medium": "HugePages"}}, resources=resources)
+    # With a second container, the pod's limit is not what stops the first.
+    huge["spec"]["containers"].append(container("sleep", "infinity", name="second", resources=resources))
+    vm.start(huge, idle_pod("plain"))
+    limit = "cat /sys/fs/cgroup/hugetlb.2MB.max"
+    assert (vm.inside("huge", limit), vm.inside("plain", limit)) == (str(4 * _MIB), "0")
+    vm.inside("huge", "fallocate -l 4M /data/within")
+    assert "No space left" in vm.inside("huge", "fallocate -l 2M /data/beyond 2>&1 || true")
+
+
 def test_limits_swap_apparmor_and_dns_settings_reach_a_container(vm: Vm) -> None:
     resources = {"requests": {"memory": "64Mi"}, "limits": {"cpu": "200m", "memory": "128Mi"}}
     limited = pod("limited", container("sleep", "infinity", resources=resources), dnsPolicy="Default")
@@ -164,6 +177,15 @@ def test_an_oom_kill_stops_the_whole_container(vm: Vm) -> None:
     assert (stopped["reason"], stopped["exitCode"]) == ("OOMKilled", 137)
 
 
+def test_project_quotas_enforce_the_size_of_a_pvc(vm: Vm) -> None:
+    vm.start(*_with_pvc("quota", "16Mi"))
+    write = "dd if=/dev/zero of=/data/file bs=1M count=24 2>&1 || true"
+    assert "quota exceeded" in vm.inside("quota", write).lower()
+    vm.kubectl("patch", "pvc", "quota", "-p", '{"spec":{"resources":{"requests":{"storage":"32Mi"}}}}')
+    vm.wait("pvc/quota", condition="jsonpath={.status.capacity.storage}=32Mi", seconds=SLOW)
+    assert "24+0 records out" in vm.inside("quota", write)
+
+
 @pytest.mark.parametrize(
     ("resource", "medium", "size"), [("memory", "Memory", "2000M"), ("ephemeral-storage", "", "25G")]
 )
@@ -180,29 +202,6 @@ def test_node_pressure_evicts_only_the_pod_that_causes_it(
         vm.wait(f"node/{NODE}", condition=f"condition={pressure}=False", seconds=SLOW)
     assert vm.get("pod", "bystander")["status"]["phase"] == "Running"
     vm.start(idle_pod("later"))
-
-
-def test_a_container_gets_no_more_huge_pages_than_its_limit(vm: Vm) -> None:
-    vm.shell("sysctl vm.nr_hugepages=16; systemctl restart kubelet")
-    vm.wait(f"node/{NODE}", condition="jsonpath={.status.allocatable.hugepages-2Mi}=32Mi", seconds=SLOW)
-    resources = {"limits": {"memory": "64Mi", "hugepages-2Mi": "4Mi"}}
-    huge = _script("huge", "sleep infinity", {"emptyDir": {"medium": "HugePages"}}, resources=resources)
-    # With a second container, the pod's limit is not what stops the first.
-    huge["spec"]["containers"].append(container("sleep", "infinity", name="second", resources=resources))
-    vm.start(huge, idle_pod("plain"))
-    limit = "cat /sys/fs/cgroup/hugetlb.2MB.max"
-    assert (vm.inside("huge", limit), vm.inside("plain", limit)) == (str(4 * _MIB), "0")
-    vm.inside("huge", "fallocate -l 4M /data/within")
-    assert "No space left" in vm.inside("huge", "fallocate -l 2M /data/beyond 2>&1 || true")
-
-
-def test_project_quotas_enforce_the_size_of_a_pvc(vm: Vm) -> None:
-    vm.start(*_with_pvc("quota", "16Mi"))
-    write = "dd if=/dev/zero of=/data/file bs=1M count=24 2>&1 || true"
-    assert "quota exceeded" in vm.inside("quota", write).lower()
-    vm.kubectl("patch", "pvc", "quota", "-p", '{"spec":{"resources":{"requests":{"storage":"32Mi"}}}}')
-    vm.wait("pvc/quota", condition="jsonpath={.status.capacity.storage}=32Mi", seconds=SLOW)
-    assert "24+0 records out" in vm.inside("quota", write)
 
 
 def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: Vm) -> None:

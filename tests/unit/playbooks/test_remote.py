@@ -146,3 +146,17 @@ def test_the_wait_for_units_lasts_while_they_become_active(monkeypatch) -> None:
         services.wait({"names": ["80", "160", "240", "900"], "timeout": 100})
     assert 340 < now[0] < 350
     assert len(now) < 400
+
+
+def test_the_wait_for_units_leaves_an_overloaded_machine_most_of_its_time(monkeypatch) -> None:
+    polling, sleeping = [], []
+
+    def show_all(names):
+        polling.append(2.0)
+        return {"kubelet": {"ActiveState": "active" if len(polling) > 10 else "activating"}}
+
+    monkeypatch.setattr(services.systemd, "show_all", show_all)
+    clock = SimpleNamespace(monotonic=lambda: sum(polling + sleeping), sleep=sleeping.append)
+    monkeypatch.setattr(services, "time", clock)
+    services.wait({"names": ["kubelet"], "timeout": 300})
+    assert sum(sleeping) > 4 * sum(polling)

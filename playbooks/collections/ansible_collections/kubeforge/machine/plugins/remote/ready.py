@@ -10,6 +10,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 POLL = 0.2
 LONGEST_POLL = 2.0
+OVERLOADED_POLL = 15.0
 RESTARTS = 20
 """A service may be restarted while it waits for others; one that ends this often will not come up."""
 
@@ -43,7 +44,7 @@ def wait(params: dict[str, Any]) -> None:
     """
     progressed = time.monotonic()
     first = systemd.show_all(params["names"])
-    states = first
+    states, cost = first, time.monotonic() - progressed
     while waiting := [name for name in states if states[name].get("ActiveState") != "active"]:
         if len(waiting) < len(states):
             progressed = time.monotonic()
@@ -55,5 +56,8 @@ def wait(params: dict[str, Any]) -> None:
                 for name in waiting
             ]
             raise Failure("not running: " + "\n".join(reports))
-        time.sleep(min(LONGEST_POLL, max(POLL, stalled / 16)))
+        # On an overloaded machine, polling takes CPU time from the services that are starting.
+        time.sleep(max(POLL, min(LONGEST_POLL, stalled / 16), min(OVERLOADED_POLL, 5 * cost)))
+        began = time.monotonic()
         states = systemd.show_all(waiting)
+        cost = time.monotonic() - began
