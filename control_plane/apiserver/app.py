@@ -411,9 +411,9 @@ class ApiServer:
         """Serves until ``stop``, then goes down in order. The caller sees a failed part as its error."""
         values = self._values
         try:
-            if not await self._load(stop):
-                return
-            await self.registries.start()
+            for step in (self.store.start, self.registries.start):
+                if not await self._retry(step, stop):
+                    return
             self.guards.start()
             self.server.start()
             self.serving.set()
@@ -451,11 +451,11 @@ class ApiServer:
             self._socket.close()
             await self.store.close()
 
-    async def _load(self, stop: asyncio.Event) -> bool:
-        """Loads the store, as often as it takes; False when the server is to stop before."""
+    async def _retry(self, step: Callable[[], Awaitable[None]], stop: asyncio.Event) -> bool:
+        """Repeats a startup step until the datastore responds. Returns False if the server stops first."""
         while not stop.is_set():
             try:
-                await self.store.start()
+                await step()
                 return True
             except BackendUnavailable as error:
                 log.error("the datastore cannot be read yet, retrying: %s", error)

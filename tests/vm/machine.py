@@ -102,6 +102,10 @@ def defined(virsh: Virsh, directory: Path, name: str, prefix: str, **variables: 
     settings["libvirt"] |= {"uri": virsh.uri, "image": str(cloud_image.ensure())}
     # Emulated CPUs spend much of their time waiting for each other.
     settings["libvirt"]["sizes"] = {"control_plane": "cpu=1"}
+    # Under emulation, the start of the other services takes longer than a lease lasts.
+    settings["component_flags"] = {
+        one: {"leader-elect": "false"} for one in ("kube-controller-manager", "kube-scheduler")
+    }
     vm, owner = Vm(directory, name, inventory), model.Owner(name, "")
     egress.restrict(name, f"{prefix}.0/24", mirror_for=cloud_image.RELEASE, bridge=owner.bridge)
     try:
