@@ -119,13 +119,11 @@ def test_an_ingress_of_the_class_nginx_authenticates_with_a_secret_and_a_service
     assert status(b"ana:y") == 401
 
 
-def test_prometheus_discovers_and_scrapes_every_component(migrated: Cluster, tmp_path: Path) -> None:
+def test_prometheus_scrapes_every_component(migrated: Cluster, tmp_path: Path) -> None:
     migrated.kubectl("create", "serviceaccount", "prometheus")
     binding = ("--clusterrole=system:monitoring", "--serviceaccount=default:prometheus")
     migrated.kubectl("create", "clusterrolebinding", "prometheus", *binding)
-    ours = prometheus.service_monitor(
-        migrated.kubeconfig, migrated.kubectl("create", "token", "prometheus").strip()
-    )
+    ours = prometheus.service_monitor(migrated.get, migrated.kubectl("create", "token", "prometheus").strip())
     standard = [
         {key: ours[key] for key in ("scheme", "bearer_token", "tls_config")}
         | {
@@ -171,7 +169,7 @@ def test_coredns_replaces_cluster_dns_and_the_other_settings_can_be_removed(migr
     program = shutil.which("coredns")
     if program is None:
         pytest.skip("needs coredns on the PATH")
-    image, arch = "localhost/coredns:test", "arm64" if os.uname().machine == "aarch64" else "amd64"
+    image, arch = "localhost/coredns:test", os.uname().machine
     layers = [oci.layer([oci.File(path="coredns", data=Path(program).read_bytes())])]
     archive = migrated.inventory.with_name("coredns.tar")
     oci.write_image(archive, name=image, arch=arch, layers=layers, config={"Entrypoint": ["/coredns"]})

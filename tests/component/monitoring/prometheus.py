@@ -19,8 +19,11 @@ VALUES = yaml.safe_load((Path(__file__).parents[3] / "examples/monitoring/values
 RULES = VALUES["additionalPrometheusRulesMap"]["kubeforge"]
 
 
-def service_monitor(kubeconfig: Path, token: str) -> dict[str, Any]:
-    """Returns the scrape configuration for the ServiceMonitor in the values."""
+def service_monitor(get: Callable[..., Any], token: str) -> dict[str, Any]:
+    """Returns the scrape configuration for the ServiceMonitor in the values. ``get`` is `kubectl get`.
+
+    Debian builds Prometheus without Kubernetes service discovery, so the Endpoints become static targets.
+    """
     (monitor,) = VALUES["prometheus"]["additionalServiceMonitors"]
     (endpoint,) = monitor["endpoints"]
 
@@ -29,15 +32,29 @@ def service_monitor(kubeconfig: Path, token: str) -> dict[str, Any]:
 
     kept = {label(name): value for name, value in monitor["selector"]["matchLabels"].items()}
     kept["__meta_kubernetes_endpoint_port_name"] = endpoint["port"]
-    namespaces = {"names": monitor["namespaceSelector"]["matchNames"]}
+    (namespace,) = monitor["namespaceSelector"]["matchNames"]
+    labels = {
+        one["metadata"]["name"]: {
+            label(key): value for key, value in one["metadata"].get("labels", {}).items()
+        }
+        for one in get("services", namespace=namespace)["items"]
+    }
+    targets = [
+        {
+            "targets": [f"{address['ip']}:{port['port']}" for address in subset.get("addresses", ())],
+            "labels": labels.get(one["metadata"]["name"], {})
+            | {"__meta_kubernetes_endpoint_port_name": port.get("name", "")},
+        }
+        for one in get("endpoints", namespace=namespace)["items"]
+        for subset in one.get("subsets") or ()
+        for port in subset["ports"]
+    ]
     return {
         "job_name": monitor["name"],
         "scheme": endpoint["scheme"],
         "bearer_token": token,
         "tls_config": {"insecure_skip_verify": endpoint["tlsConfig"]["insecureSkipVerify"]},
-        "kubernetes_sd_configs": [
-            {"role": "endpoints", "kubeconfig_file": str(kubeconfig), "namespaces": namespaces}
-        ],
+        "static_configs": targets,
         "relabel_configs": [
             *({"action": "keep", "source_labels": [name], "regex": value} for name, value in kept.items()),
             {"source_labels": [label(monitor["jobLabel"])], "target_label": "job"},
