@@ -28,7 +28,7 @@ def service_monitor(get: Callable[..., Any], token: str) -> dict[str, Any]:
     (endpoint,) = monitor["endpoints"]
 
     def label(name: str) -> str:
-        return f"__meta_kubernetes_service_label_{name.replace('.', '_').replace('/', '_')}"
+        return f"__meta_kubernetes_service_label_{name.replace('.', '_').replace('/', '_').replace('-', '_')}"
 
     kept = {label(name): value for name, value in monitor["selector"]["matchLabels"].items()}
     kept["__meta_kubernetes_endpoint_port_name"] = endpoint["port"]
