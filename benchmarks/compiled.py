@@ -102,7 +102,7 @@ def figures(source: Path) -> dict[str, float]:
         for name, work in operations.items()
     }
     large = protobuf.encode(unique(50_000))
-    return found | {"GIL held while decoding 1 MB": longest_wait(lambda: protobuf.decode(large, kind))}
+    return found | {"GIL held decoding a large pod": longest_wait(lambda: protobuf.decode(large, kind))}
 
 
 def main() -> None:
