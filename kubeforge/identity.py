@@ -75,7 +75,7 @@ def read(state: states.ClusterState) -> Cluster | None:
 def has_portable_containers(state: states.ClusterState) -> bool:
     """Return whether the cluster's containers have always had the hash that upstream's kubelet expects.
 
-    Older clusters keep the hash of 0.2, because a rollback would otherwise restart their containers.
+    Older clusters keep the hash of 0.1, because a rollback would otherwise restart their containers.
     """
     cluster = read(state)
     return cluster is None or cluster.portable_containers

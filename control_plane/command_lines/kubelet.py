@@ -407,7 +407,7 @@ _IDLE: Final = (
 _LEGACY_HASH: Final = Flag(
     "legacy-container-hash",
     "bool",
-    help="give new containers the hash of KubeForge 0.2, so that a rollback does not restart them",
+    help="give new containers the hash of KubeForge 0.1, so that a rollback does not restart them",
     group="KubeForge",
 )
 FLAG_SET: Final = FlagSet(COMMAND, (*_OWN, *(flag for _, flag in KEYS), *_IDLE, _LEGACY_HASH))

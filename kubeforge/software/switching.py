@@ -66,7 +66,7 @@ def find(
         key[1] in ("kubelet", _CONTROLLERS) and not before[key] for key in changed
     ):
         risks.append(
-            "This cluster was created by KubeForge 0.2 or older. Upstream's kubelet restarts the containers "
+            "This cluster was created by KubeForge 0.1. Upstream's kubelet restarts the containers "
             "that were started before upstream.version was set, and its controllers replace the pods of "
             "older StatefulSets and DaemonSets whose template contains <, > or &. Both happen only once."
         )

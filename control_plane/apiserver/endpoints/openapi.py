@@ -28,6 +28,7 @@ V2_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf
 V2_PROTOBUF_VALID: Final = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"
 
+_NAME = re.compile(rb'([\w.-]{1,1024})"')
 _VERSION: Final = "v1.37.0"
 _INFO: Final = {"title": "Kubernetes", "version": _VERSION}
 _BEARER: Final = {
@@ -212,8 +213,8 @@ def _source_digest() -> bytes:
 
 
 def _references(content: Any, prefix: str) -> Iterable[str]:
-    names = re.findall(prefix.encode() + rb'([\w.-]+)"', codec.encode(content))
-    return [name.decode() for name in dict.fromkeys(names)]
+    matches = map(_NAME.match, codec.encode(content).split(prefix.encode())[1:])
+    return [name.decode() for name in dict.fromkeys(match[1] for match in matches if match)]
 
 
 def _reachable(names: Iterable[str]) -> list[str]:

@@ -70,7 +70,7 @@ def container_hash(container: meta.Object, *, legacy: bool = False) -> str:
     """Return the hash of the name and image, whose change replaces a running container.
 
     It must equal upstream's, or switching kubelets would restart every container. Upstream takes FNV-1a of
-    Go's debug print of the JSON bytes. KubeForge 0.2 hashed the bytes themselves, which `legacy` selects.
+    Go's debug print of the JSON bytes. KubeForge 0.1 hashed the bytes themselves, which `legacy` selects.
     """
     return _hash(container["name"], container.get("image", ""), legacy)
 

@@ -23,7 +23,8 @@
       name={{ cni_bin_dir }}/${plugin##*/}
       case $(readlink "$name") in
         "$plugin") continue ;;
-        {{ cni_packaged_dir }}/* | /opt/kubeforge/*) ;;
+        {{ cni_packaged_dir }}/*) ;;
+        /opt/kubeforge/*) ;;
         *) [ -e "$name" ] && continue ;;
       esac
       ln -sfn "$plugin" "$name" && echo "$name"

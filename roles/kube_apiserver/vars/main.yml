@@ -59,13 +59,17 @@ __kube_apiserver_flags:
 __kube_apiserver_etcd_file: "{{ __kube_apiserver_pki ~ '/' if kube_apiserver_etcd_servers else '' }}"
 __kube_apiserver_gates: >-
   {% for name, on in kube_apiserver_feature_gates | dictsort %}{{ name }}={{ on | lower }}{{ '' if loop.last else ',' }}{% endfor %}
+# Upstream's binary does not split this flag at commas.
+__kube_apiserver_issuers: >-
+  {{ kube_apiserver_extra_flags.get('service-account-issuer', kube_apiserver_service_account_issuer).split(',') }}
 __kube_apiserver_unit:
   description: Kubernetes API server
   program: "{{ kube_apiserver_upstream.program | default(kube_apiserver_program) }}"
   omitted_flags: "{{ kube_apiserver_upstream.omitted_flags | default([]) }}"
   flags: >-
     {{ __kube_apiserver_flags | combine(__kube_apiserver_hardening if kube_apiserver_hardened else {},
-       __kube_apiserver_audit if __kube_apiserver_audited else {}, kube_apiserver_extra_flags) }}
+       __kube_apiserver_audit if __kube_apiserver_audited else {}, kube_apiserver_extra_flags,
+       {'service-account-issuer': __kube_apiserver_issuers} if kube_apiserver_upstream else {}) }}
   user: kube-apiserver
   after: [etcd.service]
   capabilities: "{{ 'CAP_NET_BIND_SERVICE' if kube_apiserver_secure_port | int < 1024 else '' }}"

@@ -4,7 +4,7 @@ argument_specs:
     short_description: The kubelet, which runs a node's pods
     options:
       kubelet_legacy_container_hash:
-        description: Whether new containers get the hash of KubeForge 0.2, so that a rollback does not restart them.
+        description: Whether new containers get the hash of KubeForge 0.1, so that a rollback does not restart them.
         type: bool
         default: false
       kubelet_upstream:
