@@ -72,6 +72,7 @@ class Releaser:
     def running(self) -> Iterator[None]:
         """Sweeps within the block."""
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def tick() -> None:
             nonlocal timer
