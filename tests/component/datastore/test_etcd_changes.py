@@ -22,7 +22,7 @@ def test_values_of_any_bytes_are_written_and_others_deleted(
     names = {"cafile": "ca.crt", "certfile": "healthcheck-client.crt", "keyfile": "healthcheck-client.key"}
     for field, name in names.items():
         shutil.copy(getattr(etcd.pki, field), tmp_path / name)
-    monkeypatch.setattr(datastore, "PKI", str(tmp_path))
+    monkeypatch.setattr("ansible_collections.kubeforge.machine.plugins.remote.etcdctl.PKI", str(tmp_path))
     monkeypatch.setattr(datastore, "ETCD", etcd.endpoints[0].removeprefix("https://"))
     count = datastore.OPERATIONS * 2 + 1
     values = {f"/registry/secrets/default/{n}": os.urandom(100) for n in range(count)}
