@@ -30,8 +30,8 @@ MODULES = {
     "api/structured": "fieldset lists maps values update",
     "apiserver/registry/validation": "common containers environment mounts objectmeta pod_status pods probes "
     "resources security volumes",
-    "cluster_dns": "cache packets",
-    "rpc": "hpack",
+    "services/cluster_dns": "cache packets",
+    "lib/grpc": "hpack",
 }
 ROUNDS = 3
 
@@ -69,8 +69,8 @@ def figures(source: Path) -> dict[str, float]:
 
     from control_plane.api import codec, protobuf
     from control_plane.apiserver.registry.validation import pods
-    from control_plane.cluster_dns import packets
-    from control_plane.rpc import hpack
+    from control_plane.lib.grpc import hpack
+    from control_plane.services.cluster_dns import packets
     from tests import dataset
 
     gc.disable()

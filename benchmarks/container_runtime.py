@@ -19,15 +19,16 @@ from pathlib import Path
 import measure
 from pod_latency import IMAGE
 
-from kubeforge import provisioning, state
 from kubeforge.inventory import load, model
-from kubeforge.preflight import ssh
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as state
 
 # Runs on the machine with its services' Python; prints the seconds that `count` pods took.
 _PROBE = r"""
 import asyncio, sys, time
-from control_plane.kubelet.cri.client import RuntimeClient
-from control_plane.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.cri.client import RuntimeClient
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
 count, image, start = int(sys.argv[1]), sys.argv[2], float(sys.argv[3])
 profiles = cri.SecurityProfile.ProfileType

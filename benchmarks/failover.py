@@ -31,10 +31,11 @@ import uvloop
 
 from control_plane.api import errors, resources
 from control_plane.client import config, rest
-from kubeforge import provisioning, state
 from kubeforge.inventory import load, model
-from kubeforge.preflight import ssh
-from kubeforge.provision import interface
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as state
 
 NAMESPACE = "bench-failover"
 LEASES = ("kube-controller-manager", "kube-scheduler")

@@ -22,7 +22,7 @@ import msgspec
 from control_plane.api import codec, meta, patch, scheme
 from control_plane.api.structured import schema, update
 from control_plane.apiserver.registry import managed_entries, managed_fields
-from control_plane.component_base.clock import RealClock
+from control_plane.lib.clock import RealClock
 
 _NOW = "2026-01-01T00:00:00Z"
 POD = meta.GroupVersionKind("", "v1", "Pod")

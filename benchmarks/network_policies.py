@@ -20,8 +20,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 import measure
 
 from control_plane.component_base import nftables
-from control_plane.network.policy import pods as members
-from control_plane.network.policy.policies import Policies, compile_policies
+from control_plane.node.network.policy import pods as members
+from control_plane.node.network.policy.policies import Policies, compile_policies
 
 NAMESPACES, APPS, LOCAL = 20, 10, 100
 TIMES = 20

@@ -21,7 +21,7 @@ import uvloop
 
 from control_plane.api import meta, node_storage, resources
 from control_plane.client import config, informer, rest, streams
-from control_plane.http11.client import Pool
+from control_plane.lib.http.client import Pool
 
 if TYPE_CHECKING:
     from multiprocessing.connection import Connection

@@ -21,9 +21,10 @@ from pathlib import Path
 
 import measure
 
-from kubeforge import provisioning, state
 from kubeforge.inventory import load, model
-from kubeforge.preflight import ssh
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as state
 
 UNITS = (
     "etcd",

@@ -45,9 +45,9 @@ import uvloop
 
 from control_plane.api import meta, resources
 from control_plane.client import config, informer, rest
-from control_plane.component_base.clock import RealClock
-from control_plane.kubelet.node import lease
-from control_plane.simulation import fleet, nodes
+from control_plane.dev.simulation import fleet, nodes
+from control_plane.lib.clock import RealClock
+from control_plane.node.kubelet.node import lease
 
 if TYPE_CHECKING:
     from tests.component.apiserver.running_server import RunningServer

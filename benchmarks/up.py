@@ -54,8 +54,8 @@ def _kubeforge(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def exists(inventory: Path) -> bool:
-    from kubeforge import state
     from kubeforge.inventory import load
+    from kubeforge.state import local as state
 
     loaded = load.load(inventory)
     return state.ClusterState.beside(loaded.path, loaded.settings.name).super_kubeconfig.exists()

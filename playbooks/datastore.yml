@@ -28,7 +28,7 @@
             argv:
               - /opt/kubeforge/venv/bin/python3
               - -m
-              - control_plane.apiserver.storage.move
+              - control_plane.apiserver.storage.migrate_to_etcd
               - --etcd-cafile=/etc/kubernetes/pki/etcd/ca.crt
               - --etcd-certfile=/etc/kubernetes/pki/etcd/healthcheck-client.crt
               - --etcd-keyfile=/etc/kubernetes/pki/etcd/healthcheck-client.key

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge import errors
-from kubeforge.bundle import wheels
 from kubeforge.config import providers
+from kubeforge.stages.bundle import wheels
 
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "requirements"

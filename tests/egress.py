@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kubeforge.provision.local import archives, host, image, network, provider
+from kubeforge.stages.provision.local import archives, host, image, network, provider
 
 _ALLOW, _REJECT = "30000", "30001"
 """Rule priorities: after the local table, before the main one."""

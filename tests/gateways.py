@@ -7,9 +7,9 @@ import datetime
 from collections.abc import Mapping
 from typing import Any
 
-from control_plane import certificates
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.gateway import entrances, kinds
+from control_plane.lib.tls import certificates
+from control_plane.node.gateway import gateway_api, kinds
 
 _BY_KIND = {one.kind: one for one in kinds.ALL}
 
@@ -27,7 +27,7 @@ def made(kind: str, name: str, spec: Object, *, namespace: str = "default", age:
 
 
 def gateway(*listeners: Object, name: str = "web", **more: Any) -> Object:
-    spec = {"gatewayClassName": entrances.CLASS, "listeners": list(listeners)}
+    spec = {"gatewayClassName": gateway_api.CLASS, "listeners": list(listeners)}
     return made("Gateway", name, spec, **more)
 
 
@@ -73,10 +73,13 @@ def cluster(
     secrets: Mapping[ObjectKey, Object] | None = None,
     config_maps: Mapping[ObjectKey, Object] | None = None,
     **more: Any,
-) -> entrances.Cluster:
+) -> gateway_api.Cluster:
     """``services`` of the namespace ``default``: where their pods listen."""
     found = services or {}
-    gateway_class = {"metadata": {"name": entrances.CLASS}, "spec": {"controllerName": entrances.CONTROLLER}}
+    gateway_class = {
+        "metadata": {"name": gateway_api.CLASS},
+        "spec": {"controllerName": gateway_api.CONTROLLER},
+    }
     sorted_out: dict[Any, list[Object]] = {one: [] for one in kinds.ALL}
     for one in objects:
         sorted_out[_BY_KIND[one["kind"]]].append(one)
@@ -92,7 +95,7 @@ def cluster(
             for address, port in found.get(name, ())
         ]
 
-    return entrances.Cluster(
+    return gateway_api.Cluster(
         objects=sorted_out,
         namespaces=[{"metadata": {"name": "default"}}, {"metadata": {"name": "other"}}],
         services={

@@ -8,7 +8,7 @@ import struct
 import threading
 from typing import Self
 
-from control_plane.kubelet.node import dbus
+from control_plane.node.kubelet.node import dbus
 
 
 class FakeLogind:

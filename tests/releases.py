@@ -14,8 +14,8 @@ import subprocess
 import threading
 from pathlib import Path
 
-from kubeforge.bundle import cache
 from kubeforge.config import software
+from kubeforge.stages.bundle import cache
 
 UPSTREAM = Path(os.environ.get("UPSTREAM_BIN") or Path(__file__).parents[1] / ".cache/upstream/bin")
 ARCH = software.ARCHITECTURES[platform.machine()]

@@ -20,7 +20,7 @@ import measure
 from comparison import cluster
 from comparison.client import Job, write
 from comparison.side import Failure, Side
-from kubeforge.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, wheels
 from tests import dataset
 from tests.component import netns
 from tests.component.apiserver.running_server import RunningServer, find_kubectl

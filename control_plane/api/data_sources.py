@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import Object, is_deleting, metadata, name_of, namespace_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 
@@ -62,9 +62,9 @@ def why_no_clone(claim: Object, source: Object, volume: Object | None, driver: s
         return f"the PVC DataSource {name} must have a status of Bound.  Got {phase}"
     if is_deleting(source):
         return f"the PVC DataSource {name} is currently being deleted"
-    if not claims.class_of(source):
+    if not pvc_matching.class_of(source):
         return f"the source PVC ({name}) storageclass cannot be empty"
-    wanted, present = (quantity.value(claims.requested(one)) for one in (claim, source))
+    wanted, present = (quantity.value(pvc_matching.requested(one)) for one in (claim, source))
     if wanted < present:
         return (
             "error, new PVC request must be greater than or equal in size to the specified PVC data source, "
@@ -101,13 +101,13 @@ def why_no_restore(claim: Object, snapshot: Object, content: Object | None, driv
     if content["spec"].get("driver") != driver:
         return (
             f"snapshotcontent {bound} for snapshot {name} is not handled by CSI driver of StorageClass "
-            f"{claims.class_of(claim)}"
+            f"{pvc_matching.class_of(claim)}"
         )
     if not status.get("readyToUse"):
         return f"snapshot {name} is not Ready"
     if not (content.get("status") or {}).get("snapshotHandle"):
         return f"snapshot handle {name} is not available"
-    wanted = quantity.value(claims.requested(claim))
+    wanted = quantity.value(pvc_matching.requested(claim))
     least = quantity.value(str(status.get("restoreSize") or 0))
     if wanted < least:
         return f"requested volume size {wanted} is less than the size {least} for the source snapshot {name}"

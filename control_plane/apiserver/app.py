@@ -40,21 +40,21 @@ from control_plane.apiserver.registry.validation import security
 from control_plane.apiserver.server import (
     certificates,
     debug,
-    guards,
     listener,
-    observation,
     options,
+    overload_protection,
     server,
+    server_metrics,
     tls,
     workers,
 )
-from control_plane.apiserver.storage import compaction, metered, room
+from control_plane.apiserver.storage import compaction, metered, quota
 from control_plane.apiserver.storage import factory as storage
 from control_plane.apiserver.storage.interface import Backend, BackendUnavailable, Store
 from control_plane.apiserver.webhook import resolver
 from control_plane.component_base import app, feature_gates, logs, tasks
-from control_plane.component_base.clock import RealClock
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib.clock import RealClock
 
 log = logging.getLogger(__name__)
 
@@ -185,7 +185,7 @@ class ApiServer:
         )
         self.backend = metered.MeteredBackend(make_backend(values))
         REGISTRY.register(self.backend)
-        self.room = room.RoomKeeper(self.backend)
+        self.room = quota.RoomKeeper(self.backend)
         self.encryption = storage.make_transformer(
             values.string("encryption-provider-config"),
             reload=values.boolean("encryption-provider-config-automatic-reload"),
@@ -252,15 +252,15 @@ class ApiServer:
             self.store,
             self.registries,
         )
-        self.guards = guards.Guards(
+        self.guards = overload_protection.Guards(
             settings, self.store, self.registries.catalog, worker.usage if worker else None
         )
         self.checks = self._health_checks()
-        self.observed = observation.Documents(values, self.checks, worker.metrics if worker else None)
+        self.observed = server_metrics.Documents(values, self.checks, worker.metrics if worker else None)
         catalog = self.registries.catalog
         enabled = options.FLAG_SET.gates.enabled(values.mapping("feature-gates"))
         hidden = values.strings("disabled-metrics")
-        REGISTRY.register(observation.ServerMetrics(self.store, catalog, enabled, hidden))
+        REGISTRY.register(server_metrics.ServerMetrics(self.store, catalog, enabled, hidden))
         request_metrics = RequestMetrics(self.guards.current, catalog.resource)
         catalog.subscribe(request_metrics.forget_gone)
         catalog.subscribe(partial(watch_metrics.forget_gone, catalog.resource))

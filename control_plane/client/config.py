@@ -14,7 +14,9 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane import tls_chain, tls_openssl, tls_trust
+from control_plane.lib.tls import chain as tls_chain
+from control_plane.lib.tls import openssl as tls_openssl
+from control_plane.lib.tls import trust as tls_trust
 
 
 class ConfigError(Exception):

@@ -13,7 +13,7 @@ from typing import Generic
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.client.rest import Unavailable
 from control_plane.client.workqueue import Key, ShutDown, WorkQueue
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 

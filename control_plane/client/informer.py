@@ -20,7 +20,7 @@ from control_plane.api.errors import StatusError, is_gone, is_not_found
 from control_plane.api.meta import Object, ObjectKey, key_of, resource_version_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 

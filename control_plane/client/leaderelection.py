@@ -24,7 +24,7 @@ from control_plane.api.resources import LEASES
 from control_plane.client import metrics
 from control_plane.client.events import EventRecorder
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 

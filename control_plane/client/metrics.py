@@ -12,7 +12,7 @@ from typing import Final
 from prometheus_client import Counter, Gauge, Histogram
 
 from control_plane.client.informer import Informer
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 REQUESTS: Final = Counter(
     "rest_client_requests",

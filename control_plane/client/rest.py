@@ -19,17 +19,17 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from control_plane import tls_resumption
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
-from control_plane.client import answers, streams
-from control_plane.client.answers import ObjectList as ObjectList
-from control_plane.client.answers import Unavailable as Unavailable
-from control_plane.client.answers import WatchEvent as WatchEvent
-from control_plane.client.answers import error_of as error_of
+from control_plane.client import responses, streams
 from control_plane.client.config import ClientConfig
-from control_plane.http11.client import Connection, Dial, Pool
+from control_plane.client.responses import ObjectList as ObjectList
+from control_plane.client.responses import Unavailable as Unavailable
+from control_plane.client.responses import WatchEvent as WatchEvent
+from control_plane.client.responses import error_of as error_of
+from control_plane.lib.http.client import Connection, Dial, Pool
+from control_plane.lib.tls import resumption as tls_resumption
 
 PatchType = Literal[
     "application/merge-patch+json",
@@ -267,7 +267,7 @@ class Client:
             body=None if body is None else self._encode(body),
             content_type=None if body is None else content_type,
         )
-        return answers.decoded(answers.OBJECT, data, f"{method} {path}")
+        return responses.decoded(responses.OBJECT, data, f"{method} {path}")
 
     async def get(
         self, resource: GroupVersionResource, name: str, namespace: str = "", *, subresource: str = ""
@@ -301,7 +301,7 @@ class Client:
         path = resource.path(namespace)
         accept = _METADATA_LIST if metadata_only else ""
         data = await self.raw("GET", path, params=params, beside_watches=beside_watches, accept=accept)
-        answer = answers.decoded(answers.LIST, data, f"GET {path}")
+        answer = responses.decoded(responses.LIST, data, f"GET {path}")
         items, meta = answer.items or [], answer.metadata or {}
         for item in items:
             item.setdefault("apiVersion", resource.api_version)
@@ -445,7 +445,7 @@ class Client:
                     for line in lines:
                         if not line:
                             continue
-                        event = answers.EVENT.decode(line)
+                        event = responses.EVENT.decode(line)
                         if event.type == "ERROR":
                             raise StatusError.from_status(500, event.object)
                         yield event

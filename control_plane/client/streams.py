@@ -14,9 +14,9 @@ import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 
-from control_plane.http11.client import LONGEST_HANDSHAKE, ConnectionBroken, Pool
-from control_plane.rpc import connection, frames, hpack
-from control_plane.rpc.status import RpcError
+from control_plane.lib.grpc import connection, frames, hpack
+from control_plane.lib.grpc.status import RpcError
+from control_plane.lib.http.client import LONGEST_HANDSHAKE, ConnectionBroken, Pool
 
 #: Seconds in which a server that is asked whether it lives must say anything. As client-go's.
 PING_TIMEOUT = 15.0

@@ -16,9 +16,9 @@ from control_plane.cloud_controller_manager.controllers.node_lifecycle import No
 from control_plane.cloud_controller_manager.controllers.route import RouteController
 from control_plane.cloud_controller_manager.controllers.service import ServiceController
 from control_plane.cloud_controller_manager.interface import Cloud, CloudError, Forbidden
-from control_plane.component_base import app, leading, logs
-from control_plane.component_base.clock import RealClock
+from control_plane.component_base import app, leader_process, logs
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib.clock import RealClock
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             log.warning(
                 "%s; continuing, because new permissions can take up to ten minutes to propagate", error
             )
-        await leading.serve(
+        await leader_process.serve(
             values, stop, NAME, lambda client: run_controllers(client, cloud, selection, settings)
         )
     except CloudError as error:

@@ -8,7 +8,7 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.cloud_controller_manager.interface import Cloud
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ipaddress
 
-from control_plane.api import spelling
+from control_plane.api import suggestions
 from control_plane.cloud_controller_manager.context import Options
 from control_plane.cloud_controller_manager.providers import NAMES
-from control_plane.command_lines import common
-from control_plane.component_base import leading
+from control_plane.component_base import leader_process
 from control_plane.component_base.feature_gates import Gates
+from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, group, idle, refused
 
 #: By upstream's names, with the aliases of old.
@@ -88,7 +88,7 @@ def selected(values: Values) -> tuple[str, ...]:
             continue
         name = ALIASES.get(text.removeprefix("-"), text.removeprefix("-"))
         if name not in CONTROLLERS:
-            close = spelling.nearest(name, (*ALIASES, *CONTROLLERS))
+            close = suggestions.nearest(name, (*ALIASES, *CONTROLLERS))
             hint = f"; did you mean {close}?" if close else ""
             raise UsageError(f'--controllers: "{name}" is not in the list of known controllers{hint}')
         chosen[name] = not text.startswith("-")
@@ -97,7 +97,7 @@ def selected(values: Values) -> tuple[str, ...]:
 
 def options_of(values: Values) -> Options:
     """Raises UsageError for values that no controller can work with."""
-    leading.check(values)
+    leader_process.check(values)
     if not values.string("cloud-provider"):
         raise UsageError("--cloud-provider cannot be empty")
     try:

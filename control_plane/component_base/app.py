@@ -25,8 +25,8 @@ import uvloop
 
 from control_plane.api import nesting
 from control_plane.component_base import memory, stalls
-from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

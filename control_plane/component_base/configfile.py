@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from control_plane.api import spelling, yamltext
+from control_plane.api import suggestions, yamltext
 from control_plane.component_base.flags import UsageError, read_file
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -75,7 +75,7 @@ def _explain(text: str, kind: type[msgspec.Struct]) -> str:
     if found is None:
         return text.replace("`$.", "`")
     key, path = found[1], found[2] or ""
-    near = spelling.nearest(key, _names(kind))
+    near = suggestions.nearest(key, _names(kind))
     hint = f" (did you mean {near!r}?)" if near else ""
     return f"unknown field {f'{path}.{key}' if path else key!r}{hint}"
 

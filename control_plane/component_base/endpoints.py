@@ -21,7 +21,7 @@ from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

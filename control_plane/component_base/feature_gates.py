@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import spelling
+from control_plane.api import suggestions
 
 
 def _names(text: str) -> frozenset[str]:
@@ -158,7 +158,7 @@ class Gates(msgspec.Struct, frozen=True, kw_only=True):
                 yield f"{gate}={value} has no effect: KubeForge does not implement the feature"
                 continue
             if gate not in OFF | self.lacks:
-                near = spelling.nearest(gate, ON | OFF)
+                near = suggestions.nearest(gate, ON | OFF)
                 reason = "there is no such feature" + (f" (did you mean {near}?)" if near else "")
             if self.needed is None or gate in self.needed:
                 raise ValueError(f"{gate}={value} is not supported by KubeForge: {reason}")

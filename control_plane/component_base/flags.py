@@ -17,9 +17,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from control_plane.api import spelling
-from control_plane.component_base.duration import format_duration, parse_duration
+from control_plane.api import suggestions
 from control_plane.component_base.feature_gates import Gates
+from control_plane.lib.duration import format_duration, parse_duration
 
 FlagType = Literal["string", "bool", "int", "float", "duration", "strings", "map", "pairs"]
 
@@ -256,7 +256,7 @@ class FlagSet:
             return self._short[name]
         if name in self.flags:
             return name
-        near = spelling.nearest(name, self.flags)
+        near = suggestions.nearest(name, self.flags)
         hint = f" (did you mean --{near}?)" if near else ""
         raise UsageError(f"{self.command}: unknown flag: --{name}{hint}")
 

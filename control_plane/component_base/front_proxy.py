@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from control_plane.api import certificate_names
-from control_plane.component_base.delegated import Caller
+from control_plane.component_base.delegated_auth import Caller
 
 
 class FrontProxy:

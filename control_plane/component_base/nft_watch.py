@@ -17,7 +17,7 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from control_plane.component_base import command
+from control_plane.component_base import subprocesses
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +102,9 @@ class TableWatch:
 
         self._applying = True
         try:
-            await command.run("nft", "-f", "-", stdin=script.encode(), timeout=_PATIENCE, started=started)
+            await subprocesses.run(
+                "nft", "-f", "-", stdin=script.encode(), timeout=_PATIENCE, started=started
+            )
         finally:
             others = (self._meanwhile | self._drain()) - {own, _UNKNOWN}
             self._meanwhile.clear()

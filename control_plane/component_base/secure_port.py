@@ -11,14 +11,15 @@ from pathlib import Path
 
 import msgspec
 
-from control_plane import GIT_VERSION, atomic_write
+from control_plane import GIT_VERSION
 from control_plane.api.meta import Object
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.component_base import serving
 from control_plane.component_base.ciphers import GCM_SUITES, openssl_ciphers
-from control_plane.component_base.delegated import DelegatedAuth
+from control_plane.component_base.delegated_auth import DelegatedAuth
 from control_plane.component_base.flags import UsageError, Values, read_file
+from control_plane.lib.files import atomic_write
 
 
 def check(values: Values) -> None:

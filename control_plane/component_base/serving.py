@@ -19,15 +19,16 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from prometheus_client.core import Metric
 
-from control_plane import tls_chain, tls_openssl
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.client import metrics as client_metrics
 from control_plane.client import rest
 from control_plane.component_base import ciphers, debug, metrics, slis, zpages
-from control_plane.component_base.delegated import DelegatedAuth
+from control_plane.component_base.delegated_auth import DelegatedAuth
 from control_plane.component_base.flags import UsageError, Values
-from control_plane.http11 import server as http
+from control_plane.lib.http import server as http
+from control_plane.lib.tls import chain as tls_chain
+from control_plane.lib.tls import openssl as tls_openssl
 
 # A process that serves metrics counts its requests.
 rest.observers.append(client_metrics.request)

@@ -12,13 +12,13 @@ from control_plane import GIT_VERSION
 from control_plane.client import metrics
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base import app, leading, logs, secure_port
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.component_base import app, leader_process, logs, secure_port
 from control_plane.component_base.flags import Values
 from control_plane.controller_manager import configz, credentials
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.controllers import CONTROLLERS, is_enabled, is_possible
 from control_plane.controller_manager.options import options_of, selection_of
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     """Runs until ``stop``; returns when the controllers have stopped and the lease is given back."""
     options = options_of(values)
     selection = selection_of(values)
-    await leading.serve(
+    await leader_process.serve(
         values,
         stop,
         NAME,

@@ -9,8 +9,8 @@ import msgspec
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.command_lines.kube_controller_manager import FLAG_SET
-from control_plane.component_base.clock import Clock
+from control_plane.component_base.flag_tables.kube_controller_manager import FLAG_SET
+from control_plane.lib.clock import Clock
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,7 +14,7 @@ from control_plane.api.errors import StatusError, is_already_exists, is_not_foun
 from control_plane.api.meta import Object, parse_time
 from control_plane.api.resources import SERVICE_ACCOUNTS
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 NAMESPACE = "kube-system"
 _LIFETIME = 3600

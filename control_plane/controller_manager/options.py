@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from control_plane.command_lines.kube_controller_manager import FLAG_SET, SIGNERS
-from control_plane.component_base import feature_gates, leading
+from control_plane.component_base import feature_gates, leader_process
+from control_plane.component_base.flag_tables.kube_controller_manager import FLAG_SET, SIGNERS
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.controller_manager.context import Options
 from control_plane.controller_manager.controllers import ALIASES, CONTROLLERS, UNSUPPORTED_CONTROLLERS
@@ -20,7 +20,7 @@ def options_of(values: Values) -> Options:
         UsageError: a value that no controller can work with.
     """
     selection_of(values)
-    leading.check(values)
+    leader_process.check(values)
     if "," in values.string("cluster-cidr") and values.integer("node-cidr-mask-size"):
         raise UsageError(
             "--node-cidr-mask-size is for single-stack clusters; for dual-stack use "

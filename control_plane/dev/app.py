@@ -15,7 +15,7 @@ import msgspec
 from control_plane import GIT_VERSION
 from control_plane.component_base import app, logs
 from control_plane.component_base.flags import Values
-from control_plane.dev import credentials, folder, options
+from control_plane.dev import credentials, data_directory, options
 from control_plane.dev.cluster import Cluster
 
 
@@ -43,7 +43,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     async with contextlib.AsyncExitStack() as stack:
         if values.boolean("exit-with-stdin"):
             await stack.enter_async_context(_with_stdin(stop))
-        cluster = Cluster(settings, stack.enter_context(folder.opened(values.string("data-dir"))))
+        cluster = Cluster(settings, stack.enter_context(data_directory.opened(values.string("data-dir"))))
 
         async def ready() -> None:
             gc.freeze()  # what is there now stays: collections need not look at it again

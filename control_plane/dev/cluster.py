@@ -24,14 +24,14 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.component_base import app
-from control_plane.component_base.clock import MovableClock
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.controller_manager import app as controller_manager
 from control_plane.controller_manager import options as controller_options
 from control_plane.dev import credentials, manifests, metrics, options, snapshot, users
+from control_plane.dev.simulation import fleet, kinds, server, stages, template_functions, volumes
+from control_plane.lib.clock import MovableClock
 from control_plane.scheduler import app as scheduler
 from control_plane.scheduler import config as scheduler_config
-from control_plane.simulation import fleet, kinds, server, stages, template_functions, volumes
 
 log = logging.getLogger(__name__)
 

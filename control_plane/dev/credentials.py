@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from control_plane import atomic_write
 from control_plane.api import certificate_names
+from control_plane.lib.files import atomic_write
 
 NAME = "kubeforge-dev"
 _PEM = serialization.Encoding.PEM

@@ -11,7 +11,7 @@ import msgspec
 from control_plane.api import errors, meta, yamltext
 from control_plane.client.rest import Client
 from control_plane.component_base.flags import UsageError, read_file
-from control_plane.simulation import discovery
+from control_plane.dev.simulation import discovery
 
 _SUFFIXES = (".yaml", ".yml", ".json")
 _FIRST = ("Namespace", "CustomResourceDefinition")

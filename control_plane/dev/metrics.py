@@ -11,13 +11,13 @@ from control_plane.api import errors
 from control_plane.api.resources import NODES, PODS, GroupVersionResource
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import Clock
-from control_plane.component_base.delegated import DelegatedAuth
+from control_plane.component_base.delegated_auth import DelegatedAuth
 from control_plane.component_base.front_proxy import FrontProxy
 from control_plane.dev.credentials import Authority
-from control_plane.metrics_server.api import MetricsApi
-from control_plane.simulation import server, usage
-from control_plane.simulation.fleet import Fleet
+from control_plane.dev.simulation import server, usage
+from control_plane.dev.simulation.fleet import Fleet
+from control_plane.lib.clock import Clock
+from control_plane.services.metrics_server.api import MetricsApi
 
 SERVICE = ("kube-system", "metrics-server")
 #: The common name of the API server's certificate for servers that it forwards to.

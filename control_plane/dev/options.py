@@ -11,7 +11,7 @@ import msgspec
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, read_file
 from control_plane.dev import manifests, users
-from control_plane.simulation import behaviour, nodes
+from control_plane.dev.simulation import behaviour, nodes
 
 COMMAND = "kubeforge-dev"
 NODES_LIMIT = 1000

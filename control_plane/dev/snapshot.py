@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator, Set
 from pathlib import Path
 from typing import Any, Final
 
-from control_plane import atomic_write
 from control_plane.apiserver.storage import sqlite_table, value
-from control_plane.at_rest import archive, ciphers, entries
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.datastore_files import archive, ciphers, entries
+from control_plane.lib.files import atomic_write
 
 log = logging.getLogger(__name__)
 

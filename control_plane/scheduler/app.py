@@ -13,9 +13,9 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.leaderelection import LeaderElectionConfig
 from control_plane.client.rest import Client
-from control_plane.component_base import app, leading, logs, secure_port
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.component_base import app, leader_process, logs, secure_port
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib.clock import Clock, RealClock
 from control_plane.scheduler import configz
 from control_plane.scheduler.config import Settings, settings_of, written
 from control_plane.scheduler.extenders import Extenders
@@ -40,7 +40,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         own = secure_port.client(settings.kubeconfig, "kubeconfig", NAME, values.string("master"))
         client = await stack.enter_async_context(own)
         recorder = EventRecorder(client, next(iter(settings.profiles)))
-        leader = leading.Leader(client, recorder, _election(settings))
+        leader = leader_process.Leader(client, recorder, _election(settings))
         pods = PodResources()
         await secure_port.serve(
             values,
@@ -64,7 +64,7 @@ def _election(settings: Settings) -> LeaderElectionConfig | None:
     return LeaderElectionConfig(
         namespace=settings.lease_namespace,
         name=settings.lease_name,
-        identity=leading.identity(),
+        identity=leader_process.identity(),
         lease_duration=settings.lease_duration,
         renew_deadline=settings.renew_deadline,
         retry_period=settings.retry_period,

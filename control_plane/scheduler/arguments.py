@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from control_plane.component_base.duration import parse_duration
+from control_plane.lib.duration import parse_duration
 
 
 class Strict(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="camel"):

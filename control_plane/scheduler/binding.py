@@ -15,8 +15,9 @@ from collections.abc import Awaitable, Mapping, Sequence
 
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.client.rest import Unavailable
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
+from control_plane.scheduler.custom_plugins import PluginFault
 from control_plane.scheduler.decisions import Decider, Decision
 from control_plane.scheduler.devices.binder import DeviceBinder, DevicesNotBound
 from control_plane.scheduler.devices.claims import LEFT_OVER, NOT_HERE
@@ -24,7 +25,6 @@ from control_plane.scheduler.extenders import ExtenderError, Extenders
 from control_plane.scheduler.metrics import ATTEMPT, ATTEMPTS, E2E
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations
-from control_plane.scheduler.own_plugins import PluginFault
 from control_plane.scheduler.plugin_view import Running
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo

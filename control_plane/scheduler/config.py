@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane.command_lines.kube_scheduler import FLAG_SET
-from control_plane.component_base import configfile, feature_gates, leading
-from control_plane.component_base.duration import parse_duration
+from control_plane.component_base import configfile, feature_gates, leader_process
+from control_plane.component_base.flag_tables.kube_scheduler import FLAG_SET
 from control_plane.component_base.flags import UsageError, Values
-from control_plane.scheduler import own_plugins
+from control_plane.lib.duration import parse_duration
+from control_plane.scheduler import custom_plugins
 from control_plane.scheduler.arguments import KINDS, Arguments
 from control_plane.scheduler.configuration import (
     ClientConnection,
@@ -106,7 +106,7 @@ def profile_settings(
     )
 
 
-def _own(profile: Profile) -> tuple[own_plugins.OwnPlugin, ...]:
+def _own(profile: Profile) -> tuple[custom_plugins.OwnPlugin, ...]:
     """Plug-ins of the cluster's own that a profile enables. Raises: UsageError."""
     known = {*FILTERS, *SCORES, *OTHERS, *ABSENT}
     enabled: dict[str, dict[str, int | None]] = {}
@@ -117,18 +117,18 @@ def _own(profile: Profile) -> tuple[own_plugins.OwnPlugin, ...]:
         for plugin in selected.enabled:
             if plugin.name in known:
                 continue
-            if point.encode_name not in ("multiPoint", *own_plugins.POINTS):
-                points = ", ".join(own_plugins.POINTS)
+            if point.encode_name not in ("multiPoint", *custom_plugins.POINTS):
+                points = ", ".join(custom_plugins.POINTS)
                 text = f"plugins.{point.encode_name}: {plugin.name} can only be a plugin of {points}"
                 raise UsageError(f"profile {profile.name}: {text}")
             enabled.setdefault(point.encode_name, {})[plugin.name] = plugin.weight
     args = {item.name: item.args for item in profile.plugin_config if item.name not in known}
-    return own_plugins.selected(enabled, disabled, args)
+    return custom_plugins.selected(enabled, disabled, args)
 
 
 def _check_names(profile: Profile, gangs: bool) -> None:
     """Raises: UsageError."""
-    known = {*FILTERS, *SCORES, *OTHERS, *own_plugins.found()}
+    known = {*FILTERS, *SCORES, *OTHERS, *custom_plugins.found()}
     where = f"profile {profile.name}"
     for point in msgspec.structs.fields(Plugins):
         selected: PluginSet = getattr(profile.plugins, point.name)
@@ -148,7 +148,7 @@ def _check_names(profile: Profile, gangs: bool) -> None:
 
 def _arguments(profile: Profile, ignored: Sequence[str]) -> Arguments:
     found: dict[str, Any] = {}
-    own = set(own_plugins.found()) - {*FILTERS, *SCORES, *OTHERS}
+    own = set(custom_plugins.found()) - {*FILTERS, *SCORES, *OTHERS}
     for item in profile.plugin_config:
         where = f"profile {profile.name}: pluginConfig {item.name}"
         if item.name in own:
@@ -201,7 +201,7 @@ def written(values: Values) -> str:
 
     Raises ``UsageError``.
     """
-    own_plugins.use(values.string("plugins"))
+    custom_plugins.use(values.string("plugins"))
     config = configuration(values)
     for profile in config.profiles:
         profile_settings(profile)
@@ -249,8 +249,8 @@ def configuration(values: Values) -> KubeSchedulerConfiguration:
 
 def settings_of(values: Values) -> Settings:
     """Raises ``UsageError``."""
-    leading.check(values)
-    own_plugins.use(values.string("plugins"))
+    leader_process.check(values)
+    custom_plugins.use(values.string("plugins"))
     config = configuration(values)
     election = config.leader_election
     ignored = [

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.component_base.duration import parse_duration
+from control_plane.lib.duration import parse_duration
 from control_plane.scheduler.arguments import Strict
 from control_plane.scheduler.extenders import ExtenderConfig
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.component_base.duration import format_duration, parse_duration
 from control_plane.component_base.flags import Values
+from control_plane.lib.duration import format_duration, parse_duration
 from control_plane.scheduler import config
 from control_plane.scheduler.arguments import KINDS, Arguments
 from control_plane.scheduler.configuration import Plugin, PluginSet, Profile

@@ -18,6 +18,7 @@ from prometheus_client import Counter, Histogram
 
 from control_plane.api.meta import Object
 from control_plane.scheduler import preemption
+from control_plane.scheduler.custom_plugins import PluginFault
 from control_plane.scheduler.default_spread import DefaultSpread
 from control_plane.scheduler.devices.allocator import TIMED_OUT, Refused
 from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
@@ -25,7 +26,6 @@ from control_plane.scheduler.extenders import ExtenderError, Extenders, Verdict,
 from control_plane.scheduler.filters import FilterResult, View
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
-from control_plane.scheduler.own_plugins import PluginFault
 from control_plane.scheduler.placer import Placer
 from control_plane.scheduler.plugin_view import Running
 from control_plane.scheduler.plugins import ProfileSettings

@@ -19,7 +19,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.duration import parse_duration
+from control_plane.lib.duration import parse_duration
 from control_plane.scheduler.arguments import Strict
 from control_plane.scheduler.pod_info import PodInfo, slim_pod
 

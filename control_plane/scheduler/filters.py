@@ -18,6 +18,7 @@ from control_plane.api.meta import Object
 from control_plane.scheduler import node_matching as nodes
 from control_plane.scheduler import volume_filters
 from control_plane.scheduler.arguments import Arguments
+from control_plane.scheduler.custom_plugins import PluginFault
 from control_plane.scheduler.devices.claims import Devices, Mistake
 from control_plane.scheduler.node_table import (
     Counter,
@@ -30,7 +31,6 @@ from control_plane.scheduler.node_table import (
     declared_features,
     in_namespace,
 )
-from control_plane.scheduler.own_plugins import PluginFault
 from control_plane.scheduler.pod_info import PodInfo, Spread, Term
 from control_plane.scheduler.queue import EXTENDER
 from control_plane.scheduler.requests import Resources

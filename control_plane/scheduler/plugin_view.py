@@ -17,10 +17,10 @@ from numpy.typing import NDArray
 
 from control_plane.api.meta import Object, annotations_of
 from control_plane.api.selectors import from_object
+from control_plane.scheduler.custom_plugins import OwnPlugin, PluginFault, load
 from control_plane.scheduler.extenders import whole
 from control_plane.scheduler.filters import Reasons, View
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable, in_namespace
-from control_plane.scheduler.own_plugins import OwnPlugin, PluginFault, load
 from control_plane.scheduler.pod_info import PodInfo
 
 log = logging.getLogger(__name__)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from control_plane.scheduler.arguments import Arguments
-from control_plane.scheduler.own_plugins import OwnPlugin
+from control_plane.scheduler.custom_plugins import OwnPlugin
 
 #: Filters of the default profile, in upstream's order.
 FILTERS = (

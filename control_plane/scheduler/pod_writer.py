@@ -13,7 +13,7 @@ from control_plane.api.meta import Object, format_time, get_condition, name_of, 
 from control_plane.api.resources import POD_GROUPS, PODS
 from control_plane.client.events import EventRecorder
 from control_plane.client.rest import STRATEGIC, Client
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 from control_plane.scheduler.pod_info import PodInfo, nominated_node_of
 
 UNSCHEDULABLE = "Unschedulable"

@@ -18,7 +18,7 @@ from control_plane.scheduler import filters
 from control_plane.scheduler.filters import FilterResult, View
 from control_plane.scheduler.node_table import Mask, rows_of
 from control_plane.scheduler.pod_info import PodInfo, is_preempted
-from control_plane.scheduler.trials import Room, Trials
+from control_plane.scheduler.preemption_dry_run import Room, Trials
 
 _NO_VICTIMS = "No preemption victims found for incoming pod"
 _NOT_HELPFUL = "Preemption is not helpful for scheduling"

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 from control_plane.scheduler.pod_info import PodInfo
 
 _FIRST_BACKOFF = 1.0

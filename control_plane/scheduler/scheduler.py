@@ -35,14 +35,14 @@ from control_plane.api.resources import (
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.binding import Binder
 from control_plane.scheduler.decisions import Decider
 from control_plane.scheduler.default_spread import DefaultSpread
 from control_plane.scheduler.devices.binder import DeviceBinder
 from control_plane.scheduler.extenders import Extenders, keep_whole
-from control_plane.scheduler.gang_placing import GangPlacer
+from control_plane.scheduler.gang_placement import GangPlacer
 from control_plane.scheduler.gangs import Gangs
 from control_plane.scheduler.metrics import ALGORITHM, PENDING
 from control_plane.scheduler.node_table import NodeTable

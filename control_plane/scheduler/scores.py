@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.scheduler import filters, resource_scores
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Ints, Mask
@@ -159,13 +159,13 @@ def _storage_left(row: int, offers: Sequence[Offer], points: Ints) -> int:
     wanted: dict[str, int] = defaultdict(int)
     there: dict[str, int] = defaultdict(int)
     for claim, volume in plan.bindings:
-        wanted[claims.class_of(claim)] += quantity.value(claims.requested(claim))
-        there[claims.class_of(claim)] += quantity.value(claims.capacity(volume))
+        wanted[pvc_matching.class_of(claim)] += quantity.value(pvc_matching.requested(claim))
+        there[pvc_matching.class_of(claim)] += quantity.value(pvc_matching.capacity(volume))
     if not plan.bindings:
         for offer in offers:
             if offer.capacity[row]:
-                name = claims.class_of(offer.claim)
-                wanted[name] += quantity.value(claims.requested(offer.claim))
+                name = pvc_matching.class_of(offer.claim)
+                wanted[name] += quantity.value(pvc_matching.requested(offer.claim))
                 there[name] = int(offer.capacity[row])
     if not there:
         return 0

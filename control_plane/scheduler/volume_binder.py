@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from control_plane.api import claims
+from control_plane.api import pvc_matching
 from control_plane.api.meta import Object, annotations_of, key_of, name_of, with_metadata
 from control_plane.api.resources import (
     CSI_DRIVERS,
@@ -82,10 +82,10 @@ class VolumeBinder:
     async def bind(self, plan: Plan, node: str, still_wanted: Callable[[], bool], timeout: float) -> None:
         """Raises VolumesNotBound, StatusError, Unavailable."""
         for claim, volume in plan.bindings:
-            body = claims.bound_volume(volume, claim)
+            body = pvc_matching.bound_volume(volume, claim)
             self._volumes.learn(await self._client.update(PERSISTENT_VOLUMES, body))
         for claim in plan.provisions:
-            annotations = {**annotations_of(claim), claims.SELECTED_NODE: node}
+            annotations = {**annotations_of(claim), pvc_matching.SELECTED_NODE: node}
             if annotations != dict(annotations_of(claim)):
                 body = with_metadata(claim, annotations=annotations)
                 self._claims.learn(await self._client.update(PERSISTENT_VOLUME_CLAIMS, body))
@@ -106,7 +106,7 @@ class VolumeBinder:
             raise VolumesNotBound(f'binding volumes: persistentvolumeclaim "{name_of(claim)}" not found')
         if is_bound(present):
             return True
-        if claim in plan.provisions and annotations_of(present).get(claims.SELECTED_NODE) != node:
+        if claim in plan.provisions and annotations_of(present).get(pvc_matching.SELECTED_NODE) != node:
             # The provisioner gives a node back where it cannot make the volume.
             raise VolumesNotBound(f'binding volumes: provisioning failed for PVC "{name_of(claim)}"')
         return False

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from control_plane.api import claims
+from control_plane.api import pvc_matching
 from control_plane.api.meta import Object, labels_of
 from control_plane.scheduler import node_matching
 from control_plane.scheduler.node_table import Mask, by_claim
@@ -103,9 +103,9 @@ def _driver_volumes(volumes: Volumes, info: PodInfo) -> Iterator[tuple[str, str]
             if source:
                 yield f"{source['driver']}/{source['volumeHandle']}", source["driver"]
         else:
-            storage_class = volumes.storage_class(claims.class_of(claim)) or {}
+            storage_class = volumes.storage_class(pvc_matching.class_of(claim)) or {}
             driver = storage_class.get("provisioner")
-            if driver and driver != claims.NO_PROVISIONER:
+            if driver and driver != pvc_matching.NO_PROVISIONER:
                 yield f"{driver}/{info.namespace}/{claim['metadata']['name']}", driver
 
 

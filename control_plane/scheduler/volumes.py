@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 import numpy as np
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -112,7 +112,7 @@ class Volumes:
         return ""
 
     def _is_delayed(self, claim: Object) -> bool:
-        storage_class = self.storage_class(claims.class_of(claim)) or {}
+        storage_class = self.storage_class(pvc_matching.class_of(claim)) or {}
         mode = storage_class.get("volumeBindingMode")
         return mode == "WaitForFirstConsumer" and not claim["spec"].get("volumeName")
 
@@ -124,13 +124,13 @@ class Volumes:
     def offers(self, info: PodInfo, table: NodeTable) -> list[Offer]:
         """For every unbound claim, the largest first: small ones then take what is left."""
         unbound = [claim for claim in self.claims_of(info) if not is_bound(claim)]
-        unbound.sort(key=lambda claim: quantity.value(claims.requested(claim)), reverse=True)
+        unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested(claim)), reverse=True)
         return [self._offer(claim, table) for claim in unbound]
 
     def _offer(self, claim: Object, table: NodeTable) -> Offer:
-        storage_class = self.storage_class(claims.class_of(claim)) or {}
+        storage_class = self.storage_class(pvc_matching.class_of(claim)) or {}
         roomy, capacity = self._room(claim, storage_class, table)
-        chosen = self.promised.get(key_of(claim)) or annotations_of(claim).get(claims.SELECTED_NODE)
+        chosen = self.promised.get(key_of(claim)) or annotations_of(claim).get(pvc_matching.SELECTED_NODE)
         if chosen:
             # Its volume is being made for that node.
             only = np.zeros(len(table.alive), dtype=np.bool_)
@@ -138,12 +138,12 @@ class Volumes:
                 only[table.index[chosen]] = True
             return Offer(claim, {}, only, only | True, capacity)
         free: dict[int, list[Object]] = {}
-        for volume in sorted(claims.free_volumes(claim, self.all_volumes()), key=claims.by_size):
+        for volume in sorted(pvc_matching.free_volumes(claim, self.all_volumes()), key=pvc_matching.by_size):
             if name_of(volume) not in self.reserved:
                 for row in np.flatnonzero(reachable(volume, table) & table.alive):
                     free.setdefault(int(row), []).append(volume)
         makeable = np.zeros(len(table.alive), dtype=np.bool_)
-        if storage_class.get("provisioner") not in (None, "", claims.NO_PROVISIONER):
+        if storage_class.get("provisioner") not in (None, "", pvc_matching.NO_PROVISIONER):
             makeable = topology_mask(storage_class.get("allowedTopologies") or (), table)
         return Offer(claim, free, makeable, roomy, capacity)
 
@@ -157,7 +157,7 @@ class Volumes:
         driver = self.driver(str(storage_class.get("provisioner") or ""))
         if driver is None or not (driver.get("spec") or {}).get("storageCapacity"):
             return everywhere, capacity
-        size = quantity.value(claims.requested(claim))
+        size = quantity.value(pvc_matching.requested(claim))
         mask = ~everywhere
         for one in self.capacities():
             if one.get("storageClassName") != name_of(storage_class):
@@ -190,7 +190,7 @@ def plan_on(row: int, offers: Sequence[Offer]) -> Plan | None:
 
 
 def is_bound(claim: Object) -> bool:
-    return bool(claim["spec"].get("volumeName")) and claims.BIND_COMPLETED in annotations_of(claim)
+    return bool(claim["spec"].get("volumeName")) and pvc_matching.BIND_COMPLETED in annotations_of(claim)
 
 
 def ephemeral_claims(info: PodInfo) -> set[str]:

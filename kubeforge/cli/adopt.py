@@ -9,11 +9,12 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, pipeline
-from kubeforge import state as states
-from kubeforge.adoption import assessment, inspection, record, steps
+from kubeforge import errors
 from kubeforge.cli import common, init_from
 from kubeforge.inventory import model
+from kubeforge.operations.adoption import assessment, inspection, record, steps
+from kubeforge.stages import pipeline
+from kubeforge.state import local as states
 
 
 def adopt(

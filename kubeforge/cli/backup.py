@@ -10,14 +10,15 @@ from typing import Annotated
 
 import typer
 
-from control_plane.at_rest import record as at_rest
-from control_plane.s3 import bucket
-from kubeforge import errors, sealing
-from kubeforge import state as states
+from control_plane.lib.datastore_files import record as at_rest
+from control_plane.lib.s3 import bucket
+from kubeforge import errors
 from kubeforge.cli import common
-from kubeforge.datastore import check, contents, dependents, places, record
-from kubeforge.datastore import stage as datastore
 from kubeforge.inventory import model
+from kubeforge.operations.backup import check, contents, dependents, locations, record
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.state import encryption
+from kubeforge.state import local as states
 
 
 @contextlib.contextmanager
@@ -35,7 +36,7 @@ def found(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
         raise errors.ConfigError(
             [f"the file {name} does not exist", *error.problems], hint=error.hint
         ) from error
-    with places.found(name, loaded, state) as file:
+    with locations.found(name, loaded, state) as file:
         yield file
 
 
@@ -49,7 +50,7 @@ def _verify(name: str, inventory: common.InventoryOption) -> None:
 
 
 def _list(inventory: common.InventoryOption) -> None:
-    names, problems = places.listing(*common.open_cluster(inventory))
+    names, problems = locations.listing(*common.open_cluster(inventory))
     for problem in problems:
         common.stderr.print(f"warning: {problem}", markup=False, soft_wrap=True)
     for name in names:
@@ -58,11 +59,11 @@ def _list(inventory: common.InventoryOption) -> None:
 
 def fetch(loaded: model.Inventory, state: states.ClusterState) -> None:
     """Bring new backups of the machines here and tell which."""
-    names, problems = places.fetch(loaded, state)
+    names, problems = locations.fetch(loaded, state)
     for problem in problems:
         common.stderr.print(f"warning: {problem}", markup=False, soft_wrap=True)
     told = f"Fetched {', '.join(names)}" if names else "No new backups"
-    common.console.print(f"{told}: {places.folder(loaded)}", markup=False, soft_wrap=True)
+    common.console.print(f"{told}: {locations.folder(loaded)}", markup=False, soft_wrap=True)
 
 
 def backup(
@@ -124,7 +125,7 @@ def backup(
         common.console.print(
             (
                 "It does not contain the encryption key of its Secrets. To restore it into a new "
-                f"cluster, keep {state.encryption} too, or {sealing.HINT} and back up again."
+                f"cluster, keep {state.encryption} too, or {encryption.HINT} and back up again."
             ),
             soft_wrap=True,
         )

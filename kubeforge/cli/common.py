@@ -1,6 +1,6 @@
 """What verbs share: the inventory option, opening a cluster, the right progress view, the end of a run.
 
-`kubeforge.shared` is loaded where it is needed: its SSH library takes longer than verbs that do without run.
+`kubeforge.state.remote` is loaded where it is needed: its SSH library takes longer than verbs that do without run.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, NoReturn
 import typer
 
 from kubeforge import errors, progress
-from kubeforge import state as states
 from kubeforge.cli import inventories, live
 from kubeforge.cli.outcome import console as console
 from kubeforge.cli.outcome import stderr as stderr
 from kubeforge.inventory import clouds, load, model
+from kubeforge.state import local as states
 
 if TYPE_CHECKING:
-    from kubeforge.preflight import ssh
-    from kubeforge.shared import session
+    from kubeforge.ssh import client as ssh
+    from kubeforge.state.remote import session
 
 InventoryOption = model.Sources | None
 """What a verb gets; `inventories` gives it the options."""
@@ -69,7 +69,7 @@ def require_state(inventory: model.Inventory, state: states.ClusterState) -> Non
     """
     if state.super_kubeconfig.exists():
         return
-    from kubeforge.shared import stage
+    from kubeforge.state.remote import stage
 
     problems = stage.refresh(inventory, state, now())
     if state.super_kubeconfig.exists():
@@ -98,7 +98,7 @@ def refresh(inventory: model.Inventory, state: states.ClusterState) -> tuple[ssh
 
     Raises: errors.StateError when the one here and the cluster's went apart.
     """
-    from kubeforge.shared import stage
+    from kubeforge.state.remote import stage
 
     return stage.refresh(inventory, state, now())
 
@@ -117,7 +117,7 @@ def offer_engine(inventory: model.Inventory) -> None:
     """
     if not clouds.is_cloud(inventory.settings):
         return
-    from kubeforge.provision.stacks import automation
+    from kubeforge.stages.provision.stacks import automation
 
     try:
         automation.find_engine()
@@ -170,7 +170,7 @@ def working(
 
     Raises: errors.StateError naming who works on it already.
     """
-    from kubeforge.shared import session, stage
+    from kubeforge.state.remote import session, stage
 
     with state.lock(), stoppable(), session.Session(state, what, now()) as held:
         held.join(stage.control_plane(inventory, state))

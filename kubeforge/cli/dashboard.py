@@ -11,10 +11,10 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.cli import common
-from kubeforge.dashboard import cluster, server
 from kubeforge.inventory import model
+from kubeforge.operations.dashboard import cluster, server
+from kubeforge.state import local as states
 
 
 def dashboard(

@@ -13,9 +13,9 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.check import model
 from kubeforge.cli.outcome import console, stderr
 from kubeforge.dev import background, launch
+from kubeforge.dev.check import model
 
 CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
 """What follows the options is the command's."""
@@ -186,7 +186,7 @@ def dev(
 
 
 def _check(paths: list[Path], form: model.Format) -> int:
-    from kubeforge.check import reports, run
+    from kubeforge.dev.check import reports, run
 
     late = next((str(path) for path in paths if str(path).startswith("--")), "")
     if late:

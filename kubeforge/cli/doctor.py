@@ -6,11 +6,14 @@ from collections.abc import Sequence
 
 from rich import table
 
-from kubeforge import end_of_life, errors, identity, provisioning
-from kubeforge import state as states
+from kubeforge import errors
 from kubeforge.cli import common, output
 from kubeforge.inventory import model
-from kubeforge.preflight import checks, facts, stage
+from kubeforge.stages.preflight import checks, facts, stage
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.software import end_of_life
+from kubeforge.state import identity
+from kubeforge.state import local as states
 
 
 def doctor(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:

@@ -8,22 +8,24 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kubeforge import errors, identity, provisioning
-from kubeforge import state as states
-from kubeforge.addons import release, volume_losses
+from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import node_storage
-from kubeforge.converge import ansible
-from kubeforge.converge import backups as scheduled
-from kubeforge.converge import stage as converge
-from kubeforge.datastore import dependents
 from kubeforge.inventory import clouds, hybrid, model
-from kubeforge.membership import stage as membership
-from kubeforge.preflight import ownership
-from kubeforge.preflight import stage as preflight
+from kubeforge.operations.backup import dependents
+from kubeforge.operations.membership import stage as membership
 from kubeforge.progress import Reporter
-from kubeforge.provision import interface
-from kubeforge.shared import exchange
+from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
+from kubeforge.stages.converge import ansible
+from kubeforge.stages.converge import backups as scheduled
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.preflight import ownership
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import exchange
 
 
 def down(
@@ -77,7 +79,7 @@ def down(
             if provider is not None:
                 if clouds.is_cloud(loaded.settings):
                     cluster = loaded.settings
-                    kept = release.release(
+                    kept = cloud_cleanup.release(
                         state, view.step, provider=cluster.provider, name=cluster.name, force=force
                     )
                 held.leave()
@@ -117,11 +119,11 @@ def _forget_attempt(state: states.ClusterState) -> None:
 
 def _left_behind(inventory: model.Inventory, kept: dict[str, int] | None) -> str:
     """What still costs money in the cloud, and how much."""
-    from kubeforge.provision.stacks import prices
+    from kubeforge.stages.provision.stacks import prices
 
     provider = inventory.settings.provider
     if kept is None:
-        where = release.where(provider, inventory.settings.name)
+        where = cloud_cleanup.where(provider, inventory.settings.name)
         cost = prices.left(provider)
         return f"Its disks and the load balancers of its Services may still exist: {cost}; {where}"
     listed = ", ".join(f"{name} ({size} GiB)" for name, size in kept.items())
@@ -150,7 +152,7 @@ def _clean(
 
 
 def _destroy(provider: interface.Provider, view: Reporter, *, disks_stay: bool) -> None:
-    from kubeforge.provision.stacks.provider import StackProvider
+    from kubeforge.stages.provision.stacks.provider import StackProvider
 
     try:
         if isinstance(provider, StackProvider):

@@ -20,7 +20,7 @@ def graph(
     ] = None,
 ) -> None:
     """Draw the inventory's machines, zones and load balancers as SVG, without contacting the cluster."""
-    from kubeforge.plan import topology
+    from kubeforge.stages.plan import topology
 
     loaded, state = common.open_cluster(inventory)
     common.warn_unread(loaded)

@@ -15,12 +15,13 @@ from rich import table
 from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS
 from control_plane.client import rest
-from kubeforge import errors, progress, provisioning
-from kubeforge import state as states
-from kubeforge.addons import stage as addons
+from kubeforge import errors, progress
 from kubeforge.cli import access, common, inventories
-from kubeforge.images import archives, engines, held, nodes, push, references, save
 from kubeforge.inventory import model
+from kubeforge.operations.images import archives, engines, listing, nodes, push, references, save
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
 
 app = typer.Typer(
     name="images",
@@ -45,7 +46,7 @@ def show(machine: Machines = None, inventory: common.InventoryOption = None) -> 
     """List the images on the nodes, with their sizes and the containers that use them."""
     _, state, chosen = _opened(inventory, machine)
     looked = nodes.each(chosen, state, nodes.look)
-    rows = held.rows(looked)
+    rows = listing.rows(looked)
     view = _table("IMAGE", "SIZE", "CONTAINERS", "ON")
     for row in rows:
         everywhere = len(row.machines) == len(looked) > 1
@@ -56,7 +57,7 @@ def show(machine: Machines = None, inventory: common.InventoryOption = None) -> 
     common.console.print()
     view = _table("NODE", "IMAGES", "SIZE", "UNUSED")
     for name, contents in looked.items():
-        total = held.total(contents)
+        total = listing.total(contents)
         view.add_row(name, str(total.images), push.size(total.size), push.size(total.unused))
     common.console.print(view, soft_wrap=True)
 

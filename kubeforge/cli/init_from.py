@@ -7,7 +7,7 @@ from pathlib import Path
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import decode
-from kubeforge.inventory import conversion, examples, load, model
+from kubeforge.inventory import conversion, example_addresses, load, model
 
 
 def refuse_existing(target: Path, *, force: bool) -> None:
@@ -43,7 +43,7 @@ def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile
     common.console.print(f"Wrote {target} from {source}.", soft_wrap=True, markup=False)
     _tell("Not imported, because KubeForge has no equivalent:", found.left_out())
     try:
-        examples.refuse(load.load(target))
+        example_addresses.refuse(load.load(target))
     except errors.ConfigError as error:
         _tell("Still to do:", list(error.problems))
     common.console.print(f"\nThen run: kubeforge plan -i {target}", soft_wrap=True, markup=False)

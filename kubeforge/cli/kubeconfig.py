@@ -9,11 +9,12 @@ from typing import Annotated
 import typer
 from rich import table
 
-from kubeforge import errors, users
-from kubeforge import state as states
+from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import decode
 from kubeforge.inventory import model
+from kubeforge.operations import users
+from kubeforge.state import local as states
 
 
 def kubeconfig(

@@ -11,11 +11,13 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, provisioning
+from kubeforge import errors
 from kubeforge.cli import access, common
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
-from kubeforge.preflight import framing, ssh
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import framing
+from kubeforge.stages.provision import stage as provisioning
 
 UNITS = (
     "etcd",

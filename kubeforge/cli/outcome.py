@@ -11,7 +11,7 @@ import typer
 from rich import console as consoles
 
 from kubeforge import errors
-from kubeforge.bundle import cache
+from kubeforge.stages.bundle import cache
 
 try:
     from typer import TyperException as Refusal

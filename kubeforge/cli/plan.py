@@ -9,9 +9,10 @@ from typing import Annotated, Any
 import typer
 from rich import text
 
-from kubeforge import __version__, progress, provisioning
+from kubeforge import __version__, progress
 from kubeforge.cli import common, output, version
-from kubeforge.plan import model, stage
+from kubeforge.stages.plan import model, stage
+from kubeforge.stages.provision import stage as provisioning
 
 SOMETHING = 2
 """Exit code when there is something to do."""

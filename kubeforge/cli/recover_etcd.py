@@ -7,10 +7,12 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, provisioning, services
+from kubeforge import errors
 from kubeforge.cli import common
-from kubeforge.datastore import quorum
-from kubeforge.datastore import stage as datastore
+from kubeforge.operations import machine_status
+from kubeforge.operations.backup import quorum
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.stages.provision import stage as provisioning
 
 
 def recover_etcd(
@@ -35,7 +37,9 @@ def recover_etcd(
     with common.working(loaded, state, "recover-etcd"):
         reached = provisioning.reached(loaded, state)
         with futures.ThreadPoolExecutor(max_workers=len(reached.machines)) as pool:
-            asked = {one.name: pool.submit(services.read, reached, one, state) for one in reached.machines}
+            asked = {
+                one.name: pool.submit(machine_status.read, reached, one, state) for one in reached.machines
+            }
         found = {name: future.result() for name, future in asked.items()}
         reports = {machine.name: found[machine.name].etcd for machine in reached.etcd}
         survivor = quorum.survivor(reports, source)

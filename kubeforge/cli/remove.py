@@ -6,12 +6,13 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, provisioning
-from kubeforge.addons import drain, volume_losses
+from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import decode
 from kubeforge.inventory import clouds
-from kubeforge.membership import stage
+from kubeforge.operations.membership import stage
+from kubeforge.stages.builtin_objects import drain, volume_losses
+from kubeforge.stages.provision import stage as provisioning
 
 
 def remove(

@@ -11,15 +11,15 @@ import typer
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of
 from control_plane.api.resources import NODES
-from control_plane.at_rest import keys as at_rest
 from control_plane.client import rest
+from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.addons import stage as addons
 from kubeforge.cli import backup, common
-from kubeforge.datastore import contents
-from kubeforge.datastore import stage as datastore
-from kubeforge.verify import stage as verify
+from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
 
 _RESPONSE = 15.0
 """Seconds for the API to list the nodes."""

@@ -6,11 +6,12 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import identity, provisioning
 from kubeforge.cli import common
-from kubeforge.preflight import stage as preflight
-from kubeforge.rollout import rollback as rollouts
-from kubeforge.rollout import waves
+from kubeforge.operations.upgrade import rollback as rollouts
+from kubeforge.operations.upgrade import waves
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import identity
 
 
 def rollback(

@@ -12,16 +12,19 @@ from typing import Annotated, TypeVar
 
 import typer
 
-from control_plane import certificates
 from control_plane.client import rest
-from kubeforge import errors, pipeline, progress, provisioning, rotation, users
-from kubeforge import state as states
+from control_plane.lib.tls import certificates
+from kubeforge import errors, progress
 from kubeforge.cli import common
-from kubeforge.datastore import dependents
 from kubeforge.inventory import members, model
-from kubeforge.membership import changes
-from kubeforge.pki import brought, desired, encryption
-from kubeforge.pki import rotation as rings
+from kubeforge.operations import rotation, users
+from kubeforge.operations.backup import dependents
+from kubeforge.operations.membership import changes
+from kubeforge.stages import pipeline
+from kubeforge.stages.pki import custom_ca, desired, encryption
+from kubeforge.stages.pki import rotation as rings
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
 
 AUTHORITIES: dict[str, desired.Ca] = {"ca": "ca", "etcd-ca": "etcd/ca", "front-proxy-ca": "front-proxy-ca"}
 WHAT = (*AUTHORITIES, "service-accounts", "encryption", "all")
@@ -144,7 +147,7 @@ def _brought(
             ["--certificate and --key must be given together, and for a single CA"],
             hint=f"kubeforge rotate {'|'.join(AUTHORITIES)} --certificate ca.crt --key ca.key",
         )
-    return brought.read(certificate, key, common.now(), inventory.settings.pki.renew_before)
+    return custom_ca.read(certificate, key, common.now(), inventory.settings.pki.renew_before)
 
 
 def _rings(

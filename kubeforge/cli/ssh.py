@@ -9,9 +9,10 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import errors, provisioning
+from kubeforge import errors
 from kubeforge.cli import access, common
 from kubeforge.inventory import connection
+from kubeforge.stages.provision import stage as provisioning
 
 
 def ssh(

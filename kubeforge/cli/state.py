@@ -8,7 +8,7 @@ import typer
 
 from kubeforge import errors
 from kubeforge.cli import common, inventories
-from kubeforge.shared import exchange, stage
+from kubeforge.state.remote import exchange, stage
 
 app = typer.Typer(
     name="state",

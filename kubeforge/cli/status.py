@@ -7,12 +7,14 @@ import datetime
 import typer
 from rich import table, text
 
-from kubeforge import cluster_status, errors, services
+from kubeforge import errors
 from kubeforge.cli import common, output, version
-from kubeforge.extensions import report
 from kubeforge.inventory import model
-from kubeforge.pki import expiry
-from kubeforge.verify import stage as verify
+from kubeforge.operations import cluster_status
+from kubeforge.operations import machine_status as services
+from kubeforge.stages.addons import report
+from kubeforge.stages.pki import expiry
+from kubeforge.stages.verify import stage as verify
 
 PROBLEMS = 8
 """Exit code when something does not work, the same as verify's."""

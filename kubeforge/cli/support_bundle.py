@@ -11,12 +11,14 @@ from typing import Annotated
 
 import typer
 
-from control_plane import atomic_write
-from kubeforge import cluster_status, errors, provisioning
-from kubeforge import state as states
+from control_plane.lib.files import atomic_write
+from kubeforge import errors
 from kubeforge.cli import common, logs, output
 from kubeforge.inventory import model
-from kubeforge.support import redaction, sources
+from kubeforge.operations import cluster_status
+from kubeforge.operations.support import redaction, sources
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
 
 _CONNECTIONS = 16
 

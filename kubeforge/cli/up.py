@@ -8,10 +8,12 @@ from typing import Annotated
 import typer
 from rich import table
 
-from kubeforge import errors, pipeline, replacement
-from kubeforge import state as states
-from kubeforge.cli import backup, common, departures
+from kubeforge import errors
+from kubeforge.cli import backup, common, removal_prompt
 from kubeforge.inventory import model
+from kubeforge.operations import replacement
+from kubeforge.stages import pipeline
+from kubeforge.state import local as states
 
 
 def up(
@@ -40,7 +42,7 @@ def up(
     with common.working(loaded, state, "up") as held:
         if held.fetched:
             loaded, _ = common.open_cluster(inventory)  # machines that others have made
-        departures.confirm(loaded, state, yes=yes)
+        removal_prompt.confirm(loaded, state, yes=yes)
 
         def run(*, confirmed: bool) -> pipeline.Outcome:
             with contextlib.closing(common.reporter(plain=plain)) as view:

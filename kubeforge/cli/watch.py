@@ -11,11 +11,12 @@ from typing import Annotated
 
 import typer
 
-from kubeforge import pipeline, progress
-from kubeforge import state as states
-from kubeforge.cli import common, departures, inventories
+from kubeforge import progress
+from kubeforge.cli import common, inventories, removal_prompt
 from kubeforge.inventory import load, model
-from kubeforge.watch import loop, unit
+from kubeforge.operations.watch import loop, unit
+from kubeforge.stages import pipeline
+from kubeforge.state import local as states
 
 
 def watch(
@@ -53,7 +54,7 @@ def _say(text: str) -> None:
 def _working(inventory: model.Inventory, state: states.ClusterState) -> Iterator[pipeline.Context]:
     common.offer_engine(inventory)
     with common.working(inventory, state, "watch") as held:
-        departures.confirm(inventory, state, yes=True)
+        removal_prompt.confirm(inventory, state, yes=True)
         yield pipeline.Context(state=state, reporter=progress.Plain(sys.stdout), now=common.now(), held=held)
 
 

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import msgspec
 
-from control_plane.component_base import cron
-from control_plane.s3 import bucket, signature
+from control_plane.lib import cron
+from control_plane.lib.s3 import bucket, signature
 
 FOLDER = "/var/backups/kubeforge"
 OPERATOR = "operator:"

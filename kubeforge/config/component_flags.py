@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from control_plane import kubelet_configuration
-from control_plane.command_lines import (
+from control_plane.component_base import kubelet_configuration
+from control_plane.component_base.flag_tables import (
     kube_apiserver,
     kube_controller_manager,
     kube_proxy,

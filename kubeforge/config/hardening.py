@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Literal
 
-from kubeforge import identity
-from kubeforge import state as states
 from kubeforge.config import schema
+from kubeforge.state import identity
+from kubeforge.state import local as states
 
 Level = Literal["none", "standard", "baseline", "restricted"]
 STANDARD = (

@@ -11,8 +11,8 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from control_plane import kubelet_configuration as upstream
 from control_plane.api import quantity
+from control_plane.component_base import kubelet_configuration as upstream
 
 _WORDS = {name: key for key, name in upstream.FIELDS.items()}
 """Upstream's words for those of our fields that mean the same."""

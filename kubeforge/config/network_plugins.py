@@ -1,7 +1,7 @@
 """Pod networks of others: what `network.plugin` names besides KubeForge's own, and the add-on that brings it.
 
 An add-on of the plug-in's name in the settings takes the place of the one that is known here: another
-version, a mirror, further values. Either is told the pod network, see `kubeforge.extensions.networks`.
+version, a mirror, further values. Either is told the pod network, see `kubeforge.stages.addons.cni_manifests`.
 
 Source: flannel's Documentation/kube-flannel.yml, Calico's manifests/calico.yaml and Cilium's chart; checksums
 are those of the files in the tagged sources.

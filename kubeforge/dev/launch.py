@@ -18,7 +18,7 @@ from typing import IO
 import msgspec
 
 from kubeforge import errors
-from kubeforge.bundle import cache
+from kubeforge.stages.bundle import cache
 
 _STOP_SECONDS = 10.0
 

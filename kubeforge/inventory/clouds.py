@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.config import cloud, kubelets, layout, providers, schema
-from kubeforge.inventory import model, reaching
+from kubeforge.inventory import bastion, model
+from kubeforge.state import local as states
 
 POOL_LABEL = "kubeforge.io/pool"
 
@@ -164,7 +164,7 @@ def _completed(
     settings: schema.ClusterSettings,
     state: states.ClusterState,
 ) -> model.Machine:
-    through = reaching.arguments(made, settings.cloud, outputs, state, str(ssh_key(state)))
+    through = bastion.arguments(made, settings.cloud, outputs, state, str(ssh_key(state)))
     variables: dict[str, Any] = {
         **machine.variables,
         "ansible_host": made.address if through else made.public_address or made.address,

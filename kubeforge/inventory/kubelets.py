@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kubeforge.config import kubelets, machines
-from kubeforge.inventory import model, places, scaled
+from kubeforge.inventory import model, pool_sizes, source_locations
 
 _FLAGS = {
     "max-pods": "max_pods",
@@ -21,7 +21,7 @@ _FLAGS = {
 """Flags of the kubelet that go over its configuration."""
 
 
-def problems(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str]]:
+def problems(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, str]]:
     """Return every fault of `kubelet`, of machines and of pools."""
     flags = inventory.settings.component_flags.get("kubelet", {})
     for place, size, settings in _all(inventory):
@@ -36,14 +36,14 @@ def problems(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str]]:
                 yield (*place, "kubelet", name), f"{text}; remove it there"
 
 
-def _all(inventory: model.Inventory) -> Iterator[tuple[places.Keys, str, kubelets.KubeletSettings]]:
+def _all(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, str, kubelets.KubeletSettings]]:
     """Those of the pools first: their machines have the same."""
     provider = inventory.settings.provider if inventory.settings.is_hosted else "cloud"
     seen = []
-    for number, pool in enumerate(scaled.pools(inventory.settings), start=1):
+    for number, pool in enumerate(pool_sizes.pools(inventory.settings), start=1):
         seen.append(pool.kubelet)
         size = pool.size if isinstance(pool, machines.LocalPool) else ""
-        yield (*places.SETTINGS, provider, "pools", str(number)), size, pool.kubelet
+        yield (*source_locations.SETTINGS, provider, "pools", str(number)), size, pool.kubelet
     for machine in inventory.machines:
         if machine.kubelet not in seen:
             above = ("all", "children", machine.groups[0]) if machine.groups else ("all",)

@@ -19,29 +19,29 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.config import decode, families, kubelets, network_plugins, schema
 from kubeforge.inventory import (
     clouds,
     connection,
+    fast_reader,
     hybrid,
     kubespray,
     local_pools,
     members,
     model,
-    places,
-    plain,
-    scaled,
+    pool_sizes,
+    source_locations,
     validate,
-    validate_made,
+    validate_provisioned,
 )
 from kubeforge.inventory.importers import kubespray as kubespray_importer
 from kubeforge.inventory.importers import result, ssh, tracking
+from kubeforge.state import local as states
 
 if typing.TYPE_CHECKING:
-    from kubeforge.inventory import reading as readings
+    from kubeforge.inventory import ansible_reader as readings
 
-    Variables = readings.Variables | plain.Variables
+    Variables = readings.Variables | fast_reader.Variables
 Resolve = Callable[[str], str]
 OUR_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _LIKE_A_GROUP, _LIKE_A_VARIABLE = 0.8, 0.88
@@ -66,7 +66,7 @@ def load(given: Path | model.Sources, *, resolve: Resolve | None = None) -> mode
     Raises: errors.ConfigError with every fault found.
     """
     sources = given if isinstance(given, model.Sources) else model.Sources(paths=(str(given),))
-    simple = plain.read(sources)
+    simple = fast_reader.read(sources)
     if simple is not None:
         reader = Reader(simple)
         inventory = _inventory(reader, sources, resolve)
@@ -86,7 +86,7 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
     path = _home(sources.paths[0])
     settings, raw = reader.settings()
     resolve = resolve or functools.partial(resolve_name, version=settings.pod_cidr.first.version)
-    counts = {pool.name: pool.count for pool in scaled.pools(settings)}
+    counts = {pool.name: pool.count for pool in pool_sizes.pools(settings)}
     if clouds.is_cloud(settings):
         inventory = _of_cloud(reader, path, settings, raw, resolve)
     else:
@@ -102,15 +102,15 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
 
 def _with_pools(reader: Reader, inventory: model.Inventory) -> model.Inventory:
     """The machines of local pools besides."""
-    reader.problems += validate_made.in_local_pools(inventory.settings, reader.where)
+    reader.problems += validate_provisioned.in_local_pools(inventory.settings, reader.where)
     if reader.problems:
         return inventory
     state = states.ClusterState.beside(inventory.path, inventory.settings.name)
-    settings = scaled.apply(inventory.settings, scaled.read(state))
+    settings = pool_sizes.apply(inventory.settings, pool_sizes.read(state))
     try:
         planned = local_pools.planned(settings, inventory.machines, members.read(state))
     except ValueError as error:
-        reader.problem((*places.SETTINGS, settings.provider, "network"), str(error))
+        reader.problem((*source_locations.SETTINGS, settings.provider, "network"), str(error))
         return inventory
     made = tuple(reader.joined(machine) for machine in planned)
     return msgspec.structs.replace(inventory, settings=settings, machines=(*inventory.machines, *made))
@@ -131,7 +131,7 @@ def open_reader(sources: model.Sources) -> Reader:
                 [f"{path}: Ansible does not recognize the extension {path.suffix}, only {suffix}"],
                 hint=f"rename the file to {path.with_suffix(suffix).name}",
             )
-    from kubeforge.inventory import reading
+    from kubeforge.inventory import ansible_reader as reading
 
     return Reader(reading.Reading(sources))
 
@@ -172,12 +172,12 @@ def _of_cloud(
         settings = msgspec.structs.replace(
             settings, cloud=msgspec.structs.replace(settings.cloud, access=access)
         )
-    reader.problems += validate_made.in_cloud(settings, reader.where)
+    reader.problems += validate_provisioned.in_cloud(settings, reader.where)
     inventory = model.Inventory(path=path, settings=settings, machines=())
     if reader.problems:
         return inventory
     state = states.ClusterState.beside(inventory.path, settings.name)
-    settings = scaled.apply(settings, scaled.read(state))
+    settings = pool_sizes.apply(settings, pool_sizes.read(state))
     inventory = msgspec.structs.replace(inventory, settings=settings)
     outputs = clouds.read_outputs(state)
     machines = tuple(reader.joined(machine) for machine in clouds.planned(settings, outputs))
@@ -191,7 +191,7 @@ def _of_cloud(
 class Reader:
     """Takes what is ours out of a reading, and notes every fault."""
 
-    def __init__(self, reading: readings.Reading | plain.Plain) -> None:
+    def __init__(self, reading: readings.Reading | fast_reader.Plain) -> None:
         self._reading = reading
         self.problems: list[str] = []
         self.hint = ""
@@ -225,14 +225,14 @@ class Reader:
                 return True
         return False
 
-    def problem(self, keys: places.Keys, text: str) -> None:
+    def problem(self, keys: source_locations.Keys, text: str) -> None:
         self.problems.append(f"{self.where(keys)}: {text}")
 
-    def place(self, name: str) -> places.Keys:
+    def place(self, name: str) -> source_locations.Keys:
         groups = self.machines.get(name)
         return ("all", "children", groups[0], "hosts", name) if groups else ("all", "hosts", name)
 
-    def _value(self, variables: Variables, name: str, keys: places.Keys) -> Any:
+    def _value(self, variables: Variables, name: str, keys: source_locations.Keys) -> Any:
         """One variable; None, with its fault noted, when it cannot be evaluated."""
         try:
             return variables.value(name, keys)
@@ -257,7 +257,9 @@ class Reader:
     def settings(self) -> tuple[schema.ClusterSettings, Mapping[str, Any]]:
         """The settings, and what the files say of them."""
         raw = self.raw_settings()
-        found = decode.decode(raw, schema.ClusterSettings, places.SETTINGS, self.where, self.problems)
+        found = decode.decode(
+            raw, schema.ClusterSettings, source_locations.SETTINGS, self.where, self.problems
+        )
         return found, raw if isinstance(raw, dict) else {}
 
     def raw_settings(self) -> Any:
@@ -313,14 +315,15 @@ class Reader:
         having = [one for one in (shared, *map(self._of, self.machines)) if "kubeforge" in one]
         if not having:
             return {}
-        raw = self._value(having[0], "kubeforge", places.SETTINGS)
+        raw = self._value(having[0], "kubeforge", source_locations.SETTINGS)
         for other in having[1:]:
             if (
                 other.raw("kubeforge") is not having[0].raw("kubeforge")
-                and other.value("kubeforge", places.SETTINGS) != raw
+                and other.value("kubeforge", source_locations.SETTINGS) != raw
             ):
                 self.problem(
-                    places.SETTINGS, "machines have different values; set it once, for the group all"
+                    source_locations.SETTINGS,
+                    "machines have different values; set it once, for the group all",
                 )
                 break
         return raw
@@ -330,7 +333,7 @@ class Reader:
             self._variables_of[host] = self._reading.variables(host)
         return self._variables_of[host]
 
-    def _refuse_misspelt(self, variables: Variables, keys: places.Keys) -> None:
+    def _refuse_misspelt(self, variables: Variables, keys: source_locations.Keys) -> None:
         known = ("kubeforge", *OUR_VARIABLES)
         for name in variables:
             if name in known or name in self._seen:
@@ -345,7 +348,7 @@ class Reader:
                 self._value(variables, name, (*keys, name))
                 self.problem((*keys, name), f"unknown variable; {decode.nearest(name.lower(), known)}")
 
-    def _variables(self, variables: Variables, place: places.Keys) -> dict[str, Any]:
+    def _variables(self, variables: Variables, place: source_locations.Keys) -> dict[str, Any]:
         """What a machine keeps: how it is reached, what is ours, and for our own inventories all the rest."""
         found: dict[str, Any] = {}
         for name in variables:
@@ -372,7 +375,7 @@ class Reader:
                 )
         return msgspec.structs.replace(machine, variables=merged, kubelet=kubelet)
 
-    def _kubelet(self, merged: dict[str, Any], place: places.Keys) -> kubelets.KubeletSettings:
+    def _kubelet(self, merged: dict[str, Any], place: source_locations.Keys) -> kubelets.KubeletSettings:
         here = (*place, "kubelet")
         return decode.decode(
             merged.pop("kubelet", None), kubelets.KubeletSettings, here, self.where, self.problems
@@ -408,7 +411,7 @@ class Reader:
             kubelet=kubelet,
         )
 
-    def _refuse_unusable(self, merged: dict[str, Any], place: places.Keys) -> None:
+    def _refuse_unusable(self, merged: dict[str, Any], place: source_locations.Keys) -> None:
         """How a machine is reached is a word or a number: what else Ansible reads there was not meant."""
         for name in ("ansible_host", "ansible_user", "ansible_port"):
             value = str(merged.get(name) or "")

@@ -11,8 +11,8 @@ from collections.abc import Collection
 import msgspec
 
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.inventory import hybrid, model, source
+from kubeforge.state import local as states
 
 ROLES = ("control_plane", "etcd", "workers")
 

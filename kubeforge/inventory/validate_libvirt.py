@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kubeforge.config import libvirt
-from kubeforge.inventory import model, networks, places
+from kubeforge.inventory import model, networks, source_locations
 
 _Problems = Iterator[tuple[str, str]]
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}|https://\S+", re.IGNORECASE)
@@ -20,7 +20,7 @@ _HOSTNAME_LENGTH = 63
 
 def problems(inventory: model.Inventory) -> networks.Found:
     """Yield the keys and the description of each error."""
-    settings, here = inventory.settings.libvirt, (*places.SETTINGS, "libvirt")
+    settings, here = inventory.settings.libvirt, (*source_locations.SETTINGS, "libvirt")
     if (provider := inventory.settings.provider) != "libvirt":
         if settings != libvirt.LibvirtSettings():
             yield here, f"these settings are for provider libvirt, but the provider is {provider}"

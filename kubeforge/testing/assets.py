@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from kubeforge import errors
-from kubeforge.bundle import cache
+from kubeforge.stages.bundle import cache
 
 
 def make(root: Path | None = None) -> Path:

@@ -14,7 +14,7 @@ import pytest
 
 if TYPE_CHECKING:
     from kubeforge.dev.launch import Options
-    from kubeforge.testing.accidents import Accidents
+    from kubeforge.testing.fault_injection import Accidents
     from kubeforge.testing.session import Session
 
 #: Official clients look at KUBECONFIG when they are imported, and never again.

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from kubeforge.testing import accidents
+from kubeforge.testing import fault_injection as accidents
 from kubeforge.testing.client import Client, Refused
 from kubeforge.testing.journal import NAMESPACE, Journal
 from kubeforge.testing.removal import Namespaces

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubeforge.bundle.images import PAUSE
+from kubeforge.stages.bundle.images import PAUSE
 from tests.conformance.conftest import Namespace, fresh, shell
 from tests.e2e.cluster import Object, container, eventually, idle_pod, pod
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import grpc
 
-from control_plane.kubelet.volumes.csi.proto import csi_pb2 as csi
-from control_plane.kubelet.volumes.csi.proto import registration_pb2 as registration
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
 from tests.csi.storage import run
 
 NAME = "disk.csi.test"

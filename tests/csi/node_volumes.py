@@ -6,11 +6,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from control_plane.component_base.clock import FakeClock
-from control_plane.kubelet import environment
-from control_plane.kubelet.volumes import manager, selinux
-from control_plane.kubelet.volumes.csi import client
-from control_plane.kubelet.volumes.csi.plugin import CsiPlugin
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import environment
+from control_plane.node.kubelet.volumes import manager, selinux
+from control_plane.node.kubelet.volumes.csi import client
+from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
 from tests.csi.driver import NAME, NodeDriver
 
 

@@ -11,7 +11,7 @@ import logging
 import threading
 from pathlib import Path
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of, metadata, name_of, uid_of
 from control_plane.api.resources import (
     CSI_NODES,
@@ -98,16 +98,16 @@ class Sidecars:
             await self._provision(claim)
 
     async def _provision(self, claim: Object) -> None:
-        storage_class = await self._client.get(STORAGE_CLASSES, claims.class_of(claim))
-        node = annotations_of(claim).get(claims.SELECTED_NODE)
+        storage_class = await self._client.get(STORAGE_CLASSES, pvc_matching.class_of(claim))
+        node = annotations_of(claim).get(pvc_matching.SELECTED_NODE)
         if not node and storage_class["volumeBindingMode"] == "WaitForFirstConsumer":
             return
         name = f"pvc-{uid_of(claim)}"
-        self._storage.create(name, quantity.value(claims.requested(claim)))
+        self._storage.create(name, quantity.value(pvc_matching.requested(claim)))
         spec = {
             "accessModes": claim["spec"]["accessModes"],
             "volumeMode": claim["spec"]["volumeMode"],
-            "capacity": {"storage": claims.requested(claim)},
+            "capacity": {"storage": pvc_matching.requested(claim)},
             "claimRef": {
                 "apiVersion": "v1",
                 "kind": "PersistentVolumeClaim",
@@ -131,10 +131,10 @@ class Sidecars:
 
     async def _resize(self, claim: Object) -> None:
         volume = await self._client.get(PERSISTENT_VOLUMES, claim["spec"]["volumeName"])
-        wanted = claims.requested(claim)
+        wanted = pvc_matching.requested(claim)
         if annotations_of(volume).get(_PROVISIONED_BY) != NAME:
             return
-        if quantity.compare(wanted, claims.capacity(volume)) <= 0:
+        if quantity.compare(wanted, pvc_matching.capacity(volume)) <= 0:
             return
         self._storage.create(name_of(volume), quantity.value(wanted))
         grown = {"spec": {"capacity": {"storage": wanted}}}

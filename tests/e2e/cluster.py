@@ -1,6 +1,6 @@
 """A cluster as its operator sees it: the command `kubeforge`, kubectl, and the machines' power switches.
 
-Source: the user's guide in docs/operate.md; `kubeforge.provision.interface` for the switches.
+Source: the user's guide in docs/operate.md; `kubeforge.stages.provision.interface` for the switches.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from typing import Any, TypeVar
 import yaml
 
 from kubeforge.config import families
-from kubeforge.provision import interface, provider_for
-from kubeforge.provision.local import engine
+from kubeforge.stages.provision import interface, provider_for
+from kubeforge.stages.provision.local import engine
 from tests import egress
 from tests.waiting import pause
 

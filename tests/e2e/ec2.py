@@ -17,9 +17,9 @@ from typing import Any
 
 import yaml
 
-from kubeforge.provision import interface
-from kubeforge.provision.local import archives, engine, host, image, keys, network, provider
 from kubeforge.pulumi.aws import cluster as component
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import archives, engine, host, image, keys, network, provider
 from tests.component.kubeforge.cloud import conftest
 from tests.component.kubeforge.cloud.aws_cloud import AwsCloud
 from tests.component.kubeforge.cloud.aws_engine import Inputs, Made

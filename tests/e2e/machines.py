@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from kubeforge.provision import interface, provider_for
-from kubeforge.provision.local import engine
+from kubeforge.stages.provision import interface, provider_for
+from kubeforge.stages.provision.local import engine
 from tests import egress
 from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, Object, run
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import sealing
-from kubeforge.provision.local import network
+from kubeforge.stages.provision.local import network
+from kubeforge.state import encryption
 from tests.component.cloud_controller_manager import aws_world
 from tests.e2e.cluster import Cluster, copy_of, eventually, names, run, service, web_deployment
 
@@ -92,7 +92,7 @@ def single(store: aws_world.AwsServer, tmp_path: Path) -> Iterator[Cluster]:
 def test_a_backup_in_a_store_brings_its_applications_into_a_new_cluster_with_other_keys(
     single: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(sealing.VARIABLE, "correct horse")
+    monkeypatch.setenv(encryption.VARIABLE, "correct horse")
     single.up()
     token = {
         "apiVersion": "v1",

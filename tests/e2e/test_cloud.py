@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from control_plane.api import quantity
-from kubeforge.provision.local import engine
+from kubeforge.stages.provision.local import engine
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION
 from tests.component.kubeforge.cloud import conftest, plugin

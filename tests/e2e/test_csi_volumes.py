@@ -14,7 +14,7 @@ import pytest
 
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from kubeforge.addons import disks
+from kubeforge.stages.builtin_objects import disk_cleanup
 from tests.csi import driver as drivers
 from tests.csi.sidecars import Sidecars
 from tests.csi.storage import Storage
@@ -102,7 +102,7 @@ def test_a_disk_follows_its_pod_and_goes_with_its_claim(
     # What `down` does in a cloud; the StatefulSet would have a new disk at once.
     async def release() -> dict[str, int]:
         async with Client(load_kubeconfig(str(cluster.kubeconfig))) as api:
-            return await disks.delete_all(api, lambda _, words: print(words))
+            return await disk_cleanup.delete_all(api, lambda _, words: print(words))
 
     assert asyncio.run(release()) == {}
     assert not storage.disks()

@@ -12,7 +12,7 @@ import threading
 from collections import Counter
 from pathlib import Path
 
-from control_plane import certificates
+from control_plane.lib.tls import certificates
 from tests.e2e.cluster import Cluster, eventually, service, web_deployment
 
 HOST = "web.example"

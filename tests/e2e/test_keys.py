@@ -9,15 +9,21 @@ from pathlib import Path
 
 from cryptography import x509
 
-from kubeforge import provisioning
-from kubeforge import state as states
 from kubeforge.inventory import load
-from kubeforge.shared import renewals
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
+from kubeforge.state.remote import renewals
 from tests.e2e.cluster import Cluster, eventually, idle_pod, service, web_deployment
 from tests.e2e.traffic import Traffic
 
 WRITES, QUESTIONS = 50, 25
-_RENEW = ("/opt/kubeforge/venv/bin/python3", "-I", "-m", "control_plane.renewal", "--renew-before=34560000")
+_RENEW = (
+    "/opt/kubeforge/venv/bin/python3",
+    "-I",
+    "-m",
+    "control_plane.node.certificate_renewal",
+    "--renew-before=34560000",
+)
 # As clients do it: the token is read anew for each call.
 _ASK = """systemd-run --quiet --unit={unit} sh -c 'while sleep 0.5; do
   curl -s -m 5 -o /dev/null -w "%{{http_code}}\\n" --cacert {authority} \\

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge.provision import interface, provider_for
+from kubeforge.stages.provision import interface, provider_for
 from tests import egress
 from tests.e2e.cluster import (
     CHEAP_LOGINS,

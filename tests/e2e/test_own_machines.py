@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.provision import interface, provider_for
+from kubeforge.stages.provision import interface, provider_for
 from tests import egress
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, kubeforge_command, run
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.provision.local import cgroups, engine, network
+from kubeforge.stages.provision.local import cgroups, engine, network
 from tests.e2e.cluster import Cluster, container, copy_of, eventually, pod, run, service, web_deployment
 
 pytestmark = pytest.mark.tier1

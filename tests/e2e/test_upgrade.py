@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.bundle import release
+from kubeforge.stages.bundle import release
 from tests.e2e import test_power_off, test_workloads
 from tests.e2e.cluster import (
     REPOSITORY,

@@ -8,8 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from control_plane.kubelet.volumes import manager
-from control_plane.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes import manager
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from tests.csi.driver import NodeDriver
 from tests.csi.node_volumes import NodeVolumes
 

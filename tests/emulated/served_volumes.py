@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.kubelet.volumes.payload import VolumeError
-from control_plane.kubelet.volumes.remote.volumes import RemoteVolumes
+from control_plane.node.kubelet.volumes.payload import VolumeError
+from control_plane.node.kubelet.volumes.remote.volumes import RemoteVolumes
 
 SECRET = {
     "discovery.sendtargets.auth.username": "finder",

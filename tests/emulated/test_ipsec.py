@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import certificates
-from control_plane.network import ipsec
+from control_plane.lib.tls import certificates
+from control_plane.node.network import ipsec
 from tests.component.network.test_network_ipsec import CONFIG, PLUGINS, credentials
 from tests.emulated import emulated_machine
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.bundle import oci
+from kubeforge.stages.bundle import oci
 from tests.e2e import two_families
 from tests.e2e.cluster import Cluster
 

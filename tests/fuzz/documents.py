@@ -10,9 +10,9 @@ from pathlib import Path
 from control_plane.api import codec, errors, patch, protobuf, quantity, selectors, yamlscalar
 from control_plane.api.meta import GroupVersionKind
 from control_plane.apiserver.endpoints import patch_body
-from control_plane.cel import errors as cel_errors
-from control_plane.cel import types
-from control_plane.cel.environment import Environment
+from control_plane.lib.cel import errors as cel_errors
+from control_plane.lib.cel import types
+from control_plane.lib.cel.environment import Environment
 from tests.fuzzing import EXAMPLE
 
 POD = GroupVersionKind("", "v1", "Pod")

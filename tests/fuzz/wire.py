@@ -15,9 +15,9 @@ from control_plane.api import errors
 from control_plane.apiserver import http
 from control_plane.apiserver.endpoints.connect import spdy, websocket
 from control_plane.apiserver.server import server
-from control_plane.http11 import server as small_server
-from control_plane.rpc import frames, hpack
-from control_plane.rpc import server as grpc_server
+from control_plane.lib.grpc import frames, hpack
+from control_plane.lib.grpc import server as grpc_server
+from control_plane.lib.http import server as small_server
 
 
 class Transport:

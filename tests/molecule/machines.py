@@ -16,17 +16,18 @@ from pathlib import Path
 
 import yaml
 
-from control_plane import certificate_files
-from kubeforge import provisioning, state
-from kubeforge.addons import stage as addons
-from kubeforge.bundle import stage as bundle
-from kubeforge.bundle import wheels
-from kubeforge.converge import variables
+from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load, model
-from kubeforge.pki import stage as pki
-from kubeforge.preflight import facts
-from kubeforge.provision import interface
-from kubeforge.provision.local import archives
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.bundle import stage as bundle
+from kubeforge.stages.bundle import wheels
+from kubeforge.stages.converge import variables
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.preflight import facts
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.local import archives
+from kubeforge.state import local as state
 
 
 def say(*words: str) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import tls_chain
 from control_plane.apiserver.server import client_verification, tls
+from control_plane.lib.tls import chain as tls_chain
 
 ROOT = Path(__file__).resolve().parents[2]
 #: Each name, and for a callable its first parameters.

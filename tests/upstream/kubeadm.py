@@ -11,8 +11,8 @@ import subprocess
 
 import yaml
 
-from kubeforge.bundle import images
-from kubeforge.provision.local import engine
+from kubeforge.stages.bundle import images
+from kubeforge.stages.provision.local import engine
 from tests import releases
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, run
 from tests.upstream import kubeadm_images

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge.bundle import cache, images, oci
 from kubeforge.config import software
-from kubeforge.software import downloads
+from kubeforge.stages.bundle import cache, images, oci
+from kubeforge.stages.software import downloads
 from tests import releases
 
 REPOSITORY = "localhost/upstream"

@@ -12,7 +12,7 @@ import threading
 import pytest
 import yaml
 
-from control_plane import certificates
+from control_plane.lib.tls import certificates
 from tests import releases
 from tests.e2e import busy, machines
 from tests.e2e.cluster import CHEAP_LOGINS, REPOSITORY, Cluster, eventually, kubeforge_command, run

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from kubeforge.provision.local import image
+from kubeforge.stages.provision.local import image
 
 RELEASE = "trixie"
 _CACHE = Path(__file__).parents[2] / ".cache/vm"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.provision.libvirt.virsh import Virsh
+from kubeforge.stages.provision.libvirt.virsh import Virsh
 from tests import hypervisor
 from tests.vm import machine
 

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import yaml
 
-from kubeforge import provisioning
-from kubeforge import state as states
 from kubeforge.inventory import load
-from kubeforge.provision import interface
-from kubeforge.provision.libvirt import model
-from kubeforge.provision.libvirt.virsh import Virsh
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.libvirt import model
+from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.state import local as states
 from tests import egress
 from tests.e2e.cluster import CHEAP_LOGINS, Cluster, Object, eventually, kubeforge_command, run
 from tests.vm import cloud_image

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kubeforge.provision.libvirt.virsh import Virsh
+from kubeforge.stages.provision.libvirt.virsh import Virsh
 from tests.e2e.cluster import Cluster, Object, container, eventually, idle_pod, pod, service, web_deployment
 from tests.vm import machine
 from tests.vm.machine import NODE, SLOW, Vm

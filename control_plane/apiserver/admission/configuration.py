@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api import spelling
+from control_plane.api import suggestions
 from control_plane.api.meta import Object
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError, read_file
@@ -69,7 +69,7 @@ def load(path: str, known: Collection[str]) -> Mapping[str, Object]:
     result: dict[str, Object] = {}
     for plugin in listed.plugins:
         if plugin.name not in known:
-            close = spelling.nearest(plugin.name, known)
+            close = suggestions.nearest(plugin.name, known)
             hint = f"; did you mean {close}?" if close else ""
             raise UsageError(f'{path}: admission plugin "{plugin.name}" is unknown{hint}')
         if plugin.name in result:

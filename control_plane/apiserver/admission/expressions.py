@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from control_plane.apiserver import budget
 
 if TYPE_CHECKING:
-    from control_plane.cel.library import authz
+    from control_plane.lib.cel.library import authz
 
 T = TypeVar("T")
 
@@ -25,8 +25,8 @@ async def evaluate(
 ) -> T:
     """Calls `run` until the authorizer has answered all its questions, in a worker if it is expensive."""
     # CEL is loaded when the first policy or match condition needs it.
-    from control_plane.cel import program
-    from control_plane.cel.library import authz
+    from control_plane.lib.cel import program
+    from control_plane.lib.cel.library import authz
 
     if not budget.is_heavy():
         with contextlib.suppress(program.QuotaExceeded):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from control_plane.api import scheme, spelling
+from control_plane.api import scheme, suggestions
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import chain, configuration, manifests, matching, objects, plugin
 from control_plane.apiserver.admission.plugins import (
@@ -43,7 +43,7 @@ from control_plane.apiserver.authorization import escalation
 from control_plane.apiserver.authorization.factory import Authorization
 from control_plane.apiserver.storage.interface import Store
 from control_plane.apiserver.webhook.resolver import ServiceResolver
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 
 class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,7 +218,7 @@ def chosen_plugins(options: AdmissionOptions) -> list[str]:
     ):
         for name in names:
             if name not in known:
-                close = spelling.nearest(name, known)
+                close = suggestions.nearest(name, known)
                 hint = f"; did you mean {close}?" if close else ""
                 raise ValueError(f'{flag} plugin "{name}" is unknown{hint}')
             if flag.startswith("enable") and name in UNSUPPORTED:

@@ -20,7 +20,7 @@ import msgspec
 
 from control_plane.api import errors, meta, yamltext
 from control_plane.api.meta import Object
-from control_plane.component_base import follow, reloads
+from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError
 
 log = logging.getLogger(__name__)
@@ -188,15 +188,15 @@ def check_folder(folder: str, plugin: str) -> None:
 class _Folder:
     def __init__(self, path: str, plugin: str, check: Check, changed: Callable[[Found], None]) -> None:
         self.path, self._plugin, self._check, self._changed = path, plugin, check, changed
-        self.since = follow.stamps(path)
+        self.since = config_reload.stamps(path)
         loaded = load(path, plugin, check)
         self._digest = loaded.digest
         changed(loaded.objects)
-        reloads.manifest_metrics().applied(loaded.digest, plugin)
+        config_reload_metrics.manifest_metrics().applied(loaded.digest, plugin)
 
     async def read_again(self) -> None:
         """A folder that cannot be used leaves what is in force."""
-        metrics = reloads.manifest_metrics()
+        metrics = config_reload_metrics.manifest_metrics()
         try:
             loaded = load(self.path, self._plugin, self._check)
         except UsageError as error:
@@ -231,7 +231,9 @@ class Folders:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             for folder in self._folders:
-                following = follow.follow(folder.path, folder.read_again, folder.since, look=follow.stamps)
+                following = config_reload.follow(
+                    folder.path, folder.read_again, folder.since, look=config_reload.stamps
+                )
                 group.create_task(following, name=f"admission manifests in {folder.path}")
             # Nothing to follow is no reason for the server to end.
             await asyncio.Event().wait()

@@ -23,7 +23,7 @@ from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.apiserver.webhook import failure, resolver
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

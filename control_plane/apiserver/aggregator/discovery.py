@@ -22,7 +22,7 @@ from control_plane.apiserver.aggregator import priorities, services, transport
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.endpoints import discovery
 from control_plane.apiserver.registry.catalog import Catalog
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

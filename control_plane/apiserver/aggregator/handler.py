@@ -34,7 +34,7 @@ from control_plane.apiserver.registry.interface import Registries
 from control_plane.apiserver.request import RequestContext, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Store
 from control_plane.apiserver.webhook.resolver import ServiceResolver
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 

@@ -20,7 +20,7 @@ from control_plane.apiserver import compression
 from control_plane.apiserver.aggregator import openapi_conversion, services, transport
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.endpoints import openapi, openapi_protobuf
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from control_plane.apiserver.aggregator.availability import API_SERVICES
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.storage.interface import BackendUnavailable
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.aggregator.priorities import Ranked
 from control_plane.apiserver.storage.interface import Event, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from control_plane import sockets
 from control_plane.api import errors
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.aggregator.services import Remote
@@ -22,6 +21,7 @@ from control_plane.apiserver.endpoints.connect import upstream
 from control_plane.apiserver.request import MASTERS_GROUP, UserInfo
 from control_plane.apiserver.webhook import credentials, failure
 from control_plane.apiserver.webhook.resolver import ServiceResolver
+from control_plane.lib import sockets
 
 CONNECT_TIMEOUT = 30.0
 #: Longer than any request may take that has a deadline; watches send their head at once.

@@ -19,8 +19,8 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
 from control_plane.apiserver.apiextensions import (
+    crd_info,
     defaulting,
-    definition,
     embedded,
     evaluation,
     listtypes,
@@ -55,7 +55,7 @@ class Compiled:
 
     @cached_property
     def schema(self) -> Object:
-        return definition.schema_of(_decode(self._read()), self._version)
+        return crd_info.schema_of(_decode(self._read()), self._version)
 
     def _mentions(self, word: str) -> bool:
         """Whether the definition has this word anywhere: looking at bytes is quicker than at schemas."""

@@ -15,7 +15,7 @@ import msgspec
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import definition
+from control_plane.apiserver.apiextensions import crd_info
 
 APPROVED_ANNOTATION = "api-approved.kubernetes.io"
 _PROTECTED = ("k8s.io", "kubernetes.io")
@@ -109,12 +109,12 @@ def _names(obj: Object, status: Object, others: list[Object], now: datetime) -> 
     else:
         new.pop("categories", None)
     status["acceptedNames"] = {"kind": "", "plural": "", **new}
-    was_accepted = definition.is_true({"status": status}, "NamesAccepted")
+    was_accepted = crd_info.is_true({"status": status}, "NamesAccepted")
     if problem is not None:
         put(status, "NamesAccepted", "False", *problem, now)
     else:
         put(status, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now)
-    established = definition.condition({"status": status}, "Established")
+    established = crd_info.condition({"status": status}, "Established")
     if established is not None and established.get("status") == "True":
         return
     if problem is not None:

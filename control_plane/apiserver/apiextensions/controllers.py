@@ -19,14 +19,14 @@ from functools import cached_property
 from control_plane.api import errors, meta
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import conditions, definition
+from control_plane.apiserver.apiextensions import conditions, crd_info
 from control_plane.apiserver.registry import managed_fields
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, Validating
 from control_plane.apiserver.registry.subresources.base import no_validation
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class Controllers:
         #: Names are given away one after the other.
         self._naming = asyncio.Lock()
         self._wake = asyncio.Event()
-        store.subscribe(definition.PREFIX, self._on_event)
+        store.subscribe(crd_info.PREFIX, self._on_event)
 
     def _on_event(self, event: Event) -> None:
         name = event.entry.name
@@ -59,7 +59,7 @@ class Controllers:
         before = self._accepted.pop(name, None)
         if event.type != "DELETED":
             try:
-                found = definition.without_schemas(event.entry.data)
+                found = crd_info.without_schemas(event.entry.data)
             except ValueError as error:
                 log.error("CRD %s is malformed: %s", name, error)
                 found = {"spec": {"group": name.partition(".")[2]}}
@@ -113,18 +113,16 @@ class Controllers:
 
     async def reconcile(self, name: str) -> float:
         """Returns when to look again, in seconds (0: when something changes)."""
-        entry = self._store.peek(definition.PREFIX, "", name)
+        entry = self._store.peek(crd_info.PREFIX, "", name)
         if entry is None:
             return 0.0
-        obj = definition.without_schemas(entry.data)
+        obj = crd_info.without_schemas(entry.data)
         if obj["spec"].get("preserveUnknownFields"):
             obj = entry.decode()  # its schemas are looked at
         async with self._naming:
             if await self._write_status(name, obj):
                 return 0.0  # the change brings us back
-        if meta.is_deleting(obj) and definition.CLEANUP_FINALIZER in (
-            obj["metadata"].get("finalizers") or ()
-        ):
+        if meta.is_deleting(obj) and crd_info.CLEANUP_FINALIZER in (obj["metadata"].get("finalizers") or ()):
             return await self._finalize(name, obj)
         return 0.0
 
@@ -160,11 +158,11 @@ class Controllers:
             await self._fields.update(old, new, _MANAGER)
             return {**current, **new}
 
-        await self._store.update(definition.PREFIX, "", name, transform)
+        await self._store.update(crd_info.PREFIX, "", name, transform)
 
     @cached_property
     def _fields(self) -> managed_fields.FieldManager:
-        key = (definition.GROUP, "v1", definition.RESOURCE)
+        key = (crd_info.GROUP, "v1", crd_info.RESOURCE)
         registry, resource = self._catalog.lookup(*key, "status"), self._catalog.resource(*key)
         assert registry is not None and resource is not None
         return managed_fields.of(registry, resource, "status", self._clock)
@@ -180,16 +178,16 @@ class Controllers:
         await self._update_status(name, terminating)
 
     async def _finalize(self, name: str, obj: Object) -> float:
-        if not definition.is_true(obj, "Established"):
+        if not crd_info.is_true(obj, "Established"):
             await self._set_terminating(name, "False", "NeverEstablished", "resource was never established")
             await self._remove_finalizer(name)
             return 0.0
-        found = definition.condition(obj, "Terminating") or {}
+        found = crd_info.condition(obj, "Terminating") or {}
         if found.get("reason") not in ("InstanceDeletionInProgress", "InstanceDeletionFailed"):
             await self._set_terminating(
                 name, "True", "InstanceDeletionInProgress", "CustomResource deletion is in progress"
             )
-        parsed = definition.parse(obj)
+        parsed = crd_info.parse(obj)
         version = next((version for version in parsed.versions if version.storage and version.served), None)
         version = version or next((version for version in parsed.versions if version.served), None)
         if version is None:
@@ -207,7 +205,7 @@ class Controllers:
         await self._remove_finalizer(name)
         return 0.0
 
-    async def _delete_instances(self, parsed: definition.Definition, version: str) -> int:
+    async def _delete_instances(self, parsed: crd_info.Definition, version: str) -> int:
         """How many are still there, because of finalizers of their own."""
         registry = self._catalog.lookup(parsed.group, version, parsed.plural)
         if registry is None:
@@ -220,7 +218,7 @@ class Controllers:
         await registry.delete_collection(context, "", DeleteOptions(), ListOptions(), validating)
         return self._store.count(parsed.prefix) if self._store.registered(parsed.prefix) else 0
 
-    async def _remove_unserved(self, parsed: definition.Definition) -> int:
+    async def _remove_unserved(self, parsed: crd_info.Definition) -> int:
         """Objects that no version serves can have nobody who waits for them."""
         if not self._store.registered(parsed.prefix):
             return 0
@@ -238,19 +236,19 @@ class Controllers:
             assert current is not None
             metadata = dict(current["metadata"])
             found = metadata.pop("finalizers", None) or ()
-            kept = [entry for entry in found if entry != definition.CLEANUP_FINALIZER]
+            kept = [entry for entry in found if entry != crd_info.CLEANUP_FINALIZER]
             if kept:
                 metadata["finalizers"] = kept
             return {**current, "metadata": metadata}
 
         async def unheld(current: Object, revision: int) -> None:
             if current["metadata"].get("finalizers"):
-                raise errors.conflict(definition.RESOURCE, name, group=definition.GROUP)
+                raise errors.conflict(crd_info.RESOURCE, name, group=crd_info.GROUP)
 
         with contextlib.suppress(KeyError):  # somebody else was quicker
-            entry = await self._store.update(definition.PREFIX, "", name, without)
+            entry = await self._store.update(crd_info.PREFIX, "", name, without)
             if not entry.decode()["metadata"].get("finalizers"):
-                await self._store.delete(definition.PREFIX, "", name, unheld)
+                await self._store.delete(crd_info.PREFIX, "", name, unheld)
 
 
 def _context(verb: str, group: str, version: str, resource: str) -> RequestContext:

@@ -21,7 +21,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.definition import Definition
+from control_plane.apiserver.apiextensions.crd_info import Definition
 from control_plane.apiserver.webhook import client
 from control_plane.apiserver.webhook.failure import CallFailed
 

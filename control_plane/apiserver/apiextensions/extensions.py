@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from control_plane.apiserver.apiextensions import controllers, definition, definition_registry, serving
+from control_plane.apiserver.apiextensions import controllers, crd_info, crd_registry, serving
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.storage.interface import Store
@@ -17,9 +17,9 @@ _HOOKS = ("start-apiextensions-informers", "start-apiextensions-controllers", "c
 
 class Extensions:
     def __init__(self, store: Store, catalog: Catalog, options: serving.ServingOptions) -> None:
-        plain = catalog.lookup(definition.GROUP, "v1", definition.RESOURCE)
+        plain = catalog.lookup(crd_info.GROUP, "v1", crd_info.RESOURCE)
         assert isinstance(plain, GenericRegistry)
-        catalog.install(definition.GROUP, "v1", definition.RESOURCE, definition_registry.registries(plain))
+        catalog.install(crd_info.GROUP, "v1", crd_info.RESOURCE, crd_registry.registries(plain))
         self.serving = serving.Serving(store, catalog, options)
         self._parts = (store, catalog, options.clock)
         self._started = False

@@ -11,7 +11,7 @@ from functools import cache
 from control_plane.api.meta import Object
 from control_plane.apiserver import descriptions
 from control_plane.apiserver.apiextensions import schemas
-from control_plane.apiserver.apiextensions.definition import Definition, Version
+from control_plane.apiserver.apiextensions.crd_info import Definition, Version
 
 _META = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1."
 #: Counts how schemas are made of definitions: clients keep documents until their fingerprint changes.

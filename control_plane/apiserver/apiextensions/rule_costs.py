@@ -12,8 +12,8 @@ from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import internal_form, rules, schemas
-from control_plane.cel import limits, types
-from control_plane.cel import schemas as cel_schemas
+from control_plane.lib.cel import limits, types
+from control_plane.lib.cel import schemas as cel_schemas
 
 #: How many of the costliest rules are named when all together cost too much.
 _NAMED = 4

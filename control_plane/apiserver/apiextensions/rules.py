@@ -21,11 +21,11 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import fieldpaths, schemas, values
 from control_plane.apiserver.apiextensions.evaluation import TooCostly, forgiven
-from control_plane.cel import errors as cel_errors
-from control_plane.cel import limits, types
-from control_plane.cel import schemas as cel_schemas
-from control_plane.cel import values as cel_values
-from control_plane.cel.environment import Environment, Program
+from control_plane.lib.cel import errors as cel_errors
+from control_plane.lib.cel import limits, types
+from control_plane.lib.cel import schemas as cel_schemas
+from control_plane.lib.cel import values as cel_values
+from control_plane.lib.cel.environment import Environment, Program
 
 OUT_OF_BUDGET = "validation failed due to running out of cost budget, no further validation rules will be run"
 _NO_MORE = "no further validation rules will be run due to call cost exceeds limit for"

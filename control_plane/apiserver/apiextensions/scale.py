@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import strategy as strategies
-from control_plane.apiserver.apiextensions.definition import ScalePaths
+from control_plane.apiserver.apiextensions.crd_info import ScalePaths
 from control_plane.apiserver.apiextensions.registry import CustomRegistry
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating

@@ -21,7 +21,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import (
     columns,
     conversion,
-    definition,
+    crd_info,
     openapi,
     registry,
     scale,
@@ -29,13 +29,13 @@ from control_plane.apiserver.apiextensions import (
     version_store,
 )
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.definition import Definition, Version
+from control_plane.apiserver.apiextensions.crd_info import Definition, Version
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.catalog import Catalog, Served
 from control_plane.apiserver.registry.interface import Registry
 from control_plane.apiserver.storage.interface import Event, Normalize, Store
 from control_plane.apiserver.webhook import client, credentials, resolver
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class Serving:
         #: What is published, by the definition's name.
         self._known: dict[str, Definition] = {}
         self._clients = client.ClientManager(options.services, credentials.Authenticator())
-        store.subscribe(definition.PREFIX, self._on_event)
+        store.subscribe(crd_info.PREFIX, self._on_event)
 
     def _on_event(self, event: Event) -> None:
         name = event.entry.name
@@ -68,7 +68,7 @@ class Serving:
             self._withdraw(name)
             return
         try:
-            found = definition.read(event.entry.data)
+            found = crd_info.read(event.entry.data)
         except (KeyError, TypeError, ValueError, AttributeError, StopIteration) as error:
             log.error("CRD %s is malformed and is not served: %r", name, error)
             self._withdraw(name)
@@ -140,7 +140,7 @@ class Serving:
             store = version_store.as_store(versions)
         main = registry.CustomRegistry(resource, strategy.build(version, own), store, self._options.clock)
         # Discovery shows less of what is being removed; finalizers still have to be taken off.
-        main.verbs = frozenset(definition.VERBS)
+        main.verbs = frozenset(crd_info.VERBS)
         main.compiled = own
         main.family = registry.Family(
             found.group, compiled, frozenset(item.name for item in found.versions if item.served), converter

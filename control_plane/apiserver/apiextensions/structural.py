@@ -150,8 +150,8 @@ def _values(schema: Object, skip_any: bool, skip_first_all: bool, path: str) -> 
 
 def bad_pattern(pattern: str) -> str:
     """What is wrong with a regular expression; empty when nothing is."""
-    from control_plane.cel import errors as cel_errors
-    from control_plane.cel import regex
+    from control_plane.lib.cel import errors as cel_errors
+    from control_plane.lib.cel import regex
 
     try:
         regex.compiled(pattern)

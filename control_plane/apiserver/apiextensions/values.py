@@ -204,8 +204,8 @@ def _text(schema: Object, format_check: Callable[[str], bool] | None) -> Check |
     def matches(value: str) -> bool:
         nonlocal shown
         if not matcher:
-            from control_plane.cel import errors as cel_errors
-            from control_plane.cel import regex
+            from control_plane.lib.cel import errors as cel_errors
+            from control_plane.lib.cel import regex
 
             try:
                 matcher.append(regex.compiled(pattern))

@@ -10,9 +10,9 @@ from functools import cache
 from typing import Any
 
 from control_plane.apiserver.request import UserInfo
-from control_plane.cel import errors, parser, syntax, types, values
-from control_plane.cel.environment import Environment
-from control_plane.cel.program import Program
+from control_plane.lib.cel import errors, parser, syntax, types, values
+from control_plane.lib.cel.environment import Environment
+from control_plane.lib.cel.program import Program
 
 _LIST = "expression must return a string or a list of strings"
 

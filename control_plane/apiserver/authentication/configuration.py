@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from control_plane import tls_trust
 from control_plane.api import validation_names
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.tls import trust as tls_trust
 
 VERSIONS = ("apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1")
 KIND = "AuthenticationConfiguration"
@@ -307,7 +307,7 @@ def domain_prefixed_path(key: str) -> Iterator[str]:
 
 def _compiles(text: str, at: str, variable: str, *, boolean: bool = False) -> Iterator[str]:
     from control_plane.apiserver.authentication import claims
-    from control_plane.cel.errors import CompileError
+    from control_plane.lib.cel.errors import CompileError
 
     try:
         if variable == "user":

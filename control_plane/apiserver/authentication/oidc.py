@@ -23,7 +23,7 @@ from control_plane.apiserver.authentication.openid_provider import (
     untrusted_issuer,
 )
 from control_plane.apiserver.webhook import credentials
-from control_plane.component_base import reloads
+from control_plane.component_base import config_reload_metrics
 
 
 class OidcAuthenticator:
@@ -47,7 +47,7 @@ class OidcAuthenticator:
         self._provider = self._make_provider(issuer.url, issuer.discovery_url)
         #: Other issuers, of distributed claims.
         self._others: dict[str, Provider] = {}
-        self._hash = reloads.digest(issuer.url.encode())
+        self._hash = config_reload_metrics.digest(issuer.url.encode())
         self._required = {
             rule.claim: rule.required_value for rule in settings.claim_validation_rules if rule.claim
         }

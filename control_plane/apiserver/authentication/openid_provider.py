@@ -23,7 +23,7 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from prometheus_client import Gauge, Histogram
 
 from control_plane.apiserver.authentication import fetch
-from control_plane.component_base import reloads
+from control_plane.component_base import config_reload_metrics
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class Provider:
         self._keys: list[Claims] = []
         self._fetching: asyncio.Task[None] | None = None
         self._task: asyncio.Task[None] | None = None
-        self._hash = reloads.digest(issuer.encode())
+        self._hash = config_reload_metrics.digest(issuer.encode())
 
     @property
     def ready(self) -> bool:
@@ -203,7 +203,7 @@ class Provider:
         except msgspec.DecodeError as error:
             raise fetch.FetchError(f"oidc: failed to decode keys: {error}") from error
         finally:
-            labels = (result, self._hash, reloads.server_id())
+            labels = (result, self._hash, config_reload_metrics.server_id())
             metrics().fetched.labels(*labels).set_to_current_time()
 
 

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from control_plane.api import errors
 from control_plane.apiserver.authentication import configuration, interface, oidc
 from control_plane.apiserver.authentication.openid_provider import ALGORITHMS
-from control_plane.component_base import follow, reloads
+from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
 
 log = logging.getLogger(__name__)
@@ -44,8 +44,8 @@ class JWTAuthenticators:
         algorithms: Sequence[str] = ALGORITHMS,
     ) -> None:
         self._path = path
-        self._digest = reloads.digest(data)
-        self._stamp = follow.stamp(path) if path else None
+        self._digest = config_reload_metrics.digest(data)
+        self._stamp = config_reload.stamp(path) if path else None
         self._anonymous = anonymous
         self._disallowed = tuple(disallowed_issuers)
         self._issuers = [oidc.OidcAuthenticator(jwt, algorithms=algorithms) for jwt in settings]
@@ -72,19 +72,19 @@ class JWTAuthenticators:
             issuer.start()
         try:
             if self._path:
-                reloads.metrics("authentication").applied(self._digest)
-                await follow.follow(self._path, self._reload, self._stamp)
+                config_reload_metrics.metrics("authentication").applied(self._digest)
+                await config_reload.follow(self._path, self._reload, self._stamp)
             else:
                 await asyncio.Event().wait()
         finally:
             await _close(self._issuers)
 
     async def _reload(self) -> None:
-        counters = reloads.metrics("authentication")
+        counters = config_reload_metrics.metrics("authentication")
         issuers: list[oidc.OidcAuthenticator] = []
         try:
             data = read_file(self._path, FLAG)
-            digest = reloads.digest(data)
+            digest = config_reload_metrics.digest(data)
             if digest == self._digest:
                 return
             config = configuration.read(data, self._path, self._disallowed)

@@ -11,9 +11,9 @@ from functools import cache
 from typing import Any
 
 from control_plane.apiserver.authorization import metrics
-from control_plane.cel import errors, types
-from control_plane.cel.environment import Environment
-from control_plane.cel.program import Program
+from control_plane.lib.cel import errors, types
+from control_plane.lib.cel.environment import Environment
+from control_plane.lib.cel.program import Program
 
 
 class ConditionFailed(Exception):

@@ -12,8 +12,8 @@ import msgspec
 
 from control_plane.api import validation_names
 from control_plane.component_base import configfile
-from control_plane.component_base.duration import parse_duration
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.duration import parse_duration
 
 VERSIONS = ("apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1")
 KIND = "AuthorizationConfiguration"
@@ -184,7 +184,7 @@ def _conditions(found: tuple[MatchCondition, ...], at: str) -> Iterator[str]:
     if not found:
         return
     from control_plane.apiserver.authorization import conditions
-    from control_plane.cel.errors import CompileError
+    from control_plane.lib.cel.errors import CompileError
 
     if len(found) > _MAX_CONDITIONS:
         yield f"{at}: Too many: {len(found)}: must have at most {_MAX_CONDITIONS} items"

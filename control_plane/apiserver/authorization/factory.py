@@ -14,7 +14,7 @@ import msgspec
 from control_plane.apiserver import request
 from control_plane.apiserver.authorization import interface, node, rbac, union
 from control_plane.apiserver.storage.interface import Store
-from control_plane.component_base import follow, reloads
+from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Authorization(union.UnionAuthorizer):
         self._store = store
         self.rbac: rbac.RBACAuthorizer | None = None
         self._local: dict[str, union.ModeAuthorizer] = {}
-        self._stamp = follow.stamp(options.config) if options.config else None
+        self._stamp = config_reload.stamp(options.config) if options.config else None
         self._data = b""
         super().__init__(self._from_file(first=True) if options.config else self._from_flags())
         self._started = frozenset(self._local)
@@ -64,21 +64,21 @@ class Authorization(union.UnionAuthorizer):
     async def run(self) -> None:
         """Follows the configuration file, if there is one."""
         if self._options.config:
-            reloads.metrics("authorization").applied(reloads.digest(self._data))
-            await follow.follow(self._options.config, self._reload, self._stamp)
+            config_reload_metrics.metrics("authorization").applied(config_reload_metrics.digest(self._data))
+            await config_reload.follow(self._options.config, self._reload, self._stamp)
 
     async def _reload(self) -> None:
         try:
             modes = self._from_file(first=False)
         except (OSError, ValueError, UsageError) as error:
             log.error("authorization configuration not reloaded: %s", error)
-            reloads.metrics("authorization").count("failure")
+            config_reload_metrics.metrics("authorization").count("failure")
             return
         if modes:
             self.replace(modes)
             log.info("authorization configuration reloaded from %s", self._options.config)
-            reloads.metrics("authorization").count("success")
-            reloads.metrics("authorization").applied(reloads.digest(self._data))
+            config_reload_metrics.metrics("authorization").count("success")
+            config_reload_metrics.metrics("authorization").applied(config_reload_metrics.digest(self._data))
 
     # -- which
 
@@ -164,7 +164,7 @@ class Authorization(union.UnionAuthorizer):
     def _webhook(item: configuration.Authorizer) -> union.ModeAuthorizer:
         from control_plane.apiserver.authorization import conditions, webhook
         from control_plane.apiserver.webhook.kubeconfig import webhook_from_kubeconfig
-        from control_plane.component_base.duration import parse_duration
+        from control_plane.lib.duration import parse_duration
 
         settings = item.webhook
         assert settings is not None

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from control_plane.apiserver.authorization import interface, rules, selecting
+from control_plane.apiserver.authorization import interface, rules, selector_requirements
 from control_plane.apiserver.authorization.bootstrap_policy import cluster_roles
 from control_plane.apiserver.authorization.node_graph import Kind, NodeGraph
 from control_plane.apiserver.request import UserInfo
@@ -215,5 +215,5 @@ def selects_exactly(attributes: Attributes, fields: tuple[str, ...], value: str)
     """Whether the selector requires one of the fields to equal ``value``."""
     return any(
         requirement.key in fields and requirement.operator == "=" and requirement.values == (value,)
-        for requirement in selecting.field_requirements(attributes)
+        for requirement in selector_requirements.field_requirements(attributes)
     )

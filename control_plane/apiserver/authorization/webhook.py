@@ -15,7 +15,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.authorization import conditions, interface, metrics, selecting
+from control_plane.apiserver.authorization import conditions, interface, metrics, selector_requirements
 from control_plane.apiserver.request import UserInfo
 from control_plane.apiserver.webhook.failure import CallFailed
 
@@ -135,8 +135,14 @@ def review_spec(attributes: interface.AuthorizationAttributes) -> Object:
             if (value := getattr(attributes, field))
         }
         for field, found in (
-            ("fieldSelector", selecting.show(selecting.field_requirements(attributes))),
-            ("labelSelector", selecting.show(selecting.label_requirements(attributes))),
+            (
+                "fieldSelector",
+                selector_requirements.show(selector_requirements.field_requirements(attributes)),
+            ),
+            (
+                "labelSelector",
+                selector_requirements.show(selector_requirements.label_requirements(attributes)),
+            ),
         ):
             if found:
                 resource[field] = {"requirements": found}

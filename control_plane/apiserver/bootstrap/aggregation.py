@@ -15,7 +15,7 @@ from control_plane.api import aggregated_roles, errors, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

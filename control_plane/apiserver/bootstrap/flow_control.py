@@ -18,7 +18,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import flow_control_objects as table
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -28,7 +28,7 @@ from control_plane.apiserver.bootstrap import (
 )
 from control_plane.apiserver.registry.interface import Registries
 from control_plane.apiserver.storage.interface import BackendUnavailable, Store
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 

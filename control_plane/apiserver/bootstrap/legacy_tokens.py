@@ -14,7 +14,7 @@ from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -20,7 +20,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import identity, writer
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, NotRegistered, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

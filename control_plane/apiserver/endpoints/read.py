@@ -8,7 +8,13 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget, http
-from control_plane.apiserver.endpoints import forms, forms_protobuf, negotiation, options, responses
+from control_plane.apiserver.endpoints import (
+    negotiation,
+    options,
+    representations,
+    representations_protobuf,
+    responses,
+)
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry.interface import ListResult, Reply
 from control_plane.apiserver.request import RequestContext
@@ -62,7 +68,7 @@ async def send_list(
         if page.remaining is not None:
             metadata["remainingItemCount"] = page.remaining
     rendering = target.rendering(form)
-    if isinstance(rendering, forms_protobuf.ProtobufRendering):
+    if isinstance(rendering, representations_protobuf.ProtobufRendering):
         return await _send_protobuf(request, context, rendering, page.entries, metadata)
     entries = await rendering.reduced(page.entries, context.user.name)
     pieces = _pieces(rendering.layout(metadata), entries, context.user.name)
@@ -76,7 +82,7 @@ async def send_list(
 
 
 async def _pieces(
-    layout: forms.ListLayout, entries: Sequence[Entry], user: str
+    layout: representations.ListLayout, entries: Sequence[Entry], user: str
 ) -> AsyncGenerator[bytes, None]:
     """The list, converted in time slices. Groups that are expensive to convert go to a worker."""
     if not entries:
@@ -84,7 +90,7 @@ async def _pieces(
         return
     lead, separator, closing = layout.frame()
     inline, pacer = responses.inline_size(layout.form), budget.Pacer()
-    for group, size in forms.groups(entries):
+    for group, size in representations.groups(entries):
         if pacer.due:
             await pacer.pause()
         if size > inline:
@@ -98,7 +104,7 @@ async def _pieces(
 async def _send_protobuf(
     request: http.Request,
     context: RequestContext,
-    rendering: forms_protobuf.ProtobufRendering,
+    rendering: representations_protobuf.ProtobufRendering,
     entries: Sequence[Entry],
     metadata: Object,
 ) -> http.Response | None:

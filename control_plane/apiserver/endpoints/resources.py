@@ -18,7 +18,7 @@ from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.registry.interface import Registry
 from control_plane.apiserver.request import RequestContext, RequestInfo
 from control_plane.apiserver.storage.interface import Store
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 _NOT_FOUND = "404 page not found\n"
 _CONNECT = frozenset(("exec", "attach", "portforward", "proxy", "log"))

@@ -11,7 +11,12 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import http
 from control_plane.apiserver.admission.interface import Admission, AdmissionAttributes, Operation
 from control_plane.apiserver.authorization.interface import Authorizer
-from control_plane.apiserver.endpoints import forms, forms_protobuf, negotiation, rights
+from control_plane.apiserver.endpoints import (
+    extra_permissions,
+    negotiation,
+    representations,
+    representations_protobuf,
+)
 from control_plane.apiserver.registry.catalog import Columns
 from control_plane.apiserver.registry.interface import Registry
 from control_plane.apiserver.registry.managed_fields import FieldManager
@@ -65,10 +70,12 @@ class Target(msgspec.Struct, frozen=True):
             transforms=negotiation.NO_TABLE if answered else negotiation.ALL_TRANSFORMS,
         )
 
-    def rendering(self, form: negotiation.Form) -> forms.Rendering:
+    def rendering(self, form: negotiation.Form) -> representations.Rendering:
         if form.media == negotiation.PROTOBUF:
-            return forms_protobuf.ProtobufRendering(self.registry.kind, self.resource, form, self.columns)
-        return forms.Rendering(self.registry.kind, self.resource, form, self.columns)
+            return representations_protobuf.ProtobufRendering(
+                self.registry.kind, self.resource, form, self.columns
+            )
+        return representations.Rendering(self.registry.kind, self.resource, form, self.columns)
 
     @property
     def namespaced(self) -> bool:
@@ -86,7 +93,7 @@ class Target(msgspec.Struct, frozen=True):
         info = context.info
         if self.authorizer is None:
             raise errors.internal("no authorizer provided, unable to authorize a create on update")
-        decision = await self.authorizer.authorize(rights.creating(context))
+        decision = await self.authorizer.authorize(extra_permissions.creating(context))
         if decision.allowed:
             return
         if decision.error:
@@ -103,7 +110,7 @@ class Target(msgspec.Struct, frozen=True):
         if self.authorizer is None:
             raise errors.internal("no authorizer provided, unable to authorize unsafe delete")
         decision = await self.authorizer.authorize(
-            msgspec.structs.replace(rights.creating(context), verb=verb)
+            msgspec.structs.replace(extra_permissions.creating(context), verb=verb)
         )
         if not decision.allowed:
             detail = f'not permitted to do "{verb}", reason: {decision.reason}'

@@ -19,7 +19,7 @@ import msgspec
 
 from control_plane.api import errors
 from control_plane.apiserver import budget, http
-from control_plane.apiserver.endpoints import forms, options, responses, watch_metrics, watch_output
+from control_plane.apiserver.endpoints import options, representations, responses, watch_metrics, watch_output
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry.interface import OpenWatch
 from control_plane.apiserver.request import RequestContext
@@ -99,7 +99,7 @@ class _Pump:
     def __init__(
         self,
         opened: OpenWatch,
-        rendering: forms.Rendering,
+        rendering: representations.Rendering,
         out: watch_output.Output,
         deadline: float,
         bookmarks: bool,
@@ -160,7 +160,7 @@ class _Pump:
                 await self._out.send([self._rendering.bookmark(watch.revision, False)])
                 bookmark_at = next_bookmark(now, self._deadline, self._phase)
 
-    def farewell(self) -> list[forms.Frame]:
+    def farewell(self) -> list[representations.Frame]:
         """A last bookmark, once ``run`` is cancelled. A server that has just been restarted knows no earlier
         revision: with one from a minute ago, all clients that go there would have to list again."""
         if not (self._bookmarks and self._is_following):
@@ -170,7 +170,7 @@ class _Pump:
     async def _initial(self) -> None:
         initial = self._opened.initial
         pacer = budget.Pacer()
-        for group, size in forms.groups(initial):
+        for group, size in representations.groups(initial):
             costly = size > self._inline
             await self._out.send(
                 await budget.offload(self._user, self._added, group) if costly else self._added(group)
@@ -183,7 +183,7 @@ class _Pump:
         if self._opened.send_initial_bookmark:
             await self._out.send([self._rendering.bookmark(self._opened.initial_revision, True)])
 
-    def _added(self, entries: Sequence[Entry]) -> list[forms.Frame]:
+    def _added(self, entries: Sequence[Entry]) -> list[representations.Frame]:
         frames = []
         for entry in entries:
             frames.append(self._rendering.added(entry, self._columns))
@@ -196,7 +196,7 @@ class _Pump:
         self._is_following = False
         pacer = budget.Pacer()
         start = sent = 0
-        for group, size in forms.groups([event.entry for event in events]):
+        for group, size in representations.groups([event.entry for event in events]):
             part, start = events[start : start + len(group)], start + len(group)
             if size > self._inline:
                 frames = await budget.offload(self._user, self._frames, part, matches)
@@ -210,8 +210,10 @@ class _Pump:
         self._is_following = True
         return sent
 
-    def _frames(self, events: Sequence[Event], matches: Callable[[Entry], bool] | None) -> list[forms.Frame]:
-        frames: list[forms.Frame] = []
+    def _frames(
+        self, events: Sequence[Event], matches: Callable[[Entry], bool] | None
+    ) -> list[representations.Frame]:
+        frames: list[representations.Frame] = []
         for event in events:
             kind: str | None = event.type
             if matches is not None:

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from control_plane.api import limits
 from control_plane.apiserver import http
-from control_plane.apiserver.endpoints import forms, negotiation
+from control_plane.apiserver.endpoints import negotiation, representations
 from control_plane.apiserver.endpoints.connect import websocket
 
 SLOW_CLIENT: float = limits.UNREAD_SECONDS
@@ -29,10 +29,10 @@ class TooSlow(http.Disconnected):
 
 
 class Output(Protocol):
-    async def send(self, frames: Sequence[forms.Frame]) -> None:
+    async def send(self, frames: Sequence[representations.Frame]) -> None:
         """Raises TooSlow, or Disconnected."""
 
-    def end(self, last: Sequence[forms.Frame] = ()) -> None:
+    def end(self, last: Sequence[representations.Frame] = ()) -> None:
         """The watch is over in good order; ``last`` goes with the end where it can."""
 
     async def run(self, pump: Awaitable[None]) -> None:
@@ -45,7 +45,7 @@ class ChunkedOutput:
         media = form.media if form.media == negotiation.JSON else form.media + negotiation.STREAM
         self._stream = request.start(200, media)
 
-    async def send(self, frames: Sequence[forms.Frame]) -> None:
+    async def send(self, frames: Sequence[representations.Frame]) -> None:
         self._stream.put(list(itertools.chain.from_iterable(frames)))
         if self._stream.congested:
             try:
@@ -55,7 +55,7 @@ class ChunkedOutput:
                 self._stream.abort()
                 raise TooSlow("the client does not read its watch") from error
 
-    def end(self, last: Sequence[forms.Frame] = ()) -> None:
+    def end(self, last: Sequence[representations.Frame] = ()) -> None:
         with contextlib.suppress(http.Disconnected):
             self._stream.put(list(itertools.chain.from_iterable(last)))
         self._stream.end()
@@ -72,7 +72,7 @@ class WebSocketOutput:
         self._socket = websocket.accept(request, offered[0] if offered else "")
         self._text = form.media == negotiation.JSON
 
-    async def send(self, frames: Sequence[forms.Frame]) -> None:
+    async def send(self, frames: Sequence[representations.Frame]) -> None:
         try:
             async with asyncio.timeout(SLOW_CLIENT):
                 for frame in frames:
@@ -81,7 +81,7 @@ class WebSocketOutput:
         except TimeoutError as error:
             raise TooSlow("the client does not read its watch") from error
 
-    def end(self, last: Sequence[forms.Frame] = ()) -> None:
+    def end(self, last: Sequence[representations.Frame] = ()) -> None:
         """``run`` has said goodbye."""
 
     async def run(self, pump: Awaitable[None]) -> None:

@@ -14,7 +14,7 @@ from control_plane.apiserver import budget, http
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.endpoints import bodies, negotiation, options, owners, read, responses
 from control_plane.apiserver.endpoints.target import Target
-from control_plane.apiserver.registry import coding, managed_entries, managed_fields
+from control_plane.apiserver.registry import body_decoding, managed_entries, managed_fields
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry
@@ -362,7 +362,7 @@ async def _delete_body(request: http.Request, context: RequestContext, target: T
     if "yaml" in media.lower():
         await bodies.expect_aliases(context, data)
     try:
-        return (await budget.run(coding.decode, data, media, options.DELETE_OPTIONS)).obj
+        return (await budget.run(body_decoding.decode, data, media, options.DELETE_OPTIONS)).obj
     except errors.StatusError as error:
         # What is said of other bodies says what they have to be; here the cause stands alone.
         raise errors.StatusError(error.code, error.reason, _cause(error.message)) from error

@@ -10,8 +10,8 @@ from prometheus_client.core import UnknownMetricFamily
 
 from control_plane.api import errors
 from control_plane.apiserver.authentication.interface import Authenticator, Credentials
+from control_plane.apiserver.filters.auth_metrics import Outcomes
 from control_plane.apiserver.filters.exchange import Exchange
-from control_plane.apiserver.filters.outcomes import Outcomes
 
 _PRIVATE = ("x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-")
 #: Users that are counted by their own name.

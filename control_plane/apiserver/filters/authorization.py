@@ -15,8 +15,8 @@ from control_plane.apiserver.authorization.interface import (
     Decision,
     refused,
 )
+from control_plane.apiserver.filters.auth_metrics import Outcomes
 from control_plane.apiserver.filters.exchange import Exchange
-from control_plane.apiserver.filters.outcomes import Outcomes
 from control_plane.apiserver.request import RequestInfo, UserInfo
 
 _DECISION = "authorization.k8s.io/decision"

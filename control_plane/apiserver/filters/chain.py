@@ -27,7 +27,8 @@ from control_plane.apiserver.filters.exchange import Answered, Exchange
 from control_plane.apiserver.filters.metrics import RequestMetrics
 from control_plane.apiserver.request import RequestContext, RequestInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, NotRegistered
-from control_plane.component_base import duration, logs, stalls
+from control_plane.component_base import logs, stalls
+from control_plane.lib import duration
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span

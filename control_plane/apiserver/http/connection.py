@@ -10,10 +10,10 @@ from typing import NoReturn, cast
 
 import httptools
 
-from control_plane import sockets
 from control_plane.api import limits
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.http import carrier, framing, http2
+from control_plane.apiserver.http.header_cache import UsualHead
 from control_plane.apiserver.http.messages import (
     HEADER_LIMIT,
     HEADER_LINES_LIMIT,
@@ -24,10 +24,10 @@ from control_plane.apiserver.http.messages import (
     Pairs,
     Response,
 )
-from control_plane.apiserver.http.outlet import Outlet
 from control_plane.apiserver.http.request import Request
 from control_plane.apiserver.http.streams import RawStream, Stream
-from control_plane.apiserver.http.usual import UsualHead
+from control_plane.apiserver.http.write_buffer import Outlet
+from control_plane.lib import sockets
 
 LINGER = 0.5
 #: Requests of one connection that came before the first was answered: beyond this it is an attack.

@@ -18,9 +18,9 @@ from control_plane.apiserver.http.http2_head import read_fields, read_head
 from control_plane.apiserver.http.http2_reader import Broken, FrameReader, unpadded
 from control_plane.apiserver.http.http2_stream import Http2Stream
 from control_plane.apiserver.http.messages import READ_AHEAD, Pairs
-from control_plane.apiserver.http.outlet import LARGEST_PIECE, Outlet
 from control_plane.apiserver.http.request import Request
-from control_plane.rpc import frames, hpack
+from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, Outlet
+from control_plane.lib.grpc import frames, hpack
 
 if TYPE_CHECKING:
     from control_plane.apiserver.http.connection import HttpConnection

@@ -6,7 +6,7 @@ import re
 
 from control_plane.apiserver.http.http2_stream import OF_A_CONNECTION
 from control_plane.apiserver.http.messages import HEADER_LINES_LIMIT
-from control_plane.rpc import hpack
+from control_plane.lib.grpc import hpack
 
 _PSEUDO = {":method", ":scheme", ":authority", ":path"}
 _NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9a-z]+")

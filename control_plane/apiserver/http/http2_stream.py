@@ -21,7 +21,7 @@ from control_plane.apiserver.http.messages import (
 )
 from control_plane.apiserver.http.request import Request
 from control_plane.apiserver.http.streams import Stream
-from control_plane.rpc import frames
+from control_plane.lib.grpc import frames
 
 if TYPE_CHECKING:
     from control_plane.apiserver.http.http2 import Http2Connection

@@ -15,7 +15,7 @@ import msgspec
 from control_plane.api import conversion, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import budget
-from control_plane.apiserver.registry import coding
+from control_plane.apiserver.registry import body_decoding
 from control_plane.apiserver.registry.interface import (
     DeleteOptions,
     ListOptions,
@@ -83,7 +83,7 @@ class _ConvertedWatch:
         self._watch.close()
 
 
-class ConvertedRegistry(coding.BuiltinCoding):
+class ConvertedRegistry(body_decoding.BuiltinCoding):
     """Implements ``Registry`` for ``resource``'s version over ``inner``, which works in the stored
     version."""
 

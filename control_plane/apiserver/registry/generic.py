@@ -18,7 +18,13 @@ from control_plane.api import errors, meta, scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
-from control_plane.apiserver.registry import checking, deletion, generated_names, managed_entries, selection
+from control_plane.apiserver.registry import (
+    deletion,
+    generated_names,
+    managed_entries,
+    selection,
+    write_validation,
+)
 from control_plane.apiserver.registry.interface import (
     DeleteOptions,
     ListOptions,
@@ -30,7 +36,7 @@ from control_plane.apiserver.registry.interface import (
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry, KeyExists, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 _GENERATE_ATTEMPTS = 8
 _DELETE_WORKERS = 32
@@ -68,7 +74,7 @@ class _Mark(Exception):
     """Inside a removal: the object must not go yet, something has to be written into it first."""
 
 
-class GenericRegistry(checking.CheckingRegistry):
+class GenericRegistry(write_validation.CheckingRegistry):
     """One stored resource."""
 
     def __init__(

@@ -27,7 +27,7 @@ from control_plane.api.structured.fieldset import FieldSet
 from control_plane.api.structured.update import Conflicts, Managers, Owned, Updater, Versions
 from control_plane.apiserver.registry import managed_entries, reset_fields
 from control_plane.apiserver.registry.interface import Registry
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 _LOG = logging.getLogger(__name__)
 

@@ -11,16 +11,16 @@ from collections.abc import Callable, Sequence
 from control_plane.api import errors, scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.registry import coding, selection
+from control_plane.apiserver.registry import body_decoding, selection
 from control_plane.apiserver.registry.interface import ListOptions, ListResult, OpenWatch, Reply, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage import interest as interests
+from control_plane.apiserver.storage import watch_index as interests
 from control_plane.apiserver.storage.interface import Entry, Page, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 
-class ReadingRegistry(coding.BuiltinCoding):
+class ReadingRegistry(body_decoding.BuiltinCoding):
     """What of a stored resource can be read."""
 
     def __init__(

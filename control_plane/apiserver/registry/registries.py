@@ -34,7 +34,7 @@ from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.subresources import build as subresources
 from control_plane.apiserver.registry.subresources.token import TokenIssuer
 from control_plane.apiserver.storage.interface import Attributes, BackendUnavailable, PartialAttributes, Store
-from control_plane.component_base.clock import Clock, RealClock
+from control_plane.lib.clock import Clock, RealClock
 
 _LOG = logging.getLogger(__name__)
 #: How often upstream's repair loops run.

@@ -14,7 +14,7 @@ from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.authentication.interface import TokenAuthenticator
-from control_plane.apiserver.authorization import selecting
+from control_plane.apiserver.authorization import selector_requirements
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer, RuleResolver
 from control_plane.apiserver.registry.interface import Registry, Reply, Validating
 from control_plane.apiserver.registry.subresources.base import Refusing
@@ -124,8 +124,8 @@ def _attributes(spec: Mapping[str, Any], user: UserInfo) -> tuple[AuthorizationA
             user=user, verb=url.get("verb") or "", is_resource_request=False, path=url.get("path") or ""
         )
         return attributes, []
-    fields, fields_unclear = selecting.from_review_fields(resource.get("fieldSelector"))
-    labels, labels_unclear = selecting.from_review_labels(resource.get("labelSelector"))
+    fields, fields_unclear = selector_requirements.from_review_fields(resource.get("fieldSelector"))
+    labels, labels_unclear = selector_requirements.from_review_labels(resource.get("labelSelector"))
     problems = [
         f"spec.resourceAttributes.{name} {'partially ' if found else ''}ignored due to parse error"
         for name, found, unclear in (

@@ -20,9 +20,9 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry import strategy as strategies
 from control_plane.apiserver.registry.interface import ListOptions, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
-from control_plane.apiserver.storage import interest as interests
-from control_plane.apiserver.storage.interest import Property
+from control_plane.apiserver.storage import watch_index as interests
 from control_plane.apiserver.storage.interface import Entry, Interest
+from control_plane.apiserver.storage.watch_index import Property
 
 EXACT = "Exact"
 NOT_OLDER_THAN = "NotOlderThan"

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from control_plane import atomic_write
 from control_plane.component_base.flags import UsageError, read_file
+from control_plane.lib.files import atomic_write
 
 _ALTERNATES = ("kubernetes.default.svc", "kubernetes.default", "kubernetes", "localhost")
 _PEM = serialization.Encoding.PEM

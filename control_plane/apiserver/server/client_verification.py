@@ -29,7 +29,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from control_plane import tls_chain, tls_openssl
+from control_plane.lib.tls import chain as tls_chain
+from control_plane.lib.tls import openssl as tls_openssl
 
 log = logging.getLogger(__name__)
 

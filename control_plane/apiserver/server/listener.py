@@ -15,11 +15,11 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from control_plane import sockets
 from control_plane.api import limits
-from control_plane.apiserver.server.turns import Turns
+from control_plane.apiserver.server.handshake_queue import Turns
 from control_plane.component_base import logs
 from control_plane.component_base.flags import UsageError
+from control_plane.lib import sockets
 
 log = logging.getLogger(__name__)
 

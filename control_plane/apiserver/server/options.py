@@ -15,8 +15,8 @@ import msgspec
 from control_plane.apiserver import version
 from control_plane.apiserver.server import serving_options
 from control_plane.apiserver.server.workers import default_count
-from control_plane.command_lines.kube_apiserver import COMMAND, FLAG_SET
 from control_plane.component_base import capacity
+from control_plane.component_base.flag_tables.kube_apiserver import COMMAND, FLAG_SET
 from control_plane.component_base.flags import UsageError, Values
 
 __all__ = ["COMMAND", "FLAG_SET", "Settings", "check"]

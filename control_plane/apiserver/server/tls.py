@@ -16,11 +16,11 @@ import ssl
 
 import msgspec
 
-from control_plane import tls_openssl
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.server import certificates, client_verification
 from control_plane.component_base.ciphers import openssl_ciphers
 from control_plane.component_base.flags import UsageError, read_file
+from control_plane.lib.tls import openssl as tls_openssl
 
 log = logging.getLogger(__name__)
 

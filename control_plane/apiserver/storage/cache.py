@@ -19,8 +19,8 @@ from itertools import accumulate, chain, islice
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage import value
-from control_plane.apiserver.storage.interest import NODE_NAME
 from control_plane.apiserver.storage.interface import Attributes, Entry, Event, Normalize, PartialAttributes
+from control_plane.apiserver.storage.watch_index import NODE_NAME
 
 ROOT = "/registry/"
 NO_LABELS: Mapping[str, str] = {}

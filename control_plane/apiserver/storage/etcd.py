@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from control_plane.api import errors
-from control_plane.apiserver.storage import etcd_room, etcd_watch
+from control_plane.apiserver.storage import etcd_quota, etcd_watch
 from control_plane.apiserver.storage.etcd_leases import REUSE_SECONDS, Leases
 from control_plane.apiserver.storage.etcd_members import BUDGET, QUORUM_READ, Answer, Members, Rejected
 from control_plane.apiserver.storage.interface import (
@@ -31,9 +31,9 @@ from control_plane.apiserver.storage.interface import (
     RevisionMismatch,
 )
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
-from control_plane.component_base import clock as clocks
-from control_plane.rpc.channel import client_context
-from control_plane.rpc.status import Code, MessageTooLarge
+from control_plane.lib import clock as clocks
+from control_plane.lib.grpc.channel import client_context
+from control_plane.lib.grpc.status import Code, MessageTooLarge
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class EtcdBackend:
         #: The newest revision of an own write; the watch may not have come so far.
         self._acknowledged = 0
         self._refused = False
-        self._backoff = etcd_room.Backoff(clock)
+        self._backoff = etcd_quota.Backoff(clock)
         self._leases = Leases(self._members, clock or clocks.RealClock(), reuse_seconds=lease_reuse_seconds)
 
     async def start(self) -> None:
@@ -181,7 +181,7 @@ class EtcdBackend:
         )
 
     async def relieve(self) -> str:
-        return await etcd_room.relieve(self._members, self._backoff)
+        return await etcd_quota.relieve(self._members, self._backoff)
 
     def refused(self) -> bool:
         refused, self._refused = self._refused, False

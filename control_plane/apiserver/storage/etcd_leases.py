@@ -15,7 +15,7 @@ import msgspec
 from control_plane.apiserver.storage.etcd_members import Members, Rejected
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
-from control_plane.component_base import clock as clocks
+from control_plane.lib import clock as clocks
 
 _REUSE_SHARE = 0.05
 #: How much longer than asked for a lease may live, so that later keys can share it.

@@ -26,8 +26,8 @@ import msgspec
 
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
-from control_plane.rpc.channel import Channel, Stream
-from control_plane.rpc.status import Code, MessageTooLarge, RpcError
+from control_plane.lib.grpc.channel import Channel, Stream
+from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError
 
 log = logging.getLogger(__name__)
 

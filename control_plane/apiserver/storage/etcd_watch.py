@@ -23,7 +23,7 @@ from control_plane.apiserver.storage.interface import (
     RevisionCompacted,
 )
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
-from control_plane.rpc.status import RpcError
+from control_plane.lib.grpc.status import RpcError
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from control_plane.api import protobuf
 from control_plane.apiserver.storage.interface import Backend, Store, Transformer
 from control_plane.apiserver.storage.store import CachedStore
-from control_plane.component_base import clock as clocks
+from control_plane.lib import clock as clocks
 
 if TYPE_CHECKING:
     from control_plane.apiserver.storage.encryption.transformer import EncryptionTransformer

@@ -17,7 +17,6 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.storage import compaction, paging, value
 from control_plane.apiserver.storage.freshness import Freshness
-from control_plane.apiserver.storage.interest import EVERYTHING
 from control_plane.apiserver.storage.interface import (
     Attributes,
     Backend,
@@ -39,6 +38,7 @@ from control_plane.apiserver.storage.interface import (
     Watch,
 )
 from control_plane.apiserver.storage.replica import OwnChange, OwnWrite, Replica, Resource
+from control_plane.apiserver.storage.watch_index import EVERYTHING
 
 log = logging.getLogger(__name__)
 

@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from control_plane.api import errors, limits
-from control_plane.apiserver.storage.interest import EVERYTHING
 from control_plane.apiserver.storage.interface import Event, Index, Interest, WatchEnded
+from control_plane.apiserver.storage.watch_index import EVERYTHING
 
 MAX_QUEUE = limits.WATCH_BACKLOG_EVENTS
 

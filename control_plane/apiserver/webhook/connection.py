@@ -15,8 +15,8 @@ from typing import cast
 import httptools
 import msgspec
 
-from control_plane import sockets
 from control_plane.apiserver.webhook import failure
+from control_plane.lib import sockets
 
 #: Seconds a connection may wait for its next exchange, and how many may wait.
 IDLE = 90.0

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 import yaml
 
-from control_plane import tls_chain
 from control_plane.api.meta import Object
+from control_plane.lib.tls import chain as tls_chain
 
 
 class Credentials(msgspec.Struct, frozen=True):

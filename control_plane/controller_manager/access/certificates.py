@@ -5,7 +5,7 @@ Three controllers over one informer, as upstream's. Beyond upstream, serving cer
 (``kubernetes.io/kubelet-serving``) are approved when they come from the node itself and name nothing but its
 machine, see ``node_names``: upstream leaves this to each installer. So are those with which kube-proxy,
 kube-network, node-storage and gateway on a node are clients of the API: the node renews them, see
-``control_plane.renewal``.
+``control_plane.node.certificate_renewal``.
 
 Source: k8s.io/kubernetes/pkg/controller/certificates (approver, signer, cleaner).
 """
@@ -21,7 +21,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from control_plane import certificates
 from control_plane.api import certificate_names
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, format_time, metadata, name_of, parse_time
@@ -35,6 +34,7 @@ from control_plane.client.controller import Controller
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.controller_manager.access import node_names
 from control_plane.controller_manager.context import ControllerContext
+from control_plane.lib.tls import certificates
 
 log = logging.getLogger(__name__)
 

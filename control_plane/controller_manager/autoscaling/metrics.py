@@ -17,8 +17,8 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import parse_time
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.duration import parse_duration
 from control_plane.controller_manager.autoscaling.replicas import NoProposal, Sample
+from control_plane.lib.duration import parse_duration
 
 _RESOURCE = "/apis/metrics.k8s.io/v1beta1"
 _CUSTOM = "/apis/custom.metrics.k8s.io/v1beta2"

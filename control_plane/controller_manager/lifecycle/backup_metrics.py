@@ -6,8 +6,8 @@ from prometheus_client import Gauge
 
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS
-from control_plane.at_rest import record
 from control_plane.controller_manager.context import ControllerContext
+from control_plane.lib.datastore_files import record
 
 SUCCESS = Gauge("kubeforge_backup_last_success_timestamp_seconds", "Time of the cluster's last backup.")
 FAILURE = Gauge(

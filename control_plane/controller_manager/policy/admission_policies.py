@@ -20,8 +20,8 @@ from control_plane.client.rest import Client
 from control_plane.controller_manager.context import ControllerContext
 
 if TYPE_CHECKING:
-    from control_plane.cel import policy_check
-    from control_plane.cel.types import Type
+    from control_plane.lib.cel import policy_check
+    from control_plane.lib.cel.types import Type
 
 POLICIES = GroupVersionResource(
     "admissionregistration.k8s.io", "v1", "validatingadmissionpolicies", "ValidatingAdmissionPolicy", False
@@ -54,7 +54,7 @@ class AdmissionPolicyStatusController:
         generation = (policy.get("metadata") or {}).get("generation") or 0
         if generation <= ((policy.get("status") or {}).get("observedGeneration") or 0):
             return None
-        from control_plane.cel import policy_check
+        from control_plane.lib.cel import policy_check
 
         found = await known_kinds(self._client, policy)
         warnings = policy_check.warnings(policy, found)
@@ -71,7 +71,7 @@ class AdmissionPolicyStatusController:
 async def known_kinds(client: Client, policy: Object) -> policy_check.Kinds:
     """What the policy's rules and parameters are about."""
     from control_plane.api import schema, scheme
-    from control_plane.cel import policy_check, schemas
+    from control_plane.lib.cel import policy_check, schemas
 
     documents: dict[tuple[str, str], Object] = {}
     kinds: dict[policy_check.Named, GroupVersionKind] = {}
@@ -121,7 +121,7 @@ async def _document(client: Client, kind: GroupVersionKind) -> Object:
 
 def _custom_type(document: Object, kind: GroupVersionKind) -> Type | None:
     from control_plane.api import schema
-    from control_plane.cel import schemas, types
+    from control_plane.lib.cel import schemas, types
 
     for candidate in ((document.get("components") or {}).get("schemas") or {}).values():
         for told in candidate.get("x-kubernetes-group-version-kind") or ():

@@ -34,9 +34,9 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
-from control_plane.controller_manager.service.certificate_rights import LABELS, CertificateRights
-from control_plane.gateway import ingress
-from control_plane.gateway.nginx import htpasswd
+from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateRights
+from control_plane.node.gateway import ingress
+from control_plane.node.gateway.nginx import htpasswd
 
 OFFER, FAULTS = ":offer", ":faults"
 NAMESPACE = "kube-system"

@@ -8,7 +8,7 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, is_condition_true, labels_of, name_of
 from control_plane.api.node_addresses import internal_ips, of_family
-from control_plane.controller_manager.service.certificate_rights import LABELS
+from control_plane.controller_manager.service.certificate_rbac import LABELS
 
 _EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 _SLICE = 100

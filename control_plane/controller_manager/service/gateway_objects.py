@@ -19,10 +19,10 @@ from control_plane.api.meta import (
     set_condition,
 )
 from control_plane.controller_manager.service import gateway_nodes
-from control_plane.gateway import entrances, kinds
-from control_plane.gateway.backend_tls import PolicyVerdict
-from control_plane.gateway.listeners import Listener
-from control_plane.gateway.states import State, States
+from control_plane.node.gateway import gateway_api, kinds
+from control_plane.node.gateway.backend_tls import PolicyVerdict
+from control_plane.node.gateway.listeners import Listener
+from control_plane.node.gateway.route_conditions import State, States
 
 FEATURES: Final = (
     "BackendTLSPolicy",
@@ -103,7 +103,7 @@ def class_status(item: Object, now: datetime) -> Object:
     }
 
 
-def gateway_status(verdict: entrances.GatewayVerdict, addresses: list[Object], now: datetime) -> Object:
+def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object], now: datetime) -> Object:
     """``addresses``: those by which it can be reached, in a Gateway's form."""
     gateway, states = verdict.gateway, dict(verdict.states)
     old, generation = gateway.get("status") or {}, gateway["metadata"].get("generation", 1)
@@ -129,7 +129,7 @@ def gateway_status(verdict: entrances.GatewayVerdict, addresses: list[Object], n
     }
 
 
-def listener_set_status(verdict: entrances.SetVerdict, addresses: list[Object], now: datetime) -> Object:
+def listener_set_status(verdict: gateway_api.SetVerdict, addresses: list[Object], now: datetime) -> Object:
     """``addresses``: its Gateway's."""
     item, states = verdict.listener_set, dict(verdict.states)
     old, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
@@ -160,8 +160,8 @@ def _listeners(
 def route_status(route: Object, parents: Iterable[tuple[Object, States]], now: datetime) -> Object:
     """What other controllers say of their parents stays."""
     old, generation = route.get("status") or {}, route["metadata"].get("generation", 1)
-    mine = [one for one in old.get("parents") or () if one["controllerName"] == entrances.CONTROLLER]
-    others = [one for one in old.get("parents") or () if one["controllerName"] != entrances.CONTROLLER]
+    mine = [one for one in old.get("parents") or () if one["controllerName"] == gateway_api.CONTROLLER]
+    others = [one for one in old.get("parents") or () if one["controllerName"] != gateway_api.CONTROLLER]
     told = []
     for reference, states in parents:
         before = next((one["conditions"] for one in mine if one["parentRef"] == reference), ())
@@ -169,7 +169,7 @@ def route_status(route: Object, parents: Iterable[tuple[Object, States]], now: d
         told.append(
             {
                 "parentRef": reference,
-                "controllerName": entrances.CONTROLLER,
+                "controllerName": gateway_api.CONTROLLER,
                 "conditions": _conditions(kept, states, generation, now),
             }
         )
@@ -180,8 +180,8 @@ def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
     """Of a BackendTLSPolicy, by Gateways. What other controllers say stays."""
     policy = verdict.policy
     old, generation = policy.get("status") or {}, policy["metadata"].get("generation", 1)
-    mine = [one for one in old.get("ancestors") or () if one["controllerName"] == entrances.CONTROLLER]
-    others = [one for one in old.get("ancestors") or () if one["controllerName"] != entrances.CONTROLLER]
+    mine = [one for one in old.get("ancestors") or () if one["controllerName"] == gateway_api.CONTROLLER]
+    others = [one for one in old.get("ancestors") or () if one["controllerName"] != gateway_api.CONTROLLER]
     told = []
     for gateway, states in verdict.gateways:
         reference = {"group": kinds.GROUP, "kind": "Gateway", "namespace": gateway[0], "name": gateway[1]}
@@ -189,7 +189,7 @@ def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
         told.append(
             {
                 "ancestorRef": reference,
-                "controllerName": entrances.CONTROLLER,
+                "controllerName": gateway_api.CONTROLLER,
                 "conditions": _conditions(before, states, generation, now),
             }
         )
@@ -212,8 +212,8 @@ def gateway_class() -> Object:
     return {
         "apiVersion": kinds.CLASSES.api_version,
         "kind": "GatewayClass",
-        "metadata": {"name": entrances.CLASS, "labels": entrances.LABELS},
-        "spec": {"controllerName": entrances.CONTROLLER},
+        "metadata": {"name": gateway_api.CLASS, "labels": gateway_api.LABELS},
+        "spec": {"controllerName": gateway_api.CONTROLLER},
     }
 
 
@@ -225,7 +225,7 @@ def service(
     ports = sorted({one.public for one in listeners if one.is_accepted})
     if not ports:
         return None
-    key = entrances.service_of(key_of(gateway))
+    key = gateway_api.service_of(key_of(gateway))
     infrastructure = gateway["spec"].get("infrastructure") or {}
     asked = sorted(asked_addresses(gateway))
     known = {
@@ -239,8 +239,8 @@ def service(
             "namespace": key.namespace,
             "labels": {
                 **(infrastructure.get("labels") or {}),
-                **entrances.LABELS,
-                entrances.GATEWAY_NAME: entrances.label_of(name_of(gateway)),
+                **gateway_api.LABELS,
+                gateway_api.GATEWAY_NAME: gateway_api.label_of(name_of(gateway)),
             },
             "annotations": {
                 **(infrastructure.get("annotations") or {}),

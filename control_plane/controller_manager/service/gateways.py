@@ -37,9 +37,9 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway, gateway_nodes, gateway_objects
-from control_plane.controller_manager.service.certificate_rights import CertificateRights
-from control_plane.gateway import entrances, kinds
-from control_plane.gateway.named import Named
+from control_plane.controller_manager.service.certificate_rbac import CertificateRights
+from control_plane.node.gateway import gateway_api, kinds
+from control_plane.node.gateway.certificate_watches import Named
 
 log = logging.getLogger(__name__)
 
@@ -117,7 +117,7 @@ class GatewayApiController:
     async def _withdraw(self) -> None:
         """Gateways are served no more; a cluster without Gateway API has nothing to take back."""
         try:
-            await self._client.delete(kinds.CLASSES, entrances.CLASS)
+            await self._client.delete(kinds.CLASSES, gateway_api.CLASS)
         except StatusError as error:
             if not is_not_found(error):
                 raise
@@ -131,21 +131,21 @@ class GatewayApiController:
             return None
         await self._tell_classes(objects[kinds.CLASSES])
         self._again = 0.0
-        secrets = self._named = entrances.secrets_of(objects)
-        config_maps = entrances.config_maps_of(objects)
+        secrets = self._named = gateway_api.secrets_of(objects)
+        config_maps = gateway_api.config_maps_of(objects)
         self._config_maps.watch(config_maps)
         await self._allow(secrets, config_maps)
         services = {key_of(one): one for one in self._services.lister.list()}
         is_balanced = self._mode == "load-balancer"
-        found = entrances.plan(
-            entrances.Cluster(
+        found = gateway_api.plan(
+            gateway_api.Cluster(
                 objects=objects,
                 namespaces=self._namespaces.lister.list(),
                 services=services,
                 secrets={key: one for key in secrets if (one := self._secrets.lister.by_key(key))},
                 config_maps=self._config_maps.found(),
                 slices_of=lambda namespace, name: (),
-                port_of=entrances.ports_of(services) if is_balanced else None,
+                port_of=gateway_api.ports_of(services) if is_balanced else None,
             )
         )
         nodes = gateway_nodes.entrances(self._nodes.lister.list())
@@ -175,7 +175,7 @@ class GatewayApiController:
                 self._again = self._again or _LATER
 
     async def _see_to(
-        self, verdict: entrances.GatewayVerdict, nodes: list[gateway_nodes.Entrance], *, is_balanced: bool
+        self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance], *, is_balanced: bool
     ) -> None:
         if is_balanced and not is_deleting(verdict.gateway):
             balancer = await self._lead(verdict, nodes)
@@ -195,15 +195,15 @@ class GatewayApiController:
             self._kinds.learn(resource, await self._client.update_status(resource, sent))
 
     async def _tell_classes(self, classes: list[Object]) -> None:
-        if entrances.CLASS not in {name_of(one) for one in classes}:
+        if gateway_api.CLASS not in {name_of(one) for one in classes}:
             made = await self._client.create(kinds.CLASSES, gateway_objects.gateway_class())
             self._kinds.learn(kinds.CLASSES, made)
             classes = [*classes, made]
         for one in classes:
-            if one["spec"]["controllerName"] == entrances.CONTROLLER:
+            if one["spec"]["controllerName"] == gateway_api.CONTROLLER:
                 await self._tell(kinds.CLASSES, one, gateway_objects.class_status(one, self._clock.now()))
 
-    def _report_refused(self, verdicts: Iterable[entrances.RouteVerdict]) -> None:
+    def _report_refused(self, verdicts: Iterable[gateway_api.RouteVerdict]) -> None:
         """Records one Event for each route with rules that are not served."""
         refused = {
             (uid_of(verdict.route), state.message): verdict.route
@@ -220,7 +220,7 @@ class GatewayApiController:
     async def _tell_routes(
         self,
         objects: Mapping[GroupVersionResource, list[Object]],
-        verdicts: Iterable[entrances.RouteVerdict],
+        verdicts: Iterable[gateway_api.RouteVerdict],
     ) -> None:
         """Also those that were ours and are not any more."""
         told = {uid_of(one.route): one.parents for one in verdicts}
@@ -228,7 +228,7 @@ class GatewayApiController:
             for route in objects.get(resource, ()):
                 parents = told.get(uid_of(route), ())
                 if parents or any(
-                    one["controllerName"] == entrances.CONTROLLER
+                    one["controllerName"] == gateway_api.CONTROLLER
                     for one in (route.get("status") or {}).get("parents") or ()
                 ):
                     status = gateway_objects.route_status(route, parents, self._clock.now())
@@ -236,10 +236,10 @@ class GatewayApiController:
                         await self._tell(resource, route, status)
 
     async def _lead(
-        self, verdict: entrances.GatewayVerdict, nodes: list[gateway_nodes.Entrance]
+        self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance]
     ) -> list[Object]:
         """Sees to the Gateway's Service. The addresses that it has."""
-        key = entrances.service_of(key_of(verdict.gateway))
+        key = gateway_api.service_of(key_of(verdict.gateway))
         present = self._services.lister.by_key(key)
         if present is not None and not is_controlled_by(present, verdict.gateway):
             return []

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 
-from control_plane.api import claims
+from control_plane.api import pvc_matching
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -87,7 +87,7 @@ class VolumeBinder:
         claim = self._claims.lister.by_key(key)
         if claim is None:
             return None
-        if annotations_of(claim).get(claims.BIND_COMPLETED):
+        if annotations_of(claim).get(pvc_matching.BIND_COMPLETED):
             await self._sync_bound_claim(claim)
             return None
         return await self._sync_unbound_claim(claim)
@@ -101,13 +101,13 @@ class VolumeBinder:
             if volume is None:
                 await self._set_claim_phase(claim, "Pending")
                 return _RESYNC
-            reserved = claims.is_claimed_by(volume, claim)
+            reserved = pvc_matching.is_claimed_by(volume, claim)
             if volume["spec"].get("claimRef") and not reserved:
                 message = f'volume "{wanted}" already bound to a different claim.'
                 self._recorder.event(claim, "Warning", "FailedBinding", message)
                 await self._set_claim_phase(claim, "Pending")
                 return _RESYNC
-            if not reserved and not claims.fits(volume, claim):
+            if not reserved and not pvc_matching.fits(volume, claim):
                 message = f'Cannot bind to requested volume "{wanted}": it does not match the PVC'
                 self._recorder.event(claim, "Warning", "VolumeMismatch", message)
                 await self._set_claim_phase(claim, "Pending")
@@ -120,24 +120,24 @@ class VolumeBinder:
             spec = {**claim["spec"], "storageClassName": default}
             claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "spec": spec})
             self._claims.learn(claim)
-        storage_class = self._classes.lister.get(claims.class_of(claim))
+        storage_class = self._classes.lister.get(pvc_matching.class_of(claim))
         first_consumer = (storage_class or {}).get("volumeBindingMode") == "WaitForFirstConsumer"
         volumes = self._volumes.lister.list()
         if first_consumer:
             # The scheduler chooses; only a volume that is reserved for this claim is not its business.
-            volumes = [item for item in volumes if claims.is_claimed_by(item, claim)]
-        volume = claims.best_volume(claim, volumes)
+            volumes = [item for item in volumes if pvc_matching.is_claimed_by(item, claim)]
+        volume = pvc_matching.best_volume(claim, volumes)
         if volume is not None:
             await self._bind(claim, volume)
             return None
-        if first_consumer and not annotations_of(claim).get(claims.SELECTED_NODE):
+        if first_consumer and not annotations_of(claim).get(pvc_matching.SELECTED_NODE):
             pods = self._pods.lister.by_index(CLAIM_INDEX, str(key_of(claim)))
             unscheduled = [name_of(pod) for pod in pods if not pod["spec"].get("nodeName")]
             self._recorder.event(claim, "Normal", *binding.waiting_event(unscheduled))
-        elif storage_class is not None and storage_class.get("provisioner") != claims.NO_PROVISIONER:
+        elif storage_class is not None and storage_class.get("provisioner") != pvc_matching.NO_PROVISIONER:
             claim = await self._ask_provisioner(claim, str(storage_class["provisioner"]))
-        elif claims.class_of(claim) and storage_class is None:
-            message = f'storageclass.storage.k8s.io "{claims.class_of(claim)}" not found'
+        elif pvc_matching.class_of(claim) and storage_class is None:
+            message = f'storageclass.storage.k8s.io "{pvc_matching.class_of(claim)}" not found'
             self._recorder.event(claim, "Warning", "ProvisioningFailed", message)
         else:
             message = "no persistent volumes available for this claim and no storage class is set"
@@ -167,7 +167,7 @@ class VolumeBinder:
         if volume is None:
             message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!"
             await self._lose(claim, "ClaimLost", message)
-        elif not volume["spec"].get("claimRef") or claims.is_claimed_by(volume, claim):
+        elif not volume["spec"].get("claimRef") or pvc_matching.is_claimed_by(volume, claim):
             await self._bind(claim, volume)
         else:
             message = "Two claims are bound to the same volume, this one is bound incorrectly"
@@ -197,7 +197,7 @@ class VolumeBinder:
         """Four writes, each of which may be the last one that happens; every one is repeated as needed."""
         if is_deleting(claim) and not volume["spec"].get("claimRef"):
             return
-        changed = claims.bound_volume(volume, claim)
+        changed = pvc_matching.bound_volume(volume, claim)
         if changed is not volume:
             volume = await self._client.update(PERSISTENT_VOLUMES, changed)
             self._volumes.learn(volume)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -32,8 +32,8 @@ def bound_claim(claim: Object, volume: Object) -> Object:
     spec = claim["spec"]
     if spec.get("volumeName") != name_of(volume):
         spec = {**spec, "volumeName": name_of(volume)}
-        annotations[claims.BOUND_BY_CONTROLLER] = "yes"
-    annotations[claims.BIND_COMPLETED] = "yes"
+        annotations[pvc_matching.BOUND_BY_CONTROLLER] = "yes"
+    annotations[pvc_matching.BIND_COMPLETED] = "yes"
     if spec is claim["spec"] and annotations == dict(annotations_of(claim)):
         return claim
     return with_metadata({**claim, "spec": spec}, annotations=annotations)
@@ -66,9 +66,9 @@ def _size_of_files(volume: Object) -> str:
 
 def wants_default_class(claim: Object) -> bool:
     """It names no class, not even the empty one."""
-    return claim["spec"].get("storageClassName") is None and claims.CLASS_ANNOTATION not in annotations_of(
-        claim
-    )
+    return claim["spec"].get(
+        "storageClassName"
+    ) is None and pvc_matching.CLASS_ANNOTATION not in annotations_of(claim)
 
 
 def default_class(classes: Iterable[Object]) -> str:
@@ -99,7 +99,7 @@ def released(volume: Object) -> Object:
     """The volume free again: only what the controller itself put into the reference goes."""
     annotations = dict(annotations_of(volume))
     spec = dict(volume["spec"])
-    if annotations.pop(claims.BOUND_BY_CONTROLLER, None) is not None:
+    if annotations.pop(pvc_matching.BOUND_BY_CONTROLLER, None) is not None:
         spec.pop("claimRef", None)
     else:
         spec["claimRef"] = {

@@ -5,7 +5,7 @@ Source: k8s.io/kubernetes/pkg/controller/volume/expand.
 
 from __future__ import annotations
 
-from control_plane.api import claims, quantity
+from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS
 from control_plane.client.controller import Controller
@@ -16,7 +16,7 @@ def shall_grow(claim: Object) -> bool:
     """A bound claim asks for more than it has."""
     status = claim.get("status") or {}
     present = str((status.get("capacity") or {}).get("storage") or "0")
-    return status.get("phase") == "Bound" and quantity.compare(claims.requested(claim), present) > 0
+    return status.get("phase") == "Bound" and quantity.compare(pvc_matching.requested(claim), present) > 0
 
 
 class VolumeExpander:
@@ -35,7 +35,7 @@ class VolumeExpander:
             self._controller.enqueue(key_of(claim))
 
     def _on_update(self, old: Object, new: Object) -> None:
-        if claims.requested(old) != claims.requested(new):
+        if pvc_matching.requested(old) != pvc_matching.requested(new):
             self._on_claim(new)
 
     async def run(self) -> None:

@@ -9,7 +9,7 @@ k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (FindP
 
 from __future__ import annotations
 
-from control_plane.api import claims, data_sources
+from control_plane.api import data_sources, pvc_matching
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -93,7 +93,7 @@ class PlacementController:
                 await self._patch(claim, {"finalizers": [one for one in held if one != CLONING]})
             return None
         source = waits_for_data(claim)
-        storage_class = self._classes.lister.get(claims.class_of(claim)) or {}
+        storage_class = self._classes.lister.get(pvc_matching.class_of(claim)) or {}
         if source is None or storage_class.get("provisioner") != DRIVER:
             return None
         if source.is_claim:
@@ -102,8 +102,8 @@ class PlacementController:
             node = await self._node_of_snapshot(ObjectKey(key.namespace, source.name))
         else:
             return None
-        if node and annotations_of(claim).get(claims.SELECTED_NODE) != node:
-            await self._patch(claim, {"annotations": {claims.SELECTED_NODE: node}})
+        if node and annotations_of(claim).get(pvc_matching.SELECTED_NODE) != node:
+            await self._patch(claim, {"annotations": {pvc_matching.SELECTED_NODE: node}})
         return None if node else _AGAIN
 
     async def _hold(self, claim: Object, key: ObjectKey) -> str:

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 Key = TypeVar("Key", bound=Hashable)
 _ENTRIES = 10_000

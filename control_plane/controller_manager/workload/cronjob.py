@@ -31,13 +31,13 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import CRON_JOBS, JOBS
 from control_plane.client.controller import Controller
-from control_plane.component_base import cron
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import (
     OWNER_INDEX,
     index_by_controller,
     is_namespace_terminating,
 )
+from control_plane.lib import cron
 
 log = logging.getLogger(__name__)
 

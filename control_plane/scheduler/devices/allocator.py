@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from control_plane.api import tolerations
 from control_plane.scheduler.devices import capacity
-from control_plane.scheduler.devices.ledger import Ledger
-from control_plane.scheduler.devices.order import MOST, Given, Order, Wish
+from control_plane.scheduler.devices.allocated_devices import Ledger
+from control_plane.scheduler.devices.device_requests import MOST, Given, Order, Wish
 from control_plane.scheduler.devices.slices import INVALID, Device, DeviceId, Part, Pool
 
 IMPOSSIBLE: Final = "cannot allocate all claims"

@@ -26,9 +26,9 @@ from control_plane.api.meta import (
 )
 from control_plane.scheduler import node_matching
 from control_plane.scheduler.arguments import DynamicResourcesArgs
-from control_plane.scheduler.devices import extended, order
+from control_plane.scheduler.devices import device_requests, extended
+from control_plane.scheduler.devices.allocated_devices import Ledger
 from control_plane.scheduler.devices.allocator import IMPOSSIBLE, Deadline, Mistaken, Refused, Search
-from control_plane.scheduler.devices.ledger import Ledger
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.pod_info import PodInfo
@@ -127,7 +127,7 @@ class Devices:
             users = resource_claims.users_of(claim)
             if len(users) >= _MOST_USERS and not resource_claims.is_reserved_for(info.pod, claim):
                 return "resourceclaim in use"
-        wanted = order.read(self._without_devices(info), self._class)
+        wanted = device_requests.read(self._without_devices(info), self._class)
         return wanted if isinstance(wanted, str) else ""
 
     def _without_devices(self, info: PodInfo) -> list[Object]:
@@ -148,7 +148,7 @@ class Devices:
         for claim in self.claims_of(info):
             if resource_claims.allocation_of(claim) is not None:
                 away |= self._unavailable(claim, table, args)
-        orders: dict[frozenset[str], order.Order | str] = {}
+        orders: dict[frozenset[str], device_requests.Order | str] = {}
         deadline = Deadline(self._timer, args.filter_seconds)
         for row in table.index.values():
             if away[row]:
@@ -170,16 +170,18 @@ class Devices:
 
     def _order(
         self, info: PodInfo, lacking: Mapping[str, Object]
-    ) -> tuple[order.Order | str, Object | None, list[Object]]:
+    ) -> tuple[device_requests.Order | str, Object | None, list[Object]]:
         """What has to be found; also the claim to make for resources that a node lacks, with its mappings."""
         claims = self._without_devices(info)
         if not lacking:
-            return order.read(claims, self._class), None, []
+            return device_requests.read(claims, self._class), None, []
         requests, mappings = extended.wanted(info.pod, lacking)
         made = extended.claim_for(info.pod, requests)
-        return order.read([*claims, made], self._class), made, mappings
+        return device_requests.read([*claims, made], self._class), made, mappings
 
-    def _search(self, wanted: order.Order, table: NodeTable, row: int, deadline: Deadline) -> Search:
+    def _search(
+        self, wanted: device_requests.Order, table: NodeTable, row: int, deadline: Deadline
+    ) -> Search:
         """Raises Refused."""
         parts = self.slices.at(table.nodes[row] or {}, table.static_version)
         if not parts and wanted.requests:
@@ -196,7 +198,7 @@ class Devices:
             raise Refused(wanted)
         search = self._search(wanted, table, row, Deadline(self._timer, args.filter_seconds))
         made = {
-            uid_of(claim): order.allocation(claim, given, table.names[row])
+            uid_of(claim): device_requests.allocation(claim, given, table.names[row])
             for claim, given in zip(wanted.claims, search.given, strict=True)
         }
         claims = {uid_of(claim): claim for claim in (*self.claims_of(info), *([new] if new else []))}
@@ -216,14 +218,14 @@ class Devices:
         """
         points = np.zeros(len(table.alive), dtype=np.int64)
         claims = list(self.claims_of(info)) if info.resource_claims else []
-        if not any(order.has_choice(claim) for claim in claims):
+        if not any(device_requests.has_choice(claim) for claim in claims):
             return points
         wanted = self._order(info, {})[0]
         if isinstance(wanted, str):
             return points
         for claim in claims:
             results = (resource_claims.allocation_of(claim) or {}).get("devices", {}).get("results", ())
-            points += order.preference(claim, {result["request"] for result in results})
+            points += device_requests.preference(claim, {result["request"] for result in results})
         deadline = Deadline(self._timer, args.filter_seconds)
         for row in np.flatnonzero(fits) if wanted.requests else ():
             try:
@@ -231,7 +233,7 @@ class Devices:
             except Refused:
                 continue
             for claim, given in zip(wanted.claims, found, strict=True):
-                points[row] += order.preference(claim, {one.wish.name for one in given})
+                points[row] += device_requests.preference(claim, {one.wish.name for one in given})
         return points
 
     # --- claims that have devices

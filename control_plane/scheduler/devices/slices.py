@@ -59,8 +59,8 @@ class Device(msgspec.Struct, eq=False):
 
     def _select(self, expression: str) -> bool | str:
         # Only now: a scheduler of a cluster without devices does without expressions.
-        from control_plane.cel import devices as selectors
-        from control_plane.cel.errors import CompileError, EvaluationError
+        from control_plane.lib.cel import devices as selectors
+        from control_plane.lib.cel.errors import CompileError, EvaluationError
 
         try:
             if self._variable is None:

@@ -6,8 +6,8 @@ import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control_plane import kubelet_configuration as upstream
-from control_plane.command_lines import kubelet as command_line
+from control_plane.component_base import kubelet_configuration as upstream
+from control_plane.component_base.flag_tables import kubelet as command_line
 from kubeforge.config import kubelets, schema
 from kubeforge.inventory.importers import flags
 from kubeforge.inventory.importers.result import Imported, Settings, merged, put

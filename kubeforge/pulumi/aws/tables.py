@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from control_plane.s3 import bucket
+from control_plane.lib.s3 import bucket
 
 #: What the cloud-controller-manager and the CSI driver's controller do on a control-plane machine.
 CONTROL_PLANE_ACTIONS = (

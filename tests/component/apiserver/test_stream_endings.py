@@ -17,7 +17,7 @@ import pytest
 import uvloop
 
 from control_plane.apiserver.endpoints.connect import spdy, upstream
-from control_plane.http11 import client
+from control_plane.lib.http import client
 from tests.component.apiserver.running_server import RunningServer
 from tests.component.apiserver.test_server_streams import kubectl
 

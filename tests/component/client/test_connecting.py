@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from control_plane import sockets
 from control_plane.apiserver.aggregator import transport as aggregated
 from control_plane.apiserver.endpoints.connect import upstream
 from control_plane.apiserver.webhook import connection as webhook
-from control_plane.http11 import client as http11
-from control_plane.rpc import connection as rpc
+from control_plane.lib import sockets
+from control_plane.lib.grpc import connection as rpc
+from control_plane.lib.http import client as http11
 from tests.component.conftest import Pki
 
 

@@ -11,7 +11,7 @@ import pytest
 from control_plane.api.resources import PODS
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client, Unavailable
-from control_plane.http11 import server as http
+from control_plane.lib.http import server as http
 
 
 def get(client: Client) -> Awaitable[Any]:

@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers.gcp import config, wanted
+from control_plane.cloud_controller_manager.providers.gcp import config, load_balancer_spec
 from control_plane.cloud_controller_manager.providers.gcp.api import Api
 from control_plane.cloud_controller_manager.providers.gcp.load_balancers import GcpLoadBalancers
 from tests.component.cloud_controller_manager.gcp_world import PROJECT, REGION, ZONES, GcpWorld
@@ -111,7 +111,7 @@ async def test_what_was_made_halfway_is_found_completed_and_deleted(
         raise CloudError("Quota 'BACKEND_SERVICES' exceeded")
 
     with monkeypatch.context() as broken:
-        broken.setattr(wanted.Wanted, "backend_service", full)
+        broken.setattr(load_balancer_spec.Wanted, "backend_service", full)
         with pytest.raises(CloudError, match="Quota"):
             await balancers.ensure("testing", service(), NODES)
     assert await balancers.find("testing", service()) == ()

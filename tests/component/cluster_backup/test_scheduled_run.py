@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.at_rest import archive, entries
-from control_plane.s3 import bucket, credentials, signature
+from control_plane.lib.datastore_files import archive, entries
+from control_plane.lib.s3 import bucket, credentials, signature
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 from tests.component.live_apiserver import RunningServer
 
@@ -52,7 +52,7 @@ class Run:
         self.admin, self._flags = admin, flags
 
     def __call__(self, machine: str, *more: str) -> int:
-        command = (sys.executable, "-m", "control_plane.cluster_backup", f"--hostname-override={machine}")
+        command = (sys.executable, "-m", "control_plane.services.backup", f"--hostname-override={machine}")
         environment = {**os.environ, credentials.DISABLED: "true"}
         done = subprocess.run(
             [*command, *self._flags, *more], cwd=_ROOT, check=False, timeout=60, env=environment

@@ -21,8 +21,8 @@ from control_plane.api.resources import ENDPOINT_SLICES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import MovableClock, RealClock
 from control_plane.component_base.endpoints import RENEWAL, Instance, Registration, wanted_slice
+from control_plane.lib.clock import MovableClock, RealClock
 from tests import waiting
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import run
@@ -44,7 +44,7 @@ def address() -> Iterator[str]:
 
 def start(server: RunningServer, address: str, folder: Path) -> subprocess.Popen[bytes]:
     command = [
-        *(sys.executable, "-m", "control_plane.cluster_dns"),
+        *(sys.executable, "-m", "control_plane.services.cluster_dns"),
         f"--kubeconfig={server.kubeconfig()}",
         f"--bind-address={address}",
         "--hostname-override=n1",

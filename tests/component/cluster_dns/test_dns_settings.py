@@ -13,8 +13,8 @@ import dns.query
 import dns.rrset
 import pytest
 
-from control_plane.cluster_dns.__main__ import FLAG_SET, validate
 from control_plane.component_base.flags import UsageError
+from control_plane.services.cluster_dns.__main__ import FLAG_SET, validate
 from tests import waiting
 from tests.component.cluster_dns.name_server import name_server
 from tests.ports import free_port
@@ -30,7 +30,12 @@ def test_hosts_come_before_stub_domains_and_those_before_upstream_servers(launch
     with contextlib.ExitStack() as stack:
         upstream, corp, lab = (stack.enter_context(name_server(f"192.0.2.{one}")) for one in (1, 2, 3))
         command = [
-            *(sys.executable, "-m", "control_plane.cluster_dns", f"--kubeconfig={launch().kubeconfig()}"),
+            *(
+                sys.executable,
+                "-m",
+                "control_plane.services.cluster_dns",
+                f"--kubeconfig={launch().kubeconfig()}",
+            ),
             *("--bind-address=127.0.0.1", f"--port={port}", "--register=false", "--allow-cidrs=127.0.0.0/8"),
             *(f"--healthz-bind-address=127.0.0.1:{free_port()}", f"--upstream-servers={upstream}"),
             *(f"--stub-domains=Corp.example.={corp}", f"--stub-domains=lab.corp.example={lab}"),

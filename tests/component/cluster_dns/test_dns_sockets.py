@@ -14,12 +14,12 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from control_plane.cluster_dns import limits, packets
-from control_plane.cluster_dns.forward import Forwarder
-from control_plane.cluster_dns.responder import Responder
-from control_plane.cluster_dns.server import AccessList, DnsServer
-from control_plane.cluster_dns.zone import Sources, Zone
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
+from control_plane.services.cluster_dns import limits, packets
+from control_plane.services.cluster_dns.forward import Forwarder
+from control_plane.services.cluster_dns.responder import Responder
+from control_plane.services.cluster_dns.server import AccessList, DnsServer
+from control_plane.services.cluster_dns.zone import Sources, Zone
 
 #: An address where no name server listens.
 NOBODY = "127.0.0.9"

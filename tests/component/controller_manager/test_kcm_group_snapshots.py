@@ -17,8 +17,8 @@ from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOL
 from control_plane.controller_manager.snapshot.group_rules import GROUP_CLASSES, GROUP_CONTENTS
 from control_plane.controller_manager.snapshot.rules import GROUP_SNAPSHOTS
 from kubeforge import resources
-from kubeforge.addons import definitions, manifests, stage
 from kubeforge.inventory import load
+from kubeforge.stages.builtin_objects import manifests, snapshot_crds, stage
 from tests.component.controller_manager.manager import Cluster
 from tests.component.controller_manager.test_kcm_volumes import DRIVER
 from tests.csi.group_snapshots import GroupController, Snapshotter
@@ -35,7 +35,7 @@ async def driver(cluster: Cluster) -> AsyncIterator[GroupController]:
     inventory = load.load(ROOT / "inventories/local.yml")
     values = manifests.values(inventory, b"CA", "", "")
     for one in manifests.render(resources.path("templates/addons"), values):
-        if one["kind"] == definitions.DEFINITIONS.kind and "snapshot" in one["spec"]["group"]:
+        if one["kind"] == snapshot_crds.DEFINITIONS.kind and "snapshot" in one["spec"]["group"]:
             await stage.apply_object(cluster.client, one)
     secret = {"metadata": {"name": "disks"}, "stringData": {"user": "me"}}
     await cluster.client.create(SECRETS, secret, "default")

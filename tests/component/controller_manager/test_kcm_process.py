@@ -44,9 +44,9 @@ from control_plane.api.resources import (
 )
 from control_plane.client.informer import SharedInformerFactory, running
 from control_plane.client.rest import STRATEGIC
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.service.cidrs import ServiceCidrController
+from control_plane.lib.clock import FakeClock
 from tests.component.controller_manager.manager import Cluster, Manager
 
 

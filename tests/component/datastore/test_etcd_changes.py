@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import datastore
 
-from control_plane.at_rest import entries
+from control_plane.lib.datastore_files import entries
 
 
 def test_values_of_any_bytes_are_written_and_others_deleted(

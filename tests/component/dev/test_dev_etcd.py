@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from control_plane.at_rest import archive, bolt
+from control_plane.lib.datastore_files import archive, bolt
 from tests.component.dev.conftest import Start
 
 _MANY = 700

@@ -10,9 +10,9 @@ from xml.etree import ElementTree
 import pytest
 
 from kubeforge import errors
-from kubeforge.check import reports, run
-from kubeforge.check.model import Finding, Format, Report
 from kubeforge.cli import main
+from kubeforge.dev.check import reports, run
+from kubeforge.dev.check.model import Finding, Format, Report
 
 _ROOT = Path(__file__).parents[3]
 _WORKLOADS = """

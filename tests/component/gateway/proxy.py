@@ -13,9 +13,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from control_plane import certificates
 from control_plane.api.meta import Object
-from control_plane.gateway import entrances, files
+from control_plane.lib.tls import certificates
+from control_plane.node.gateway import gateway_api, haproxy_config
 from tests.component.gateway.answering import AnsweringPod
 from tests.gateways import cluster
 from tests.ports import free_port
@@ -42,28 +42,30 @@ class Proxy:
     def _port(self, key: Any, port: int) -> int:
         return self._ports.setdefault((key.name, port), free_port())
 
-    def serve(self, *objects: Object, **more: Any) -> entrances.Outcome:
+    def serve(self, *objects: Object, **more: Any) -> gateway_api.Outcome:
         """Each pod has a Service with its name, ``all`` has all."""
         services = {name: [("127.0.0.1", int(pod.server_port))] for name, pod in self.pods.items()}
         services["all"] = [one for each in services.values() for one in each]
-        outcome = entrances.plan(cluster(*objects, services=services, port_of=self._port, **more))
-        settings = files.Settings(
+        outcome = gateway_api.plan(cluster(*objects, services=services, port_of=self._port, **more))
+        settings = haproxy_config.Settings(
             http=f"127.0.0.1:{free_port()}",
             https=f"127.0.0.1:{free_port()}",
             metrics=f"127.0.0.1:{free_port()}",
             socket=str(self._folder / "admin.sock"),
             max_connections=200,
         )
-        slots = files.placed({}, outcome.plan.backends)
+        slots = haproxy_config.placed({}, outcome.plan.backends)
         now, lifetime = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=2)
         pair = certificates.make_authority("nobody", "ecdsa-p256", lifetime, now).pair
         certificate = pair.certificate + pair.key
-        for name, content in files.render(outcome.plan, slots, settings, certificate).contents.items():
+        for name, content in haproxy_config.render(
+            outcome.plan, slots, settings, certificate
+        ).contents.items():
             (self._folder / name).write_bytes(content)
         self._stop()
         with (self._folder / "log").open("wb") as log:
             self._process = subprocess.Popen(
-                ["haproxy", "-db", "-f", str(self._folder / files.CONFIG)], stdout=log, stderr=log
+                ["haproxy", "-db", "-f", str(self._folder / haproxy_config.CONFIG)], stdout=log, stderr=log
             )
         eventually(self._answers, "HAProxy answers", passing=(OSError,))
         return outcome

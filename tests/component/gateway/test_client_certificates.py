@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import certificates
 from control_plane.api.meta import Object, ObjectKey
+from control_plane.lib.tls import certificates
 from tests.component.gateway import test_gateways
 from tests.component.gateway.proxy import Proxy
 from tests.component.gateway.ways_in import WaysIn

@@ -18,7 +18,7 @@ import threading
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kubeforge.addons.gateway_api import definitions
+from kubeforge.stages.builtin_objects.gateway_api import crds
 from tests.component.controller_manager.manager import Manager
 from tests.component.gateway.answering import AnsweringPod
 from tests.component.live_apiserver import RunningServer
@@ -102,7 +102,7 @@ class WaysIn:
             own = [address, *(_pod_address(number, ipv6=":" in address) for number in _PODS)]
             self.space.ip(*(f"addr add {one} dev lo" for one in own))
         self._node()
-        for one in definitions.definitions():
+        for one in crds.definitions():
             path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
             made = self.admin.post(path, one)
             assert made.status == 201, made.body
@@ -116,7 +116,7 @@ class WaysIn:
         kubeconfig = self.server.kubeconfig("system:gateway:node-1", "system:gateways")
         self.start_gateway = lambda: self._start(
             "gateway",
-            *(sys.executable, "-m", "control_plane.gateway", f"--kubeconfig={kubeconfig}"),
+            *(sys.executable, "-m", "control_plane.node.gateway", f"--kubeconfig={kubeconfig}"),
             *(f"--state-dir={state}", f"--run-dir={run}", "--max-connections=500"),
             "--name-servers=127.0.0.1",  # in HAProxy's network namespace
             f"--healthz-bind-address=127.0.0.1:{free_port()}",

@@ -8,9 +8,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from control_plane.http11 import client as http_client
-from control_plane.http11 import server as http
-from control_plane.http11.client import ConnectionBroken, Pool
+from control_plane.lib.http import client as http_client
+from control_plane.lib.http import server as http
+from control_plane.lib.http.client import ConnectionBroken, Pool
 
 Peer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 

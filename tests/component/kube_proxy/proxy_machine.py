@@ -57,7 +57,7 @@ class ProxyNode(NodeWithPods):
             **config,
         }
         path.write_text(json.dumps(content))
-        command = [sys.executable, "-m", "control_plane.kube_proxy", "--config", str(path), "--v=2"]
+        command = [sys.executable, "-m", "control_plane.node.kube_proxy", "--config", str(path), "--v=2"]
         with (self.folder / "kube-proxy.log").open("ab") as log:
             self.process = subprocess.Popen(
                 ["ip", "netns", "exec", self.node.name, *command], cwd=_ROOT, stdout=log, stderr=log

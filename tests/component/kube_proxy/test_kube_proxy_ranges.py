@@ -74,7 +74,7 @@ def test_cleanup_removes_the_route(proxy_node: ProxyNode) -> None:
     node.ip("route del default")
     eventually(lambda: node.exec("ip", "route", "show", "proto", "158"))
     proxy_node.stop()
-    node.exec(sys.executable, "-m", "control_plane.kube_proxy", "--cleanup")
+    node.exec(sys.executable, "-m", "control_plane.node.kube_proxy", "--cleanup")
     assert node.exec("ip", "route", "show", "proto", "158") == ""
     node.ip(f"route add default via {proxy_node.outside}")
     proxy_node.start()

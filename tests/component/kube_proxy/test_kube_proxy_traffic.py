@@ -374,5 +374,5 @@ def test_cleaning_up_removes_all_rules(proxy_node: ProxyNode) -> None:
         return [name for name in (*chains, *tables) if name != "KUBE-FIREWALL"]
 
     assert ours()
-    proxy_node.node.exec(sys.executable, "-m", "control_plane.kube_proxy", "--cleanup")
+    proxy_node.node.exec(sys.executable, "-m", "control_plane.node.kube_proxy", "--cleanup")
     assert not ours()

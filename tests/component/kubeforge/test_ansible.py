@@ -16,9 +16,9 @@ import pytest
 import yaml
 
 from kubeforge import resources
-from kubeforge import state as states
-from kubeforge.converge import ansible, events
-from kubeforge.plan import model
+from kubeforge.stages.converge import ansible, events
+from kubeforge.stages.plan import model
+from kubeforge.state import local as states
 
 
 @pytest.fixture
@@ -150,7 +150,8 @@ def test_ansible_and_its_children_die_with_a_killed_run(tmp_path: Path, state: s
     os.mkfifo(alive)
     hang = {"name": "Hang", "ansible.builtin.shell": f"exec sleep 60 >{alive}"}
     program = (
-        "import pathlib, sys; from kubeforge import state; from kubeforge.converge import ansible; "
+        "import pathlib, sys; from kubeforge.state import local as state; "
+        "from kubeforge.stages.converge import ansible; "
         "ansible.run(sys.argv[1], state.ClusterState(pathlib.Path(sys.argv[2])), 1, lambda event: None)"
     )
     arguments = [sys.executable, "-c", program, play(tmp_path, hang, hosts="m1"), str(state.root)]

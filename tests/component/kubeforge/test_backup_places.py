@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from control_plane.apiserver.storage import sqlite_table
-from control_plane.at_rest import archive
+from control_plane.lib.datastore_files import archive
 from kubeforge.cli import main
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 

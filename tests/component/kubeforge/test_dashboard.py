@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from control_plane.cluster_autoscaler import messages
-from kubeforge import state as states
-from kubeforge.dashboard import cluster, server
+from control_plane.services.cluster_autoscaler import messages
 from kubeforge.inventory import load
+from kubeforge.operations.dashboard import cluster, server
+from kubeforge.state import local as states
 from tests import browser
 
 EVIL = "<img src=x onerror=\"document.title='taken'\"><script>document.title='taken'</script>"

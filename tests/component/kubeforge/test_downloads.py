@@ -13,7 +13,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.config import addons
-from kubeforge.extensions import downloads
+from kubeforge.stages.addons import downloads
 from tests.component.conftest import Pki
 
 _CONTENT = b"kind: ConfigMap"

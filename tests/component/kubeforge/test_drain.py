@@ -15,7 +15,7 @@ from control_plane.api.resources import NODES, POD_DISRUPTION_BUDGETS, PODS, SER
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge.addons import balancers, drain
+from kubeforge.stages.builtin_objects import drain, load_balancer_cleanup
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 
@@ -146,8 +146,8 @@ async def test_a_control_plane_node_is_refused_before_anything_is_changed(api: C
 async def test_services_with_a_load_balancer_are_deleted_and_waited_for(
     api: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(balancers, "POLL", 0.02)
-    for name, finalizers in (("web", [balancers.FINALIZER]), ("inside", [])):
+    monkeypatch.setattr(load_balancer_cleanup, "POLL", 0.02)
+    for name, finalizers in (("web", [load_balancer_cleanup.FINALIZER]), ("inside", [])):
         service: Object = {
             "apiVersion": "v1",
             "kind": "Service",
@@ -167,6 +167,6 @@ async def test_services_with_a_load_balancer_are_deleted_and_waited_for(
 
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
         group.create_task(cloud_controller())
-        group.create_task(balancers.delete_all(api, lambda _, words: told.add(words)))
+        group.create_task(load_balancer_cleanup.delete_all(api, lambda _, words: told.add(words)))
     assert told == {"deleting the load balancers of default/web"}
     assert "inside" in {one["metadata"]["name"] for one in (await api.list(SERVICES)).items}

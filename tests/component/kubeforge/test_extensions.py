@@ -17,11 +17,12 @@ import yaml
 
 from control_plane.api.resources import SECRETS
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.addons import stage as own
 from kubeforge.dev import launch
-from kubeforge.extensions import notes, report, sources, stage, webhooks
 from kubeforge.inventory import load, model
+from kubeforge.stages.addons import applied_records as notes
+from kubeforge.stages.addons import report, sources, stage, webhooks
+from kubeforge.stages.builtin_objects import stage as own
+from kubeforge.state import local as states
 
 _ROOT = Path(__file__).parents[3]
 _BINARIES = _ROOT / ".cache/bin"

@@ -7,10 +7,10 @@ import msgspec
 import pytest
 import yaml
 
-from kubeforge import state as states
 from kubeforge.inventory import load
-from kubeforge.pki import stage as pki
-from kubeforge.preflight import checks, facts
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.preflight import checks, facts
+from kubeforge.state import local as states
 from tests import layouts
 from tests.component.kubeforge import test_role_variables as roles
 from tests.unit.kubeforge.test_preflight import FIT

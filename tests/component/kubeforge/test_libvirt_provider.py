@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge import provisioning
-from kubeforge import state as states
 from kubeforge.inventory import load
-from kubeforge.provision import interface
-from kubeforge.provision.libvirt import boot
-from kubeforge.provision.libvirt.virsh import Virsh
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.libvirt import boot
+from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.state import local as states
 from tests import hypervisor
 from tests.e2e.cluster import kubeforge_command, run
 

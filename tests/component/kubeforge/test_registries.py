@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 import yaml
 
-from control_plane.kubelet.cri import client
-from kubeforge.bundle import cache, images, wheels
+from control_plane.node.kubelet.cri import client
 from kubeforge.config import registries
+from kubeforge.stages.bundle import cache, images, wheels
 from tests.component.apiserver.running_server import Authority
 from tests.registry import Registry
 from tests.waiting import eventually

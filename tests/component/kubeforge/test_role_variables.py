@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 import yaml
 
-from kubeforge import state as states
-from kubeforge.bundle import stage as bundles
-from kubeforge.bundle import wheels
-from kubeforge.converge import ansible, variables
 from kubeforge.inventory import load
+from kubeforge.stages.bundle import stage as bundles
+from kubeforge.stages.bundle import wheels
+from kubeforge.stages.converge import ansible, variables
+from kubeforge.state import local as states
 
 ROOT = Path(__file__).parents[3]
 EVERYTHING = """all:

@@ -12,11 +12,11 @@ import pytest
 from control_plane.api.resources import NODES
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.addons import stage
 from kubeforge.inventory import load
-from kubeforge.rollout import nodes, rollout
-from kubeforge.rollout.waves import Wave
+from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade.waves import Wave
+from kubeforge.stages.builtin_objects import stage
+from kubeforge.state import local as states
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.unit.kubeforge.test_inventory import hosts, write
 

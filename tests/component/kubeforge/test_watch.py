@@ -11,10 +11,10 @@ import pytest
 
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, PODS
 from control_plane.client import config, rest
-from control_plane.cluster_autoscaler import messages
+from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors
 from kubeforge.dev import launch
-from kubeforge.watch.autoscaler import Autoscaler
+from kubeforge.operations.watch.autoscaler import Autoscaler
 from tests.waiting import eventually
 
 Answer = TypeVar("Answer")

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors, resources
-from kubeforge.bundle import wheel, wheels
-from kubeforge.preflight import checks, facts
+from kubeforge.stages.bundle import wheel, wheels
+from kubeforge.stages.preflight import checks, facts
 
 LOCK = resources.path("requirements/node.txt")
 EXTRAS = ("tracing", "node-aws", "node-azure", "node-gcp")

@@ -12,8 +12,8 @@ from typing import Any
 
 import grpc
 
-from control_plane.kubelet.claims.proto import dra_pb2 as dra
-from control_plane.kubelet.volumes.csi.proto import registration_pb2 as registration
+from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
+from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
 from tests.component.kubelet.news import News
 
 NAME = "cards.test"

@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 
-from control_plane.kubelet.devices.proto import device_plugin_pb2 as api
+from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
 from tests.component.kubelet.news import News
 
 RESOURCE = "gpu.test/card"

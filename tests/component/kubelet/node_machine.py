@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from kubeforge.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, wheels
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -190,7 +190,7 @@ class Node:
         ]
         with (self.folder / "kubelet.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "control_plane.kubelet", *arguments],
+                [sys.executable, "-m", "control_plane.node.kubelet", *arguments],
                 stdout=log,
                 stderr=log,
                 cwd=_ROOT,

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.unit.kubeforge.images import made
 
-from kubeforge import state as states
-from kubeforge.bundle import images as own
-from kubeforge.images import archives, held, nodes, push, save
 from kubeforge.inventory import model
+from kubeforge.operations.images import archives, listing, nodes, push, save
+from kubeforge.stages.bundle import images as own
+from kubeforge.state import local as states
 from tests.component.kubelet.node_machine import Containerd
 from tests.ssh_server import SshServer
-from tests.unit.kubeforge.images import made
 from tests.waiting import eventually
 
 Place = tuple[model.Machine, states.ClusterState]
@@ -54,7 +54,7 @@ def test_images_are_sent_once_and_come_back_whole(place: Place, tmp_path: Path) 
     found = look(place).images
     assert found[names[0]].pinned and not found[names[1]].pinned
     assert send(docker, place).images == () == send(both, place).images
-    assert {row.name for row in held.rows({"w1": look(place)})} >= {*names, own.PAUSE}
+    assert {row.name for row in listing.rows({"w1": look(place)})} >= {*names, own.PAUSE}
 
     machine, state = place
     wanted, missing = save.choose([*names, "docker.io/library/none:1"], {"w1": look(place)})

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from control_plane import safe_remove
-from control_plane.kubelet import environment
-from control_plane.kubelet.volumes import manager, mounts, sub_path
+from control_plane.lib.files import safe_remove
+from control_plane.node.kubelet import environment
+from control_plane.node.kubelet.volumes import manager, mounts, sub_path
 from tests.component.kubelet.node_machine import unmount_below
 
 FACTS = environment.Facts(node_name="n", host_ips=(), pod_ips=(), allocatable={})

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.kubelet.runtime import cni_cache
+from control_plane.node.kubelet.runtime import cni_cache
 from tests.component.kubelet.node_machine import BRIDGE, NODE, Containerd, Node
 from tests.component.kubelet.test_kubelet_pods import SLEEP, shell, states
 from tests.waiting import eventually

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from control_plane.kubelet.devices.proto import pod_resources_pb2 as api
+from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.device_plugin import RESOURCE, VARIABLE, DevicePlugin
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.waiting import eventually

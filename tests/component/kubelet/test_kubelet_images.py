@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, wheels
 from tests.component.kubelet.node_machine import Containerd, Node
 from tests.component.kubelet.test_kubelet_pods import SLEEP, states
 from tests.registry import Registry

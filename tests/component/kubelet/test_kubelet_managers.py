@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.kubelet.devices.proto import pod_resources_pb2 as api
+from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.test_kubelet_devices import SLEEP, ask
 from tests.waiting import eventually

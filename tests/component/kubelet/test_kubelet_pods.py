@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.bundle import images
+from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.waiting import eventually
 

@@ -10,9 +10,9 @@ import grpc
 import grpc.aio
 import pytest
 
-from control_plane.component_base.clock import RealClock
-from control_plane.http11 import server as http
-from control_plane.kubelet.runtime.handlers import ActionFailed, ActionRunner, ActionWarned
+from control_plane.lib.clock import RealClock
+from control_plane.lib.http import server as http
+from control_plane.node.kubelet.runtime.handlers import ActionFailed, ActionRunner, ActionWarned
 
 CONTAINER: dict[str, Any] = {"name": "c", "ports": [{"name": "web", "containerPort": 1}]}
 

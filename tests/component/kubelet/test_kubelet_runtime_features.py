@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.bundle import images
+from kubeforge.stages.bundle import images
 from tests.component.kubelet.node_machine import NODE, Node
 from tests.component.kubelet.test_kubelet_devices import SLEEP
 from tests.waiting import eventually

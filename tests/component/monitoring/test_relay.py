@@ -68,7 +68,7 @@ def test_only_authorized_tokens_get_metrics(launch: Any, tmp_path: Path) -> None
         component = stack.enter_context(prometheus_client.start_http_server(0, "127.0.0.1", registry)[0])
         stack.callback(component.shutdown)
         command = [
-            *(sys.executable, "-m", "control_plane.metrics_relay", "--bind-address=127.0.0.1"),
+            *(sys.executable, "-m", "control_plane.node.metrics_relay", "--bind-address=127.0.0.1"),
             *(f"--kubeconfig={server.kubeconfig('relay', 'relays')}", f"--secure-port={port}"),
             *(f"--components=up={component.server_port},down={free_port()}", f"--pki-dir={pki}"),
         ]

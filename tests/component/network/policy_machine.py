@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from control_plane.network.policy import pods as members
+from control_plane.node.network.policy import pods as members
 from tests.component.kube_proxy.proxy_machine import NODE, POD_CIDR, POD_IPV6, ProxyNode, eventually
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import Namespace
@@ -136,7 +136,12 @@ class PolicyNode(ProxyNode):
 
     def start_network(self) -> None:
         command = [
-            *(sys.executable, "-m", "control_plane.network", f"--kubeconfig={self._network_kubeconfig()}"),
+            *(
+                sys.executable,
+                "-m",
+                "control_plane.node.network",
+                f"--kubeconfig={self._network_kubeconfig()}",
+            ),
             *(f"--hostname-override={NODE}", f"--cluster-cidr={POD_CIDR}", "--v=2"),
             *(f"--cni-conf-dir={self.folder / 'net.d'}", f"--cni-cache-dir={self.folder / 'cni'}"),
         ]

@@ -14,11 +14,11 @@ from control_plane.api.meta import annotations_of, name_of
 from control_plane.api.resources import NODES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from control_plane.network import encryption
+from control_plane.node.network import wireguard
 from kubeforge import resources
-from kubeforge.addons import manifests, stage
 from kubeforge.config import schema
 from kubeforge.inventory import load
+from kubeforge.stages.builtin_objects import manifests, stage
 
 ROOT = Path(__file__).parents[3]
 TRIES = 400
@@ -65,9 +65,9 @@ async def test_a_node_tells_its_own_key_and_nothing_else(launcher: Any) -> None:
                 await asyncio.sleep(0.05)
             else:
                 pytest.fail("the policy is not in force")
-            await encryption.tell(client, "n1", encryption.ANNOTATION, "key")
+            await wireguard.tell(client, "n1", wireguard.ANNOTATION, "key")
             told = annotations_of(await admin.get(NODES, "n1"))
-            assert told == {"kept": "yes", encryption.ANNOTATION: "key"}
+            assert told == {"kept": "yes", wireguard.ANNOTATION: "key"}
             for metadata in (
                 {"labels": {"zone": "mine"}},
                 {"annotations": {"other": "x"}},
@@ -75,8 +75,8 @@ async def test_a_node_tells_its_own_key_and_nothing_else(launcher: Any) -> None:
                 {"annotations": {"kept": "no"}},
             ):
                 assert "may only change the key on its Node" in await refused(client, "n1", metadata)
-            assert await refused(client, "n2", {"annotations": {encryption.ANNOTATION: "key"}})
-            await encryption.tell(client, "n1", encryption.ANNOTATION, None)
+            assert await refused(client, "n2", {"annotations": {wireguard.ANNOTATION: "key"}})
+            await wireguard.tell(client, "n1", wireguard.ANNOTATION, None)
             assert annotations_of(await admin.get(NODES, "n1")) == {"kept": "yes"}
     finally:
         server.stop()

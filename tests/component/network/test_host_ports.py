@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from control_plane.component_base.clock import FakeClock
-from control_plane.network import plan
-from control_plane.network.host_ports import HostPorts
+from control_plane.lib.clock import FakeClock
+from control_plane.node.network import plan
+from control_plane.node.network.host_ports import HostPorts
 from tests.component.netns import Namespace, Namespaces, ask
 from tests.waiting import eventually
 

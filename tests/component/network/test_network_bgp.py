@@ -14,9 +14,9 @@ from control_plane.api import address_ranges
 from control_plane.api.resources import NODES, SERVICES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base import command
-from control_plane.component_base.clock import RealClock
-from control_plane.network import bgp, speaker
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import RealClock
+from control_plane.node.network import bgp, bgp_speaker
 from tests.bird import Bird
 from tests.component.netns import Namespaces
 from tests.waiting import eventually
@@ -46,26 +46,26 @@ class Machine:
 
     def __init__(self, bird: Bird) -> None:
         self.bird = bird
-        self._run = command.run
+        self._run = subprocesses.run
         self.factory = SharedInformerFactory(cast(Client, None))
         peer = bgp.Peer(address="192.0.2.1", asn=64513, password=PASSWORD)
-        settings = speaker.Settings(
+        settings = bgp_speaker.Settings(
             node_name="n1",
             bgp=bgp.Configuration(asn=64512, peers=(peer,), announce=("pods", "load_balancers")),
             ranges=address_ranges.parse_all(["198.51.100.0/24"]),
             folder=str(bird.folder),
         )
-        self.speaker = speaker.Speaker(self.factory, settings, RealClock())
+        self.speaker = bgp_speaker.Speaker(self.factory, settings, RealClock())
         self.speaker._proxy.works = True
         self.factory.informer(NODES).lister.put(NODE)
 
     async def run(self, *words: str, **options: Any) -> bytes:
         match words:
-            case ["systemctl", "reload-or-restart", speaker.UNIT] if self.bird.process:
+            case ["systemctl", "reload-or-restart", bgp_speaker.UNIT] if self.bird.process:
                 assert "Reconfigured" in self.bird.ask("configure")
-            case ["systemctl", "start" | "reload-or-restart", speaker.UNIT]:
+            case ["systemctl", "start" | "reload-or-restart", bgp_speaker.UNIT]:
                 self.bird.start()
-            case ["systemctl", "stop", speaker.UNIT]:
+            case ["systemctl", "stop", bgp_speaker.UNIT]:
                 self.bird.stop()
             case ["systemctl", "is-active", *_]:
                 assert self.bird.process
@@ -124,7 +124,7 @@ def test_a_router_learns_and_loses_routes_while_the_session_goes_on(
 ) -> None:
     node, router = birds
     machine = Machine(node)
-    monkeypatch.setattr(command, "run", machine.run)
+    monkeypatch.setattr(subprocesses, "run", machine.run)
     machine.serve("198.51.100.7")
     pods, service = "10.244.1.0/24", "198.51.100.7/32"
     eventually(lambda: router.routes() == dict.fromkeys((pods, service), "192.0.2.11"), "both are known")
@@ -136,6 +136,6 @@ def test_a_router_learns_and_loses_routes_while_the_session_goes_on(
     eventually(lambda: router.routes().keys() == {pods}, "none")
     assert connection(router) == session
 
-    asyncio.run(speaker.stop(str(node.folder)))
+    asyncio.run(bgp_speaker.stop(str(node.folder)))
     eventually(lambda: not router.routes(), "nothing is left when BGP is switched off")
-    assert not (node.folder / speaker.CONFIG_NAME).exists()
+    assert not (node.folder / bgp_speaker.CONFIG_NAME).exists()

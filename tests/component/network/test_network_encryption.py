@@ -19,9 +19,9 @@ import pytest
 from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import RealClock
-from control_plane.network import encryption
-from control_plane.network.agent import NetworkAgent, Settings
+from control_plane.lib.clock import RealClock
+from control_plane.node.network import wireguard
+from control_plane.node.network.agent import NetworkAgent, Settings
 from tests.component.netns import Namespace, ask
 from tests.component.network.test_network_nodes import (
     CLUSTER_CIDRS,
@@ -49,7 +49,7 @@ def device(machine: Machine) -> str:
     return f"kf{os.getpid() % 10000}-{machine.name}"
 
 
-def reconcile(machine: Machine, api: Api, encrypted: encryption.Encryption, mode: str) -> None:
+def reconcile(machine: Machine, api: Api, encrypted: wireguard.Encryption, mode: str) -> None:
     async def work() -> None:
         factory = SharedInformerFactory(cast(Client, api))
         settings = Settings(
@@ -67,8 +67,8 @@ def reconcile(machine: Machine, api: Api, encrypted: encryption.Encryption, mode
 
 
 def by_wireguard(machine: Machine, api: Api, monkeypatch: pytest.MonkeyPatch, mode: str) -> None:
-    monkeypatch.setattr(encryption, "DEVICE", device(machine))
-    reconcile(machine, api, encryption.Tunnel(cast(Client, api), machine.name), mode)
+    monkeypatch.setattr(wireguard, "DEVICE", device(machine))
+    reconcile(machine, api, wireguard.Tunnel(cast(Client, api), machine.name), mode)
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_nobody_on_the_wire_reads_what_pods_say(
     answer, heard = overheard(devices[0].space, one, other)
     assert answer == [two.name, own], "pods see each other's own addresses"
     assert two.name.encode() not in heard
-    assert encryption.PORT.to_bytes(2, "big") in heard
+    assert wireguard.PORT.to_bytes(2, "big") in heard
     # A machine's own programs, such as the API server that calls a webhook, are no exception.
     answer, heard = overheard(devices[0].space, devices[0].space, other)
     assert answer[0] == two.name

@@ -17,12 +17,12 @@ from typing import Any, cast
 
 import pytest
 
-from control_plane import certificates
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client
-from control_plane.component_base import command
-from control_plane.network import ipsec
-from control_plane.network.agent import CONFIG_NAME
+from control_plane.component_base import subprocesses
+from control_plane.lib.tls import certificates
+from control_plane.node.network import ipsec
+from control_plane.node.network.agent import CONFIG_NAME
 from tests.component.netns import Namespace, ask
 from tests.component.network.test_network_encryption import Api, overheard, reconcile
 from tests.component.network.test_network_nodes import (
@@ -73,14 +73,14 @@ class StrongSwan:
         own = credentials(machine.name, authority)
         self.encrypted = ipsec.Ipsec(cast(Client, api), machine.name, lambda: own, str(self.folder))
         self._process: subprocess.Popen[bytes] | None = None
-        self._run = command.run
+        self._run = subprocesses.run
 
     async def run(self, *words: str, **options: Any) -> bytes:
         """Commands as they are, but for the service."""
         match words:
             case ["systemctl", "is-active", *_]:
                 if self._process is None:
-                    raise command.CommandError(words, 3, "inactive")
+                    raise subprocesses.CommandError(words, 3, "inactive")
                 return b""
             case ["systemctl", "start", ipsec.UNIT]:
                 self._start()
@@ -106,7 +106,7 @@ class StrongSwan:
 
     def call(self, work: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         with monkeypatch.context() as patched:
-            patched.setattr(command, "run", self.run)
+            patched.setattr(subprocesses, "run", self.run)
             work()
 
     def installed(self) -> int:

@@ -15,9 +15,9 @@ import pytest
 from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.clock import RealClock
-from control_plane.network import plan
-from control_plane.network.agent import CONFIG_NAME, NetworkAgent, Settings
+from control_plane.lib.clock import RealClock
+from control_plane.node.network import plan
+from control_plane.node.network.agent import CONFIG_NAME, NetworkAgent, Settings
 from tests.component.netns import Namespace, Namespaces, ask
 from tests.waiting import eventually
 
@@ -209,7 +209,13 @@ def test_cleaning_up_leaves_nothing(machines: Any, mode: str) -> None:
     _, nodes = machines
     machine: Machine = nodes[0]
     machine.reconcile([node_object(number) for number in (1, 2, 3)], mode)
-    command = [sys.executable, "-m", "control_plane.network", "--cleanup", f"--cni-conf-dir={machine.folder}"]
+    command = [
+        sys.executable,
+        "-m",
+        "control_plane.node.network",
+        "--cleanup",
+        f"--cni-conf-dir={machine.folder}",
+    ]
     machine.space.exec(*command)
     assert not (machine.folder / CONFIG_NAME).exists()
     assert set(routes(machine)) == {"default", "10.232.0.0/24"}

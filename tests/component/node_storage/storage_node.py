@@ -17,11 +17,11 @@ from control_plane.api.meta import Object, labels_of
 from control_plane.api.node_storage import DRIVER, NODE_LABEL
 from control_plane.api.resources import NODES, PERSISTENT_VOLUME_CLAIMS, STORAGE_CLASSES
 from control_plane.client.rest import Client
-from control_plane.kubelet.volumes import mounts
-from control_plane.node_storage import volumes
+from control_plane.node.kubelet.volumes import mounts
+from control_plane.node.storage import volumes
 from kubeforge import resources
-from kubeforge.addons import manifests, stage
 from kubeforge.inventory import load
+from kubeforge.stages.builtin_objects import manifests, stage
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 
@@ -67,7 +67,7 @@ class StorageNode:
 
     def start(self) -> None:
         command = [
-            *(sys.executable, "-m", "control_plane.node_storage", f"--hostname-override={NODE}"),
+            *(sys.executable, "-m", "control_plane.node.storage", f"--hostname-override={NODE}"),
             f"--kubeconfig={self.server.kubeconfig(f'system:node-storage:{NODE}', 'system:node-storages')}",
             *(f"--path={self.volumes}", f"--kubelet-root-dir={self.folder / 'kubelet'}"),
             f"--healthz-bind-address=127.0.0.1:{free_port()}",

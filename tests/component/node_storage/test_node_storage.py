@@ -19,11 +19,11 @@ from control_plane.api.resources import (
 )
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from control_plane.kubelet.volumes import mounts
-from control_plane.kubelet.volumes.csi import client as kubelet
-from control_plane.kubelet.volumes.csi.proto import csi_pb2 as csi
-from kubeforge.addons import stage
-from kubeforge.addons.volumes import release_node
+from control_plane.node.kubelet.volumes import mounts
+from control_plane.node.kubelet.volumes.csi import client as kubelet
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from kubeforge.stages.builtin_objects import stage
+from kubeforge.stages.builtin_objects.local_volume_cleanup import release_node
 from tests.component.controller_manager.manager import Cluster
 from tests.component.node_storage.storage_node import NODE, SELECTED, StorageNode, addon, claim, is_bound
 

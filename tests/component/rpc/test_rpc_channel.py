@@ -13,11 +13,11 @@ import grpc
 import grpc.aio
 import pytest
 
-from control_plane.rpc import hpack
-from control_plane.rpc.channel import Channel
-from control_plane.rpc.connection import WINDOW
-from control_plane.rpc.frames import frame
-from control_plane.rpc.status import Code, RpcError
+from control_plane.lib.grpc import hpack
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.connection import WINDOW
+from control_plane.lib.grpc.frames import frame
+from control_plane.lib.grpc.status import Code, RpcError
 
 Handler = Callable[[bytes, Any], Awaitable[bytes]]
 

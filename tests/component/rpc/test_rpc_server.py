@@ -11,8 +11,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from control_plane.rpc.server import Server
-from control_plane.rpc.status import Code, RpcError
+from control_plane.lib.grpc.server import Server
+from control_plane.lib.grpc.status import Code, RpcError
 
 
 async def echo(request: bytes) -> bytes:

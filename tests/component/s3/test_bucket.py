@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.s3 import bucket, credentials, signature
+from control_plane.lib.s3 import bucket, credentials, signature
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 
 PART = 5 << 20

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import atomic_write
+from control_plane.lib.files import atomic_write
 
 
 def test_file_is_synced_before_the_rename_and_the_directory_after(

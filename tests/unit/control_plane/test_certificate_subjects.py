@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from control_plane import certificates
 from control_plane.api import certificate_names, certificate_subjects
 from control_plane.api.errors import StatusError
 from control_plane.api.resources import CERTIFICATE_SIGNING_REQUESTS
@@ -23,10 +22,11 @@ from control_plane.apiserver.aggregator import transport
 from control_plane.apiserver.authentication.certificates import CertificateAuthorities
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.request import UserInfo
-from control_plane.component_base import delegated
+from control_plane.component_base import delegated_auth
 from control_plane.component_base.front_proxy import FrontProxy
 from control_plane.controller_manager.access import certificates as csrs
 from control_plane.controller_manager.access import node_names
+from control_plane.lib.tls import certificates
 from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -149,7 +149,7 @@ def test_an_ambiguous_certificate_authenticates_nowhere(tmp_path: Path, name: x5
         ssl.SSLObject, SimpleNamespace(getpeercert=lambda binary=False: der if binary else as_ssl_reports_it)
     )
     with pytest.raises(StatusError, match="Unauthorized"):
-        delegated.caller_of_certificate(peer)
+        delegated_auth.caller_of_certificate(peer)
     assert FrontProxy(CA.pair.certificate, names=[NODE]).caller(peer, {"X-Remote-User": "ana"}) is None
 
 
@@ -162,7 +162,7 @@ async def test_the_front_proxy_ca_is_not_a_client_ca(client_ca: bytes, user: str
     der, parsed = issued(PLAIN).public_bytes(Encoding.DER), {"subject": ((("commonName", NODE),),)}
     peer = cast(ssl.SSLObject, SimpleNamespace(getpeercert=lambda binary=False: der if binary else parsed))
     proxy = FrontProxy(CA.pair.certificate, names=["front-proxy-client"], client_ca=client_ca)
-    auth = delegated.DelegatedAuth(World().context.client, front_proxy=proxy)
+    auth = delegated_auth.DelegatedAuth(World().context.client, front_proxy=proxy)
     assert (await auth.authenticate(peer, {})).name == user
 
 

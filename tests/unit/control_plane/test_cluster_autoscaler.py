@@ -12,10 +12,10 @@ import yaml
 
 from control_plane.api.meta import Object
 from control_plane.api.node_storage import DRIVER, NODE_LABEL
-from control_plane.cluster_autoscaler import decisions, status
-from control_plane.cluster_autoscaler.messages import Machine, Options, Pool, Request
-from control_plane.cluster_autoscaler.simulation import Cluster
 from control_plane.scheduler.volumes import Volumes
+from control_plane.services.cluster_autoscaler import decisions, status
+from control_plane.services.cluster_autoscaler.messages import Machine, Options, Pool, Request
+from control_plane.services.cluster_autoscaler.simulation import Cluster
 
 NOW = datetime.datetime(2026, 12, 20, 12, tzinfo=datetime.UTC)
 READY = [{"type": "Ready", "status": "True"}]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from control_plane.cluster_autoscaler import reasons
-from control_plane.cluster_autoscaler.simulation import Cluster
+from control_plane.services.cluster_autoscaler import reasons
+from control_plane.services.cluster_autoscaler.simulation import Cluster
 
 
 def node(name: str, cpu: str, **spec: Any) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import safe_remove
+from control_plane.lib.files import safe_remove
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import tempfile
 
 import pytest
 
-from control_plane import tls_chain
 from control_plane.component_base import serving
+from control_plane.lib.tls import chain as tls_chain
 
 
 @pytest.mark.parametrize("has_memory_files", [True, False])

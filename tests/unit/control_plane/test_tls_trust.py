@@ -9,8 +9,8 @@ import subprocess
 import pytest
 
 from control_plane.client.config import ClientConfig
-from control_plane.log_shipper.stores import web
-from control_plane.rpc import channel
+from control_plane.lib.grpc import channel
+from control_plane.node.log_shipper.backends import web
 
 CLIENTS = {
     "api": lambda ca: ClientConfig(server="https://shop", ca=ca).ssl_context(),

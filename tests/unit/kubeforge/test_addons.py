@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from kubeforge import resources
-from kubeforge.addons import csi, manifests
 from kubeforge.config import cloud, monitoring, node_storage, providers, schema
 from kubeforge.inventory import load
+from kubeforge.stages.builtin_objects import csi, manifests
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories" / "local.yml")
 FOLDER = resources.path("templates/addons")

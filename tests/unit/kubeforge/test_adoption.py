@@ -8,10 +8,10 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from control_plane import certificates
-from kubeforge.adoption import assessment, machines, objects, storage
+from control_plane.lib.tls import certificates
 from kubeforge.inventory import load, model
-from kubeforge.pki import encryption
+from kubeforge.operations.adoption import assessment, machines, objects, storage
+from kubeforge.stages.pki import encryption
 
 ADDRESS = "192.0.2.11"
 NODE = {

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.datastore import contents
+from kubeforge.operations.backup import contents
 
 
 def test_a_database_of_something_else_is_no_backup(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.bundle import cache, oci, wheel
+from kubeforge.stages.bundle import cache, oci, wheel
 
 
 def test_the_node_wheel_is_the_same_bytes_each_time_and_carries_no_operator_code(tmp_path: Path) -> None:

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kubeforge import pipeline, progress
-from kubeforge import state as states
+from kubeforge import progress
 from kubeforge.cli import main, outcome
-from kubeforge.preflight import ssh
+from kubeforge.ssh import client as ssh
+from kubeforge.stages import pipeline
+from kubeforge.state import local as states
 from tests import ssh_server
 
 

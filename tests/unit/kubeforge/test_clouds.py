@@ -9,13 +9,14 @@ import msgspec
 import pytest
 import yaml
 
-from kubeforge import errors, provisioning
-from kubeforge import state as states
+from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.config import cloud, providers
-from kubeforge.converge import variables
 from kubeforge.inventory import clouds, connection, hybrid, load, members, model
-from kubeforge.membership import changes
+from kubeforge.operations.membership import changes
+from kubeforge.stages.converge import variables
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
 
 USUAL = """
 name: prod

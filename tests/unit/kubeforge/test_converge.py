@@ -12,12 +12,12 @@ from typing import Any
 
 import yaml
 
-from kubeforge import state as states
-from kubeforge.bundle import stage as bundles
-from kubeforge.bundle import wheels
-from kubeforge.converge import ansible, events, variables
 from kubeforge.inventory import load
-from kubeforge.plan import model
+from kubeforge.stages.bundle import stage as bundles
+from kubeforge.stages.bundle import wheels
+from kubeforge.stages.converge import ansible, events, variables
+from kubeforge.stages.plan import model
+from kubeforge.state import local as states
 
 SHIPPED = Path(__file__).parents[3] / "inventories"
 

@@ -9,15 +9,15 @@ import pytest
 import yaml
 
 from control_plane.api import node_storage
-from kubeforge import run_logs
-from kubeforge import state as states
-from kubeforge.addons import volume_losses
 from kubeforge.cli import common, down, main, rotate
-from kubeforge.converge import stage as converge
-from kubeforge.datastore import contents, dependents
-from kubeforge.datastore import stage as datastore
 from kubeforge.inventory import load
-from kubeforge.membership import lost_volumes
+from kubeforge.operations.backup import contents, dependents
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.membership import lost_volumes
+from kubeforge.stages.builtin_objects import volume_losses
+from kubeforge.stages.converge import stage as converge
+from kubeforge.state import local as states
+from kubeforge.state import run_logs
 
 SINGLE = Path(__file__).parents[3] / "inventories/single.yml"
 

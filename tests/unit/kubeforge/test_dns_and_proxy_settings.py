@@ -9,10 +9,10 @@ import pytest
 import yaml
 
 from kubeforge import errors, resources
-from kubeforge.addons import manifests
-from kubeforge.converge import proxy
 from kubeforge.inventory import load, model
-from kubeforge.preflight import facts, fixed
+from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.converge import proxy
+from kubeforge.stages.preflight import facts, immutable_settings
 
 SERVICE, DEPLOYMENT, ROLE = (
     "Service kube-system/kube-dns",
@@ -60,7 +60,7 @@ def test_the_dns_service_of_a_running_cluster_keeps_its_address(
     dns: dict[str, str], is_refused: bool, tmp_path: Path
 ) -> None:
     running = facts.Facts(flags={"cluster-dns": "10.96.0.10"})
-    assert any(fixed.problems(inventory_with(tmp_path, dns=dns), running)) is is_refused
+    assert any(immutable_settings.problems(inventory_with(tmp_path, dns=dns), running)) is is_refused
 
 
 @pytest.mark.parametrize(

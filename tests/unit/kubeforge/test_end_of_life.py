@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge import end_of_life
 from kubeforge.config.runtimes import ContainerRuntimeSettings
 from kubeforge.inventory import load
+from kubeforge.stages.software import end_of_life
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories" / "local.yml")
 TODAY = datetime.date(2026, 12, 27)

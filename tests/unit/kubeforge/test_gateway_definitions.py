@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import definition_validation, rules
-from control_plane.gateway import kinds
-from kubeforge.addons.gateway_api import definitions, parts
+from control_plane.apiserver.apiextensions import crd_validation, rules
+from control_plane.node.gateway import kinds
+from kubeforge.stages.builtin_objects.gateway_api import crds, parts
 
-DEFINITIONS = {one["spec"]["names"]["kind"]: one for one in definitions.definitions()}
+DEFINITIONS = {one["spec"]["names"]["kind"]: one for one in crds.definitions()}
 
 
 @pytest.mark.parametrize("kind", DEFINITIONS)
@@ -18,7 +18,7 @@ def test_an_api_server_takes_each_definition(kind: str) -> None:
     spec = {**DEFINITIONS[kind]["spec"], "conversion": {"strategy": "None"}}
     stored = [one["name"] for one in spec["versions"] if one["storage"]]
     made = {**DEFINITIONS[kind], "spec": spec, "status": {"storedVersions": stored}}
-    assert [str(error) for error in definition_validation.validate(made)] == []
+    assert [str(error) for error in crd_validation.validate(made)] == []
 
 
 def test_kinds_have_the_names_by_which_gateways_ask_for_them() -> None:
@@ -130,5 +130,5 @@ def test_what_contradicts_itself_is_refused(kind: str, spec: Any, where: list[st
 def test_definitions_that_others_have_written_over_are_theirs(notes: dict[str, str], ours: bool) -> None:
     meta = DEFINITIONS["Gateway"]["metadata"]
     changed = {"metadata": {**meta, "annotations": {**meta["annotations"], **notes}}}
-    assert definitions.is_ours(changed) is ours
-    assert not definitions.is_ours({"metadata": {**changed["metadata"], "labels": {}}})
+    assert crds.is_ours(changed) is ours
+    assert not crds.is_ours({"metadata": {**changed["metadata"], "labels": {}}})

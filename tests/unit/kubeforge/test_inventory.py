@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.converge import variables
 from kubeforge.inventory import load, model
+from kubeforge.stages.converge import variables
+from kubeforge.state import local as states
 
 SHIPPED = Path(__file__).parents[3] / "inventories"
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import state as states
 from kubeforge.config import schema
-from kubeforge.converge import variables
 from kubeforge.inventory import connection, model
+from kubeforge.stages.converge import variables
+from kubeforge.state import local as states
 
 
 def machine(**own: object) -> model.Machine:

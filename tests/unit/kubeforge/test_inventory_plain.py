@@ -10,7 +10,7 @@ import pytest
 import yaml
 from hypothesis import strategies as st
 
-from kubeforge.inventory import model, plain, reading
+from kubeforge.inventory import ansible_reader, fast_reader, model
 
 ROOT = Path(__file__).parents[3]
 GROUPS = ("control_plane", "workers", "etcd", "rack_a", "rack_b", "databases")
@@ -36,7 +36,7 @@ TREES = group(st.recursive(st.none() | group(st.none()), group, max_leaves=6))
 @pytest.fixture(autouse=True)
 def without_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(plain, "_configured", lambda: False)
+    monkeypatch.setattr(fast_reader, "_configured", lambda: False)
 
 
 @hypothesis.settings(max_examples=50, deadline=None, suppress_health_check=list(hypothesis.HealthCheck))
@@ -45,10 +45,10 @@ def test_ansible_reads_the_same(tmp_path: Path, tree: dict[str, Any], top: dict[
     file = tmp_path / "i.yml"
     file.write_text(yaml.safe_dump({"all": tree, **top}, sort_keys=False))
     sources = model.Sources(paths=(str(file),))
-    quick = plain.read(sources)
+    quick = fast_reader.read(sources)
     hypothesis.assume(quick is not None and quick.hosts)
     assert quick is not None
-    full = reading.Reading(sources)
+    full = ansible_reader.Reading(sources)
     assert list(quick.hosts.items()) == list(full.hosts.items())
     for host in ("", *quick.hosts):
         ours, theirs = quick.variables(host), full.variables(host)
@@ -59,7 +59,7 @@ def test_ansible_reads_the_same(tmp_path: Path, tree: dict[str, Any], top: dict[
 
 @pytest.mark.parametrize("name", ["inventories/local.yml", "inventories/aws.yml", "templates/inventory.yml"])
 def test_what_we_write_is_plain(name: str) -> None:
-    assert plain.read(model.Sources(paths=(str(ROOT / name),))) is not None
+    assert fast_reader.read(model.Sources(paths=(str(ROOT / name),))) is not None
 
 
 def test_what_ansible_is_told_elsewhere_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,7 +67,7 @@ def test_what_ansible_is_told_elsewhere_counts(tmp_path: Path, monkeypatch: pyte
     monkeypatch.chdir(tmp_path)
     for name in ("ANSIBLE_HASH_BEHAVIOUR", "ANSIBLE_CONFIG"):
         monkeypatch.setenv(name, "x")
-        assert plain._configured()
+        assert fast_reader._configured()
         monkeypatch.delenv(name)
     (tmp_path / "ansible.cfg").write_text("[defaults]\nhash_behaviour = merge\n")
-    assert plain._configured()
+    assert fast_reader._configured()

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from control_plane import kubelet_configuration
-from control_plane.kubelet import thresholds
-from kubeforge import state as states
+from control_plane.component_base import kubelet_configuration
+from control_plane.node.kubelet import eviction_thresholds
 from kubeforge.config import kubelets
-from kubeforge.converge import variables
 from kubeforge.inventory import load, model
+from kubeforge.stages.converge import variables
+from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import hosts, problems, write
 
 TWO = (
@@ -118,7 +118,7 @@ def test_an_operators_full_disk_takes_neither_images_nor_pods_from_local_machine
 
     found = read(kubelets.KubeletSettings())
     assert found.image_gc_high_threshold_percent == 100
-    kept = thresholds.parse(found.eviction_hard, {}, {}, {})
+    kept = eviction_thresholds.parse(found.eviction_hard, {}, {}, {})
     assert [one.signal for one in kept] == ["memory.available"]
     own = kubelets.KubeletSettings(
         image_gc_high_threshold_percent=90, eviction_hard={"nodefs.available": "2Gi"}

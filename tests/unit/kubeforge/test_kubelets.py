@@ -11,12 +11,12 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from control_plane import certificates
-from kubeforge import state as states
+from control_plane.lib.tls import certificates
 from kubeforge.config import schema
 from kubeforge.inventory import load, model
-from kubeforge.pki import stage
-from kubeforge.preflight import facts, kubelets
+from kubeforge.stages.pki import stage
+from kubeforge.stages.preflight import facts, kubelets
+from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 YEAR = datetime.timedelta(days=365)

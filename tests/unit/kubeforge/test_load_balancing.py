@@ -13,15 +13,15 @@ from control_plane.cloud_controller_manager.providers.azure import config as azu
 from control_plane.cloud_controller_manager.providers.gcp import config as gcp
 from control_plane.cloud_controller_manager.providers.metal import config as provider
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.addons import manifests
-from kubeforge.bundle import wheel
 from kubeforge.config import cloud, metal, schema
-from kubeforge.converge import clouds, variables
-from kubeforge.converge import stage as converge
 from kubeforge.inventory import load, model
-from kubeforge.pki import desired
-from kubeforge.preflight import checks
+from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.bundle import wheel
+from kubeforge.stages.converge import clouds, variables
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.pki import desired
+from kubeforge.stages.preflight import checks
+from kubeforge.state import local as states
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "addons"
 

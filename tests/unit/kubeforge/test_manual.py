@@ -17,11 +17,12 @@ import pytest
 import typer
 import yaml
 
-from kubeforge import errors, pipeline
+from kubeforge import errors
 from kubeforge.cli import main, outcome
 from kubeforge.config import schema
 from kubeforge.inventory import load
-from kubeforge.pki import desired
+from kubeforge.stages import pipeline
+from kubeforge.stages.pki import desired
 from scripts import cli_page, settings_page
 from tests.e2e import cis
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 import yaml
 
-from kubeforge import state as states
 from kubeforge.inventory import load, members, model
-from kubeforge.membership import changes
-from kubeforge.plan import stage as plan
+from kubeforge.operations.membership import changes
+from kubeforge.stages.plan import stage as plan
+from kubeforge.state import local as states
 
 _GROUPS = {"c": "control_plane", "w": "workers", "e": "etcd"}
 

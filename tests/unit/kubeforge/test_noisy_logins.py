@@ -6,10 +6,12 @@ import random
 
 import pytest
 
-from kubeforge.images import nodes
 from kubeforge.inventory import model
-from kubeforge.preflight import framing, ssh, stage, sudo
-from kubeforge.shared import lock, machines
+from kubeforge.operations.images import nodes
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import framing
+from kubeforge.stages.preflight import stage, sudo
+from kubeforge.state.remote import lock, machines
 from tests.ssh_server import SshServer
 
 NOISY = "echo 'Hello from the login'; printf 'no newline'; echo warning >&2; ({}); c=$?; echo Bye; exit $c"

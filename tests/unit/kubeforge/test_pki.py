@@ -12,12 +12,12 @@ import yaml
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from control_plane import certificate_files, certificates
+from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.config import schema
 from kubeforge.inventory import load, model
-from kubeforge.pki import encryption, stage
+from kubeforge.stages.pki import encryption, stage
+from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 DAY = datetime.timedelta(days=1)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import state as states
-from kubeforge.converge import variables
 from kubeforge.inventory import load
+from kubeforge.stages.converge import variables
+from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import problems, write
 
 

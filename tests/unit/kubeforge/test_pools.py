@@ -8,12 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge import provisioning
-from kubeforge import state as states
 from kubeforge.config import cloud, layout, machines, schema
-from kubeforge.converge import variables
-from kubeforge.inventory import load, members, model, scaled
-from kubeforge.membership import changes
+from kubeforge.inventory import load, members, model, pool_sizes
+from kubeforge.operations.membership import changes
+from kubeforge.stages.converge import variables
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import problems, write
 
 HOSTS = "control_plane: {hosts: {cp1: {ansible_host: 10.77.0.11}}}"
@@ -105,8 +105,8 @@ def test_local_pools_need_the_local_provider(tmp_path: Path) -> None:
 
 def test_a_noted_size_holds_until_the_inventory_has_another_count(tmp_path: Path) -> None:
     inventory = read(tmp_path, ", max: 5")
-    note = scaled.Scaled(asked=2, count=4, without=("burst-1",))
-    scaled.write(state_of(inventory), {"burst": note})
+    note = pool_sizes.Scaled(asked=2, count=4, without=("burst-1",))
+    pool_sizes.write(state_of(inventory), {"burst": note})
     assert names(read(tmp_path, ", max: 5")) == ["burst-2", "burst-3", "burst-4", "burst-5"]
     assert names(read(tmp_path, ", max: 3")) == ["burst-2", "burst-3", "burst-4"]
     written = load.load(write(tmp_path, (POOL % "").replace("2", "1"), HOSTS))

@@ -8,10 +8,12 @@ import msgspec
 import pytest
 import yaml
 
-from kubeforge import errors, identity
+from kubeforge import errors
 from kubeforge.config import gateway, kubelets
-from kubeforge.inventory import examples, load
-from kubeforge.preflight import checks, facts, fixed, keys, stage
+from kubeforge.inventory import example_addresses, load
+from kubeforge.ssh import keys
+from kubeforge.stages.preflight import checks, facts, immutable_settings, stage
+from kubeforge.state import identity
 from tests import layouts
 
 SHIPPED = Path(__file__).parents[3] / "inventories"
@@ -226,9 +228,9 @@ def test_a_second_ip_family_can_come_and_cannot_go(tmp_path: Path) -> None:
     dual = tmp_path / "dual.yml"
     dual.write_text(text.replace("datastore: sqlite", f"{both}datastore: sqlite"))
     flags = {"cluster-cidr": "10.244.0.0/16", "service-cluster-ip-range": "10.96.0.0/12"}
-    assert not list(fixed.problems(load.load(dual), facts.Facts(flags=flags)))
+    assert not list(immutable_settings.problems(load.load(dual), facts.Facts(flags=flags)))
     flags = {"cluster-cidr": "10.244.0.0/16,fd00:1::/56"}
-    (problem,) = fixed.problems(load.load(SHIPPED / "single.yml"), facts.Facts(flags=flags))
+    (problem,) = immutable_settings.problems(load.load(SHIPPED / "single.yml"), facts.Facts(flags=flags))
     assert "cannot return to one IP family" in problem
 
 
@@ -274,7 +276,7 @@ def test_the_ipv6_address_beside_a_machines_own_is_a_lasting_one() -> None:
 
 def test_what_is_in_etcd_does_not_go_back_into_one_file() -> None:
     fact = facts.Facts(flags={"etcd-servers": "https://127.0.0.1:2379"})
-    (problem,) = fixed.problems(load.load(SHIPPED / "single.yml"), fact)
+    (problem,) = immutable_settings.problems(load.load(SHIPPED / "single.yml"), fact)
     assert "runs with datastore: etcd, not sqlite" in problem
 
 
@@ -308,7 +310,7 @@ def test_the_addresses_that_init_writes_are_never_contacted(tmp_path: Path) -> N
     assert len(refused.value.problems) == len(example.machines)
     assert "is an example address" in refused.value.problems[0]
     machine = msgspec.structs.replace(example.machines[0], variables={"ansible_host": "2001:db8::1"})
-    assert examples.is_example(example, machine)
+    assert example_addresses.is_example(example, machine)
     assert not (tmp_path / "known_hosts").exists()
 
 

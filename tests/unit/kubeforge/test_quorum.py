@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kubeforge import errors
-from kubeforge.datastore import quorum
+from kubeforge.operations.backup import quorum
 
 HEALTHY = quorum.parse(["active", "etcd-data=yes", "etcd-index=70", "etcd-quorum=yes", "etcd-members=3"])
 ALONE = quorum.parse(["etcd-data=yes", "etcd-index=70"])

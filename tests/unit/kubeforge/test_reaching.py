@@ -16,13 +16,13 @@ import msgspec
 import paramiko
 import pytest
 
-from kubeforge import state as states
 from kubeforge.config import cloud, providers
 from kubeforge.inventory import clouds, connection, load
-from kubeforge.preflight import ssh
-from kubeforge.provision import interface
-from kubeforge.provision.local import keys
-from kubeforge.provision.stacks import automation, provider
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import keys
+from kubeforge.stages.provision.stacks import automation, provider
+from kubeforge.state import local as states
 
 _PROGRAM = """\
 #!{python}

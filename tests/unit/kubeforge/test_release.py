@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.addons import release
+from kubeforge.stages.builtin_objects import cloud_cleanup
+from kubeforge.state import local as states
 
 
 @pytest.mark.parametrize("provider", ["aws", "azure", "gcp"])
@@ -29,11 +29,11 @@ def test_disks_are_not_left_behind_unasked_where_the_api_does_not_answer(
         }
         states.write_atomic(state.super_kubeconfig, yaml.safe_dump(kubeconfig))
         with pytest.raises(errors.VerifyError, match="only the cluster knows its load balancers") as refused:
-            release.release(state, lambda machine, text: None, provider=provider, name="prod")
-        assert f"--force skips them; {release.where(provider, 'prod')}" in refused.value.hint
+            cloud_cleanup.release(state, lambda machine, text: None, provider=provider, name="prod")
+        assert f"--force skips them; {cloud_cleanup.where(provider, 'prod')}" in refused.value.hint
         assert state.super_kubeconfig.exists()
         told: list[str] = []
-        forced = release.release(
+        forced = cloud_cleanup.release(
             state, lambda machine, text: told.append(text), provider=provider, name="prod", force=True
         )
     assert forced is None and "is unavailable" in told[0]

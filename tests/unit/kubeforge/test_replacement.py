@@ -7,15 +7,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from kubeforge import errors, pipeline, progress, provisioning, replacement
-from kubeforge import state as states
-from kubeforge.inventory import clouds, load, members, model
-from kubeforge.membership import changes
-from kubeforge.provision.stacks import provider
-from kubeforge.verify import stage as verify
 from tests.unit.kubeforge.provision.test_stack_machines import Stack, nothing
 from tests.unit.kubeforge.provision.test_stack_machines import stack as stack
+
+from kubeforge import errors, progress
+from kubeforge.inventory import clouds, load, members, model
+from kubeforge.operations import replacement
+from kubeforge.operations.membership import changes
+from kubeforge.stages import pipeline
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.stacks import provider
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
 
 _INVENTORY = """\
 all:

@@ -7,15 +7,15 @@ import tarfile
 import pytest
 import yaml
 
-from kubeforge import state as states
 from kubeforge.cli import common, main
 from kubeforge.inventory import load
-from kubeforge.pki import encryption
-from kubeforge.pki import stage as pki
-from kubeforge.plan import model
-from kubeforge.plan import stage as plan
-from kubeforge.preflight import checks
-from kubeforge.support import redaction
+from kubeforge.operations.support import redaction
+from kubeforge.stages.pki import encryption
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.plan import model
+from kubeforge.stages.plan import stage as plan
+from kubeforge.stages.preflight import checks
+from kubeforge.state import local as states
 from tests.ports import free_port
 from tests.ssh_server import SshServer
 

@@ -8,11 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge import errors, identity, resources
-from kubeforge.bundle import release
+from kubeforge import errors, resources
 from kubeforge.inventory import load, model
-from kubeforge.preflight import facts
-from kubeforge.rollout import rollback, upgrade, verdict, waves
+from kubeforge.operations.upgrade import health_gate, rollback, upgrade, waves
+from kubeforge.stages.bundle import release
+from kubeforge.stages.preflight import facts
+from kubeforge.state import identity
 
 SIX = load.load(Path(__file__).parents[3] / "inventories/local.yml")
 ALL = [machine.name for machine in SIX.machines]
@@ -57,9 +58,9 @@ def test_a_batch_is_a_number_or_a_part_of_all_nodes(batch: int | str, nodes: int
     assert waves.size(batch, nodes) == count
 
 
-WELL = verdict.Health()
-SILENT = verdict.Health(silent="connection refused")
-ILL = verdict.Health(not_ready={"w1": "no network"})
+WELL = health_gate.Health()
+SILENT = health_gate.Health(silent="connection refused")
+ILL = health_gate.Health(not_ready={"w1": "no network"})
 
 
 @pytest.mark.parametrize(
@@ -70,11 +71,15 @@ ILL = verdict.Health(not_ready={"w1": "no network"})
         pytest.param(ILL, ILL, "", id="ill-before"),
         pytest.param(WELL, SILENT, "the API has become unavailable: connection refused", id="api-away"),
         pytest.param(SILENT, SILENT, "", id="api-was-away"),
-        pytest.param(WELL, verdict.Health(not_ready={"w9": "x"}), "", id="a-machine-that-was-not-touched"),
+        pytest.param(
+            WELL, health_gate.Health(not_ready={"w9": "x"}), "", id="a-machine-that-was-not-touched"
+        ),
     ],
 )
-def test_a_rollout_stops_for_what_it_did(before: verdict.Health, now: verdict.Health, problem: str) -> None:
-    assert verdict.problem(["w1"], before, now) == problem
+def test_a_rollout_stops_for_what_it_did(
+    before: health_gate.Health, now: health_gate.Health, problem: str
+) -> None:
+    assert health_gate.problem(["w1"], before, now) == problem
 
 
 def test_what_only_operators_read_makes_no_other_release(

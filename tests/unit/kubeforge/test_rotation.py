@@ -11,13 +11,13 @@ import yaml
 from cryptography import x509
 from cryptography.x509 import verification
 
-from control_plane import certificates
+from control_plane.lib.tls import certificates
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.cli import main
 from kubeforge.inventory import load, model
-from kubeforge.pki import brought, desired, rotation, stage
-from kubeforge.preflight import facts, kubelets
+from kubeforge.stages.pki import custom_ca, desired, rotation, stage
+from kubeforge.stages.preflight import facts, kubelets
+from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 DAY = datetime.timedelta(days=1)
@@ -230,7 +230,7 @@ def test_an_authority_of_the_operators_own_is_looked_at_first(
     (tmp_path / "ca.key").write_bytes(made.pair.key)
 
     def read(key: str = "ca.key") -> certificates.Authority:
-        return brought.read(tmp_path / "ca.crt", tmp_path / key, NOW, 30 * DAY)
+        return custom_ca.read(tmp_path / "ca.crt", tmp_path / key, NOW, 30 * DAY)
 
     if not why:
         assert read().certificate == made.certificate

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from kubeforge import resources
-from kubeforge.addons import manifests
 from kubeforge.config import runtimes
 from kubeforge.config.runtimes import ContainerRuntimeSettings, RuntimeSettings
 from kubeforge.inventory import load
+from kubeforge.stages.builtin_objects import manifests
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories" / "local.yml")
 RUNSC = "/opt/gvisor/containerd-shim-runsc-v1"

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
-from kubeforge import state as states
-from kubeforge.bundle import scheduler_plugins
 from kubeforge.config.scheduler import SchedulerSettings, problems
+from kubeforge.stages.bundle import scheduler_plugins
+from kubeforge.state import local as states
 
 ENTRY = "[kubeforge.scheduler]\nQuiet = quiet:Quiet\n"
 QUIET = """

@@ -8,30 +8,31 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import errors, sealing
+from kubeforge import errors
+from kubeforge.state import encryption
 
 _KEYS = b"\x00\xff keys \r\n" * 1000
 
 
 def test_what_was_sealed_opens_with_the_passphrase_alone() -> None:
-    sealed = sealing.seal(_KEYS, "correct horse")
-    assert sealing.is_sealed(sealed) and b"keys" not in sealed
-    assert sealing.unseal(sealed, "correct horse") == _KEYS
+    sealed = encryption.seal(_KEYS, "correct horse")
+    assert encryption.is_sealed(sealed) and b"keys" not in sealed
+    assert encryption.unseal(sealed, "correct horse") == _KEYS
     for wrong in ("battery staple", ""):
         with pytest.raises(errors.StateError, match="passphrase") as caught:
-            sealing.unseal(sealed, wrong)
+            encryption.unseal(sealed, wrong)
         assert "KUBEFORGE_PASSPHRASE_FILE" in caught.value.hint
 
 
 def test_what_is_no_vault_is_refused_by_name() -> None:
     with pytest.raises(errors.StateError, match="not encrypted"):
-        sealing.unseal(_KEYS, "correct horse")
+        encryption.unseal(_KEYS, "correct horse")
     with pytest.raises(errors.StateError):
-        sealing.unseal(sealing.seal(_KEYS, "correct horse")[:200], "correct horse")
+        encryption.unseal(encryption.seal(_KEYS, "correct horse")[:200], "correct horse")
 
 
 def test_ansible_vault_opens_it(tmp_path: Path) -> None:
-    (tmp_path / "keys.vault").write_bytes(sealing.seal(_KEYS, "correct horse"))
+    (tmp_path / "keys.vault").write_bytes(encryption.seal(_KEYS, "correct horse"))
     (tmp_path / "passphrase").write_text("correct horse\n")
     program = Path(sysconfig.get_path("scripts")) / "ansible-vault"
     subprocess.run(
@@ -47,12 +48,12 @@ def test_the_passphrase_comes_from_the_environment_or_a_file_it_names(tmp_path: 
     file = tmp_path / "passphrase"
     file.write_text("from the file\n")
     named = {"KUBEFORGE_PASSPHRASE_FILE": str(file)}
-    assert sealing.passphrase({}) == ""
-    assert sealing.passphrase(named) == "from the file"
-    assert sealing.passphrase(named | {"KUBEFORGE_PASSPHRASE": "direct"}) == "direct"
+    assert encryption.passphrase({}) == ""
+    assert encryption.passphrase(named) == "from the file"
+    assert encryption.passphrase(named | {"KUBEFORGE_PASSPHRASE": "direct"}) == "direct"
     file.write_text("\n")
     with pytest.raises(errors.StateError, match="is empty"):
-        sealing.passphrase(named)
+        encryption.passphrase(named)
     file.unlink()
     with pytest.raises(errors.StateError, match="No such file"):
-        sealing.passphrase(named)
+        encryption.passphrase(named)

@@ -10,10 +10,10 @@ import paramiko
 import pytest
 
 from kubeforge import errors
-from kubeforge import state as states
 from kubeforge.inventory import load
-from kubeforge.preflight import ssh
-from kubeforge.shared import archive, machines, revisions
+from kubeforge.ssh import client as ssh
+from kubeforge.state import local as states
+from kubeforge.state.remote import archive, machines, revisions
 
 
 @pytest.fixture

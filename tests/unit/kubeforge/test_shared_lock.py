@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge.shared import lock
+from kubeforge.state.remote import lock
 
 _ANA = lock.Holder(who="ana@desk", since="2026-12-20 10:00 UTC", what="up", run="1")
 _BEN = lock.Holder(who="ben@ci", since="2026-12-20 10:01 UTC", what="down", run="2")

@@ -11,7 +11,7 @@ from control_plane.api.errors import StatusError, generic_not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, ObjectList
-from kubeforge.addons import definitions, manifests
+from kubeforge.stages.builtin_objects import manifests, snapshot_crds
 
 _OURS = {"app.kubernetes.io/managed-by": "kubeforge"}
 _DEFAULT = {"snapshot.storage.kubernetes.io/is-default-class": "true"}
@@ -58,24 +58,24 @@ def _definition(labels: Object, **annotations: str) -> Object:
 )
 async def test_definitions_of_others_are_known(present: tuple[Object, ...], found: bool) -> None:
     api = cast(Client, Api(*present))
-    assert await definitions.is_others(api, _definition(_OURS), manifests.MARK) is found
+    assert await snapshot_crds.is_others(api, _definition(_OURS), manifests.MARK) is found
     other = {"kind": "Service", "metadata": {"name": "x"}}
-    assert not await definitions.is_others(api, other, manifests.MARK)
+    assert not await snapshot_crds.is_others(api, other, manifests.MARK)
 
 
 @pytest.mark.parametrize(("name", "found"), [("node-storage", False), ("nightly", True)])
 async def test_another_default_class_for_the_driver_stays_the_only_one(name: str, found: bool) -> None:
     one = {"metadata": {"name": name, "annotations": _DEFAULT}, "driver": "x"}
     api = cast(Client, Api(one, {"metadata": {"name": "y", "annotations": _DEFAULT}, "driver": "y"}))
-    assert await definitions.has_other_default(api, "x", "node-storage") is found
+    assert await snapshot_crds.has_other_default(api, "x", "node-storage") is found
 
 
 async def test_a_class_waits_until_its_definition_is_served(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(definitions, "_POLL", 0)
+    monkeypatch.setattr(snapshot_crds, "_POLL", 0)
     api = Api(missing=2)
-    await definitions.create(cast(Client, api), SNAPSHOT_CLASSES, {}, "")
+    await snapshot_crds.create(cast(Client, api), SNAPSHOT_CLASSES, {}, "")
     assert api.missing == 0
     with pytest.raises(StatusError):
-        await definitions.create(
+        await snapshot_crds.create(
             cast(Client, Api(missing=1)), GroupVersionResource("", "v1", "services", "Service"), {}, "gone"
         )

@@ -13,8 +13,8 @@ from kubeforge import errors
 from kubeforge.config import software
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
-from kubeforge.rollout import changes, etcd
-from kubeforge.software import downloads, installed, stage, switching
+from kubeforge.operations.upgrade import changes, etcd
+from kubeforge.stages.software import downloads, installed, stage, switching
 from tests import releases
 
 RELEASE = software.Release("etcd", "3.6.14", releases.ARCH)

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import errors, state
+from kubeforge import errors
+from kubeforge.state import local as state
 
 
 def test_a_second_run_is_told_who_holds_the_state(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.config import addons, schema
-from kubeforge.verify import foreign, stage
+from kubeforge.stages.verify import external_cni, stage
 
 UNKNOWN = {"key": "node.cloudprovider.kubernetes.io/uninitialized", "value": "true", "effect": "NoSchedule"}
 
@@ -69,7 +69,7 @@ async def test_nodes_that_wait_for_the_users_own_network_are_no_fault() -> None:
     api: Any = BareApi()
     [node] = await stage._nodes_ready(api, inventory, lambda machine, text: None)
     assert not node.ready
-    assert foreign.awaited([node.name]).startswith("1 node waits for a pod network")
+    assert external_cni.awaited([node.name]).startswith("1 node waits for a pod network")
 
 
 @pytest.mark.parametrize(
@@ -86,20 +86,20 @@ def test_only_a_missing_network_of_the_users_own_is_waited_for(
     plugin: Any, reason: str, expected: bool
 ) -> None:
     settings = schema.ClusterSettings(network=schema.NetworkSettings(plugin=plugin))
-    assert foreign.lack_network(settings, {"cp1": reason}, ["cp1"]) is expected
+    assert external_cni.lack_network(settings, {"cp1": reason}, ["cp1"]) is expected
 
 
 def test_an_add_on_is_given_time_to_bring_the_network() -> None:
-    assert foreign.patience(schema.ClusterSettings()) == 0
+    assert external_cni.patience(schema.ClusterSettings()) == 0
     listed = (addons.AddonSettings(name="weave", manifests=("weave.yaml",)),)
-    assert foreign.patience(schema.ClusterSettings(addons=listed)) > 0
+    assert external_cni.patience(schema.ClusterSettings(addons=listed)) > 0
 
 
 def test_who_leaves_parts_out_is_not_sent_to_their_logs() -> None:
-    assert "kube-network" in foreign.hint(schema.ClusterSettings())
+    assert "kube-network" in external_cni.hint(schema.ClusterSettings())
     other = schema.NetworkSettings(plugin="calico")
-    assert "kube-network" not in foreign.hint(schema.ClusterSettings(network=other))
-    assert "-u kube-proxy" not in foreign.hint(schema.ClusterSettings(network=other, kube_proxy=False))
+    assert "kube-network" not in external_cni.hint(schema.ClusterSettings(network=other))
+    assert "-u kube-proxy" not in external_cni.hint(schema.ClusterSettings(network=other, kube_proxy=False))
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import control_plane
 import kubeforge
-from kubeforge.bundle import release, wheel
 from kubeforge.cli import help as summaries
 from kubeforge.cli import main
+from kubeforge.stages.bundle import release, wheel
 
 ROOT = Path(__file__).parents[3]
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 from ansible_collections.kubeforge.machine.plugins.remote import (
-    belongings,
     etcd_member,
     facts,
     files,
+    managed_files,
     reset,
     systemd,
     unit,
@@ -252,9 +252,9 @@ def test_a_file_of_somebody_else_is_kept_once_and_comes_back(tmp_path: Path) -> 
     path.parent.mkdir()
     path.write_text("theirs")
     path.chmod(0o640)
-    belongings.keep_file(str(path), b"theirs", root)
+    managed_files.keep_file(str(path), b"theirs", root)
     path.write_text("# Written by KubeForge")
-    belongings.keep_file(str(path), path.read_bytes(), root)
+    managed_files.keep_file(str(path), path.read_bytes(), root)
     path.unlink()
-    assert belongings.put_files_back(root) == [str(path)]
+    assert managed_files.put_files_back(root) == [str(path)]
     assert (path.read_text(), path.stat().st_mode & 0o777) == ("theirs", 0o640)

@@ -30,7 +30,7 @@ def call(programs: tuple[str, ...], params: dict[str, Any], *, check: bool = Fal
     return answer
 
 
-FILES = ("systemd", "belongings", "files")
+FILES = ("systemd", "managed_files", "files")
 
 
 def files(

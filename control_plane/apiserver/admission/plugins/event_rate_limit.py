@@ -17,7 +17,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.component_base import configfile
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 API_VERSION: Final = "eventratelimit.admission.k8s.io/v1alpha1"
 DEFAULT_CACHE_SIZE: Final = 4096

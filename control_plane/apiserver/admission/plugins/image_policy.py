@@ -15,8 +15,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.component_base import configfile
-from control_plane.component_base.clock import Clock
-from control_plane.component_base.duration import format_duration
+from control_plane.lib.clock import Clock
+from control_plane.lib.duration import format_duration
 
 API_VERSION: Final = "imagepolicy.k8s.io/v1alpha1"
 AUDIT_PREFIX: Final = "imagepolicywebhook.image-policy.k8s.io/"

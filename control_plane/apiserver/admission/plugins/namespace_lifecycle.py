@@ -13,7 +13,7 @@ from control_plane.api import errors, meta
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.storage.interface import KeyExists
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 IMMORTAL = frozenset(("default", "kube-system", "kube-public"))
 _NAMESPACES = plugin.Target("", "namespaces")

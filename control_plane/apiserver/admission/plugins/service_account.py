@@ -15,7 +15,7 @@ from control_plane.apiserver import budget
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.authorization import node_graph
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 DEFAULT = "default"
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"

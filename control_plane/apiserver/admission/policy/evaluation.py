@@ -25,9 +25,9 @@ from control_plane.apiserver.admission.policy import definition
 from control_plane.apiserver.admission.policy.definition import Policy
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer
 from control_plane.apiserver.request import UserInfo
-from control_plane.cel import admission, errors, functions, limits, values
-from control_plane.cel.environment import Budget, Program
-from control_plane.cel.library import authz, jsonpatch
+from control_plane.lib.cel import admission, errors, functions, limits, values
+from control_plane.lib.cel.environment import Budget, Program
+from control_plane.lib.cel.library import authz, jsonpatch
 
 _OUT_OF_BUDGET: Final = str(errors.BudgetExceeded())
 Compiled = Program | errors.CompileError

@@ -19,7 +19,7 @@ from control_plane.apiserver.authorization.interface import Authorizer
 
 if TYPE_CHECKING:
     from control_plane.apiserver.admission.policy import evaluation
-    from control_plane.cel.library import authz
+    from control_plane.lib.cel.library import authz
 
 T = TypeVar("T")
 _NOT_SEEN = ("uid", "object", "oldObject")
@@ -54,7 +54,7 @@ class Invocations:
         authorizer: Authorizer,
     ) -> None:
         from control_plane.apiserver.admission.policy import evaluation
-        from control_plane.cel.library import authz
+        from control_plane.lib.cel.library import authz
 
         self._attributes = attributes
         self._kinds = kinds

@@ -19,7 +19,7 @@ from control_plane.api import quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission.quota import usage
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -19,9 +19,9 @@ from control_plane.apiserver.admission.webhook.invocation import ConditionsFaile
 from control_plane.apiserver.admission.webhook.metrics import METRICS
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer
 from control_plane.apiserver.request import ALL_AUTHENTICATED, UserInfo
-from control_plane.cel import admission, errors, limits
-from control_plane.cel.environment import Budget, Program
-from control_plane.cel.library import authz
+from control_plane.lib.cel import admission, errors, limits
+from control_plane.lib.cel.environment import Budget, Program
+from control_plane.lib.cel.library import authz
 
 _REMEMBERED = 1024
 

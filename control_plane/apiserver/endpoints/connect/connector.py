@@ -11,7 +11,7 @@ from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import http
 from control_plane.apiserver.admission.interface import Admission, AdmissionAttributes
 from control_plane.apiserver.authorization.interface import Authorizer
-from control_plane.apiserver.endpoints import options, rights
+from control_plane.apiserver.endpoints import extra_permissions, options
 from control_plane.apiserver.endpoints.connect import (
     forwarding,
     kubelet,
@@ -129,7 +129,7 @@ class Connector:
     async def _may_create(self, context: RequestContext) -> None:
         """A WebSocket is opened by a GET, which must not make "get" enough to run a command."""
         info = context.info
-        decision = await self._authorizer.authorize(rights.creating(context))
+        decision = await self._authorizer.authorize(extra_permissions.creating(context))
         if not decision.allowed:
             detail = (
                 f'User "{context.user.name}" cannot create resource "{info.resource}/{info.subresource}" '

@@ -9,11 +9,11 @@ import ssl
 
 import msgspec
 
-from control_plane import tls_openssl
 from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import Store
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.tls import openssl as tls_openssl
 
 DEFAULT_PORT = 10250
 

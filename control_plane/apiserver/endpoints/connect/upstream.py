@@ -14,8 +14,8 @@ from typing import cast
 
 import httptools
 
-from control_plane import sockets
 from control_plane.api import errors, limits
+from control_plane.lib import sockets
 
 HIGH_WATER = 1 << 18
 _HEAD_TIMEOUT = 60.0

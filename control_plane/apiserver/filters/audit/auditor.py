@@ -21,7 +21,7 @@ from control_plane.apiserver.filters.audit import event as events
 from control_plane.apiserver.filters.audit import policy
 from control_plane.apiserver.filters.audit.backend import Backend, Counters
 from control_plane.apiserver.filters.exchange import Exchange
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ import msgspec
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.filters.audit.backend import Backend, Counters
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from control_plane.apiserver.filters.audit.backend import Backend, Counters, Tru
 from control_plane.apiserver.filters.audit.buffered import BatchOptions, Buffered
 from control_plane.apiserver.filters.audit.log_backend import LogBackend, Rotation
 from control_plane.apiserver.filters.audit.webhook_backend import WebhookBackend
-from control_plane.component_base.clock import Clock
 from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 

@@ -19,15 +19,15 @@ from control_plane.api import errors, memo, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import flow_control, writer
 from control_plane.apiserver.bootstrap import flow_control_objects as table
-from control_plane.apiserver.filters.flowcontrol import allocation, shuffle_sharding, work
-from control_plane.apiserver.filters.flowcontrol.dropped import DroppedRequests
+from control_plane.apiserver.filters.flowcontrol import allocation, shuffle_sharding, work_estimator
 from control_plane.apiserver.filters.flowcontrol.queueset import QueueSet
+from control_plane.apiserver.filters.flowcontrol.retry_after import DroppedRequests
 from control_plane.apiserver.filters.flowcontrol.schemas import FlowSchema, ordered
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
 from control_plane.apiserver.filters.shared_limits import Usage
 from control_plane.apiserver.request import RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class Level(msgspec.Struct, eq=False):
     lendable_percent: int = 0
     borrowing_percent: int | None = None
     limits: allocation.Limits = allocation.Limits(0, 0, 0)
-    most_seats: int = work.MINIMUM_SEATS
+    most_seats: int = work_estimator.MINIMUM_SEATS
     smoothed: float = 0.0
     demand: allocation.Demand = allocation.Demand(0, 0.0, 0.0)
     target: float = 0.0
@@ -231,7 +231,7 @@ class Controller:
             fresh = not level.limits.nominal
             changed = new.nominal != level.limits.nominal
             level.limits = new
-            level.most_seats = work.most_seats(new.nominal)
+            level.most_seats = work_estimator.most_seats(new.nominal)
             if fresh or changed:
                 level.queues.set_limit(new.nominal)
             else:

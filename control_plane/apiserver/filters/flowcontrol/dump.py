@@ -11,7 +11,7 @@ from datetime import timedelta
 from control_plane.apiserver.filters.exchange import Exchange
 from control_plane.apiserver.filters.flowcontrol.controller import Controller
 from control_plane.apiserver.filters.flowcontrol.queueset import Ticket
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 PREFIX = "/debug/api_priority_and_fairness/"
 _NONE = "<none>"

@@ -15,7 +15,7 @@ from control_plane.apiserver.filters import inflight
 from control_plane.apiserver.filters.exchange import Answered, Exchange
 from control_plane.apiserver.filters.flowcontrol import queueset
 from control_plane.apiserver.filters.flowcontrol.controller import Controller, Flow
-from control_plane.apiserver.filters.flowcontrol.work import Count, Estimator, WatchCounts
+from control_plane.apiserver.filters.flowcontrol.work_estimator import Count, Estimator, WatchCounts
 
 _READ_ONLY_VERBS = frozenset(("get", "list", "watch"))
 #: Of the time a request may take, how much it may wait.

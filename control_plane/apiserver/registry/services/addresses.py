@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.storage.interface import KeyExists, Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 PREFIX = "ipaddresses"
 CIDR_PREFIX = "servicecidrs"

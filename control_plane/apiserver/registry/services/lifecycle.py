@@ -19,7 +19,7 @@ from control_plane.apiserver.registry.services.ports import PortAllocator, PortE
 from control_plane.apiserver.registry.validation import service_addresses
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Store
-from control_plane.component_base.clock import Clock
+from control_plane.lib.clock import Clock
 
 #: Endpoints go with their service.
 ENDPOINTS = "services/endpoints"

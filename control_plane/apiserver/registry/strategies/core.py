@@ -17,7 +17,7 @@ from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.validation import core as validation
 from control_plane.apiserver.registry.validation import events, persistent_volumes, quotas, workloads
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage import interest
+from control_plane.apiserver.storage import watch_index
 
 _NOT_SUPPORTED = "field label not supported: {}"
 
@@ -116,7 +116,7 @@ def node_status(context: RequestContext, new: Object, old: Object) -> None:
 
 def node_fields(obj: Object) -> dict[str, str]:
     unschedulable = "true" if (obj.get("spec") or {}).get("unschedulable") else "false"
-    return {"spec.unschedulable": unschedulable, interest.SUBSTANCE: _node_substance(obj)}
+    return {"spec.unschedulable": unschedulable, watch_index.SUBSTANCE: _node_substance(obj)}
 
 
 def _node_substance(node: Object) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from control_plane.api import errors
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.registry import coding
+from control_plane.apiserver.registry import body_decoding
 from control_plane.apiserver.registry.interface import (
     DeleteOptions,
     ListOptions,
@@ -23,7 +23,7 @@ from control_plane.apiserver.request import RequestContext
 SUCCESS: Object = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}
 
 
-class Refusing(coding.BuiltinCoding):
+class Refusing(body_decoding.BuiltinCoding):
     """``resource`` is what error messages name."""
 
     verbs: frozenset[str] = frozenset()

@@ -16,8 +16,8 @@ from control_plane.apiserver.registry.validation import common, conditions, webh
 from control_plane.apiserver.registry.validation.common import Found
 
 if TYPE_CHECKING:
-    from control_plane.cel import admission
-    from control_plane.cel.types import Type
+    from control_plane.lib.cel import admission
+    from control_plane.lib.cel.types import Type
 
 _MAX_ANNOTATIONS = 20
 _MAX_ANNOTATION_EXPRESSION = 5 * 1024
@@ -100,7 +100,7 @@ class _Expressions:
     """Compiles the expressions of one policy, variables before those that use them."""
 
     def __init__(self, params: bool, mutation: bool, composed: bool, found: Found) -> None:
-        from control_plane.cel import admission, errors
+        from control_plane.lib.cel import admission, errors
 
         self.admission = admission
         self.error = errors.CompileError
@@ -125,8 +125,8 @@ def match_conditions(
     wanted: Sequence[Any], path: str, found: Found, compiler: admission.Compiler | None = None
 ) -> None:
     """Of policies, and of webhooks (``compiler`` without parameters)."""
-    from control_plane.cel import admission
-    from control_plane.cel import errors as cel_errors
+    from control_plane.lib.cel import admission
+    from control_plane.lib.cel import errors as cel_errors
 
     compiler = compiler or admission.compiler(params=False)
     if len(wanted) > _MAX_CONDITIONS:

@@ -5,7 +5,7 @@ Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go.
 
 from __future__ import annotations
 
-from control_plane.component_base import cron
+from control_plane.lib import cron
 
 
 def problem(schedule: str) -> str:

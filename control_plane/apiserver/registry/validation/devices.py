@@ -262,8 +262,8 @@ def _selector(selector: Object, path: str, found: Found) -> None:
 
 
 def _expression(source: str, path: str, found: Found) -> None:
-    from control_plane.cel import devices
-    from control_plane.cel.errors import CompileError
+    from control_plane.lib.cel import devices
+    from control_plane.lib.cel.errors import CompileError
 
     try:
         devices.compile_selector(source)

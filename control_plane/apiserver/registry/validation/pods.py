@@ -12,7 +12,7 @@ from typing import Final
 from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry import templates
+from control_plane.apiserver.registry import pod_spec_cache
 from control_plane.apiserver.registry.validation import (
     claims,
     common,
@@ -30,7 +30,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 _RESTART: Final = ("Always", "OnFailure", "Never")
 _PREEMPTION: Final = ("PreemptLowerPriority", "Never")
-_SOUND: Final = templates.Sound()
+_SOUND: Final = pod_spec_cache.Sound()
 
 
 MIRROR: Final = "kubernetes.io/config.mirror"
@@ -105,7 +105,7 @@ def validate_pod_spec(spec: Object, path: str, found: Found, *, metadata: Object
                 # Only claims are named after the pod.
                 name = metadata.get("name") or ""
                 break
-    mark = templates.mark(spec, name, metadata is None, mirror)
+    mark = pod_spec_cache.mark(spec, name, metadata is None, mirror)
     if mark in _SOUND:
         return
     before = len(found)

@@ -324,8 +324,8 @@ def match_conditions(conditions: Iterable[Any], rules: Rules, path: str, found: 
 
 def _expression(expression: str, path: str, found: Found) -> None:
     # Expressions take memory, and hardly any configuration has one.
-    from control_plane.cel import admission
-    from control_plane.cel.errors import CompileError
+    from control_plane.lib.cel import admission
+    from control_plane.lib.cel.errors import CompileError
 
     try:
         admission.compiler(params=False).compile(expression, admission.CONDITION)

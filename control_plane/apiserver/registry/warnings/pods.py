@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry import templates
+from control_plane.apiserver.registry import pod_spec_cache
 from control_plane.apiserver.registry.validation import security
 from control_plane.apiserver.registry.warnings import common, volume_paths
 
@@ -57,7 +57,7 @@ def template(holder: Object | None, path: str) -> Iterator[str]:
         yield from _of_spec(holder, f"{path}.")
 
 
-_SOUND = templates.Sound()
+_SOUND = pod_spec_cache.Sound()
 _MOST_REPEATED = 32
 
 
@@ -65,7 +65,7 @@ def _of_spec(holder: Object, prefix: str) -> list[str]:
     spec = holder.get("spec") or {}
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
     # Of annotations only the keys matter. Warnings come right after validation.
-    mark = templates.mark_again(spec, *annotations)
+    mark = pod_spec_cache.mark_again(spec, *annotations)
     if mark in _SOUND:
         return []
     found = list(_look(spec, annotations, prefix))

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from control_plane.component_base import configfile
-from control_plane.component_base.duration import parse_duration
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.duration import parse_duration
 
 API_VERSION = "apiserver.config.k8s.io/v1"
 KIND = "EncryptionConfiguration"

@@ -25,13 +25,13 @@ from typing import Any
 
 import msgspec
 
-from control_plane.apiserver.storage.encryption import metrics, sealed_object
+from control_plane.apiserver.storage.encryption import encrypted_object, metrics
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
-from control_plane.at_rest import ciphers
-from control_plane.component_base import reloads
-from control_plane.rpc import messages
-from control_plane.rpc.channel import Channel
-from control_plane.rpc.status import RpcError
+from control_plane.component_base import config_reload_metrics
+from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.grpc import messages
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import RpcError
 
 log = logging.getLogger(__name__)
 
@@ -151,13 +151,15 @@ class Plugin:
                     "KMSv2 API version should not change after the initial status response version "
                     f"{self._version}, got {answer.version}"
                 )
-        problem, code = sealed_object.key_id_problem(answer.key_id)
+        problem, code = encrypted_object.key_id_problem(answer.key_id)
         if problem:
             metrics.INVALID_KEY_ID.labels(self.name, code).inc()
             problems.append(f'got invalid KMSv2 KeyID hash "{metrics.digest(answer.key_id)}": {problem}')
         else:
             hashed = metrics.digest(answer.key_id)
-            metrics.KEY_ID_STATUS_TIME.labels(self.name, hashed, reloads.server_id()).set_to_current_time()
+            metrics.KEY_ID_STATUS_TIME.labels(
+                self.name, hashed, config_reload_metrics.server_id()
+            ).set_to_current_time()
             try:
                 await self._rotate(answer.key_id)
             except PluginError as error:
@@ -184,7 +186,7 @@ class Plugin:
             )
             for name, value in answer.annotations.items():
                 header.annotations[name] = value
-            problem = sealed_object.header_problem(header)
+            problem = encrypted_object.header_problem(header)
         except PluginError as error:
             problem = f"failed to encrypt DEK, error: {error}"
         if problem or header.keyID != key_id:
@@ -195,7 +197,7 @@ class Plugin:
                 f'encryptKeyIDHash="{metrics.digest(header.keyID)}", '
                 f'stateKeyIDHash="{metrics.digest(before)}"'
             )
-        self.seed = Seed(ciphers.DerivedKeyGcm(raw), header, sealed_object.fingerprint(header))
+        self.seed = Seed(ciphers.DerivedKeyGcm(raw), header, encrypted_object.fingerprint(header))
         self.expires = expires
         log.info("kms plugin %s: new seed, key ID hash %s", self.name, metrics.digest(key_id))
 
@@ -251,9 +253,9 @@ class Envelope:
 
     def open(self, context: bytes, value: bytes) -> tuple[bytes, bool]:
         """The value and whether it is stale. Raises CipherError."""
-        found = sealed_object.read(value)
+        found = encrypted_object.read(value)
         seed = self._plugin.seed
-        mark = sealed_object.fingerprint(found)
+        mark = encrypted_object.fingerprint(found)
         if seed is not None and seed.fingerprint == mark:
             cipher: ciphers.Cipher = seed.cipher
         elif mark in self._known:
@@ -271,10 +273,10 @@ class Envelope:
     async def learn(self, value: bytes) -> None:
         """Has the plug-in decrypt the seed of a value, if it is not known. Failures show in ``open``."""
         try:
-            found = sealed_object.read(value)
+            found = encrypted_object.read(value)
         except ciphers.CipherError:
             return
-        mark = sealed_object.fingerprint(found)
+        mark = encrypted_object.fingerprint(found)
         seed = self._plugin.seed
         if mark in self._known or (seed is not None and seed.fingerprint == mark):
             return
@@ -319,7 +321,7 @@ class Envelope:
         metrics.DEK_CACHE_SIZE.labels(self._plugin.name).set(len(self._known))
 
     def _count(self, direction: str, key_id: str) -> None:
-        labels = (direction, self._plugin.name, metrics.digest(key_id), reloads.server_id())
+        labels = (direction, self._plugin.name, metrics.digest(key_id), config_reload_metrics.server_id())
         metrics.KEY_ID_TOTAL.labels(*labels).inc()
         metrics.KEY_ID_TIME.labels(*labels).set_to_current_time()
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 from control_plane.apiserver.storage.encryption import configuration, kms, metrics
-from control_plane.at_rest import ciphers
+from control_plane.lib.datastore_files import ciphers
 
 
 class Opened:

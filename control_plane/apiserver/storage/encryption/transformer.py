@@ -13,9 +13,9 @@ from functools import cache
 
 from control_plane.api import scheme
 from control_plane.apiserver.storage.encryption import configuration, kms, providers
-from control_plane.at_rest import ciphers
-from control_plane.component_base import follow, reloads
+from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
+from control_plane.lib.datastore_files import ciphers
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ class EncryptionTransformer:
         self._path = path
         self._reload = reload
         self._rules = read_rules(path)
-        self._stamp = follow.stamp(path)
+        self._stamp = config_reload.stamp(path)
         self._task: asyncio.Task[None] | None = None
         self._changed: Callable[[], None] = lambda: None
         self._adopt(self._rules)
@@ -55,8 +55,8 @@ class EncryptionTransformer:
     async def start(self) -> None:
         await asyncio.gather(*(plugin.start() for plugin in self._rules.plugins))
         if self._reload:
-            reloads.metrics("encryption").applied(self._rules.digest)
-            following = follow.follow(self._path, self.look, self._stamp)
+            config_reload_metrics.metrics("encryption").applied(self._rules.digest)
+            following = config_reload.follow(self._path, self.look, self._stamp)
             self._task = asyncio.create_task(following, name="encryption-config")
 
     async def close(self) -> None:
@@ -129,7 +129,7 @@ class EncryptionTransformer:
 
     async def look(self) -> None:
         """Reads the file again; a bad one leaves everything as it was."""
-        counters = reloads.metrics("encryption")
+        counters = config_reload_metrics.metrics("encryption")
         try:
             rules = read_rules(self._path)
         except UsageError as error:
@@ -171,7 +171,7 @@ def read_rules(path: str) -> providers.Rules:
     if not data.strip():
         raise UsageError(f'encryption provider configuration file "{path}" is empty')
     try:
-        return providers.build(configuration.load(path), reloads.digest(data))
+        return providers.build(configuration.load(path), config_reload_metrics.digest(data))
     except ValueError as error:
         raise UsageError(f"{path}: {error}") from error
 

@@ -15,7 +15,7 @@ from typing import Any
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers.aws import wanted
+from control_plane.cloud_controller_manager.providers.aws import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.aws.api import (
     Api,
     Refused,
@@ -23,8 +23,8 @@ from control_plane.cloud_controller_manager.providers.aws.api import (
     instance_id,
     tag,
 )
+from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Listener, Wanted
 from control_plane.cloud_controller_manager.providers.aws.security import NodeRules
-from control_plane.cloud_controller_manager.providers.aws.wanted import Listener, Wanted
 
 log = logging.getLogger(__name__)
 _SERVICE_TAG = "kubernetes.io/service-name"
@@ -59,7 +59,7 @@ class AwsLoadBalancers:
         return found[0] if found else None
 
     async def find(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
-        balancer = await self._balancer(wanted.name_of(service))
+        balancer = await self._balancer(load_balancer_spec.name_of(service))
         if balancer is not None:
             return (Ingress(hostname=balancer["DNSName"]),)
         # The controller retries a deletion only while something is found.
@@ -80,7 +80,7 @@ class AwsLoadBalancers:
     # -- making
 
     async def ensure(self, cluster: str, service: Object, nodes: Sequence[Object]) -> tuple[Ingress, ...]:
-        asked = wanted.read(service)
+        asked = load_balancer_spec.read(service)
         balancer = await self._balancer(asked.name)
         if balancer is not None and (balancer["Scheme"] == "internal") is not asked.internal:
             await self.delete(cluster, service)
@@ -248,7 +248,7 @@ class AwsLoadBalancers:
     # -- targets
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        asked = wanted.read(service)
+        asked = load_balancer_spec.read(service)
         balancer = await self._balancer(asked.name)
         if balancer is None:
             await self.ensure(cluster, service, nodes)
@@ -293,7 +293,7 @@ class AwsLoadBalancers:
     # -- removing
 
     async def delete(self, cluster: str, service: Object) -> None:
-        name = wanted.name_of(service)
+        name = load_balancer_spec.name_of(service)
         balancer = await self._balancer(name)
         known: Collection[str] = ()
         if balancer is not None:
@@ -313,7 +313,7 @@ class AwsLoadBalancers:
         lists it by then, so it is found by its name and tags.
         """
         owner = f"{meta.namespace_of(service)}/{meta.name_of(service)}"
-        prefix, found = wanted.group_prefix(owner), []
+        prefix, found = load_balancer_spec.group_prefix(owner), []
         for group in await self._api.all(self._api.elbv2, "describe_target_groups", "TargetGroups"):
             name, arn = group["TargetGroupName"], group["TargetGroupArn"]
             if name in kept:

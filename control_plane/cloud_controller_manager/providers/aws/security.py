@@ -16,7 +16,7 @@ import msgspec
 
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.aws.api import Api, Refused, cluster_tag
-from control_plane.cloud_controller_manager.providers.aws.wanted import Wanted
+from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Wanted
 
 _CLIENT = "kubernetes.io/rule/nlb/client="
 _HEALTH = "kubernetes.io/rule/nlb/health="

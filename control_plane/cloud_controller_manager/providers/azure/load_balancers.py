@@ -19,11 +19,11 @@ from typing import Any
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers import asked as common
-from control_plane.cloud_controller_manager.providers.azure import wanted
+from control_plane.cloud_controller_manager.providers import service_options as common
+from control_plane.cloud_controller_manager.providers.azure import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.azure.api import NETWORK, Api
+from control_plane.cloud_controller_manager.providers.azure.load_balancer_spec import Wanted
 from control_plane.cloud_controller_manager.providers.azure.routes import internal_address
-from control_plane.cloud_controller_manager.providers.azure.wanted import Wanted
 
 #: Lists of a load balancer that Services have parts in.
 _PARTS = ("frontendIPConfigurations", "loadBalancingRules", "probes")
@@ -70,7 +70,7 @@ class AzureLoadBalancers:
     # -- making
 
     async def ensure(self, cluster: str, service: Object, nodes: Sequence[Object]) -> tuple[Ingress, ...]:
-        asked = wanted.read(service, self._config)
+        asked = load_balancer_spec.read(service, self._config)
         async with self._lock:
             # It may have been the other kind before.
             await self._withdraw(self._balancer(cluster, internal=not asked.internal), asked.name)
@@ -167,7 +167,7 @@ class AzureLoadBalancers:
     # -- nodes
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        asked = wanted.read(service, self._config)
+        asked = load_balancer_spec.read(service, self._config)
         identity = self._balancer(cluster, internal=asked.internal)
         if await self._api.get(identity) is None:
             await self.ensure(cluster, service, nodes)
@@ -213,7 +213,7 @@ class AzureLoadBalancers:
             for rule, settings in present.items()
             if settings.get("direction") == "Inbound"
         }
-        for own, priority in wanted.priorities(taken, list(rules)).items():
+        for own, priority in load_balancer_spec.priorities(taken, list(rules)).items():
             body = {**rules[own], "priority": priority}
             if own not in present or not _agrees(present[own], body):
                 await self._api.put(f"{place}/securityRules/{own}", {"properties": body})

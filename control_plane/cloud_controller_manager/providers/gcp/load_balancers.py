@@ -21,18 +21,18 @@ from typing import Any
 
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers import asked as common
-from control_plane.cloud_controller_manager.providers.gcp import wanted
+from control_plane.cloud_controller_manager.providers import service_options as common
+from control_plane.cloud_controller_manager.providers.gcp import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.gcp.api import Api, last
 from control_plane.cloud_controller_manager.providers.gcp.instances import instances_of
-from control_plane.cloud_controller_manager.providers.gcp.wanted import Wanted
+from control_plane.cloud_controller_manager.providers.gcp.load_balancer_spec import Wanted
 
 #: Endpoints of one attaching or detaching call.
 _BATCH = 500
 
 
 class GcpLoadBalancers:
-    classes: tuple[str, ...] = (wanted.EXTERNAL_CLASS, wanted.INTERNAL_CLASS)
+    classes: tuple[str, ...] = (load_balancer_spec.EXTERNAL_CLASS, load_balancer_spec.INTERNAL_CLASS)
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -67,7 +67,7 @@ class GcpLoadBalancers:
     # -- making
 
     async def ensure(self, cluster: str, service: Object, nodes: Sequence[Object]) -> tuple[Ingress, ...]:
-        asked = wanted.read(service)
+        asked = load_balancer_spec.read(service)
         instances = await instances_of(self._api, nodes)
         rules = await self._rules(asked.name)
         if any(
@@ -206,7 +206,7 @@ class GcpLoadBalancers:
     ) -> None:
         config, project = self._api.config, self._api.network_project
         firewalls = self._api.compute.firewalls()
-        tags = wanted.node_tags(instances, config.node_tags, config.node_prefix)
+        tags = load_balancer_spec.node_tags(instances, config.node_tags, config.node_prefix)
         for body in asked.firewalls(interface["network"], address, tags):
             present = await self._api.find(firewalls.get(project=project, firewall=body["name"]))
             if present is None:
@@ -218,7 +218,7 @@ class GcpLoadBalancers:
     # -- nodes
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        asked = wanted.read(service)
+        asked = load_balancer_spec.read(service)
         instances = await instances_of(self._api, nodes)
         if instances:
             await self.ensure(cluster, service, nodes)

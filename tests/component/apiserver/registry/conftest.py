@@ -10,7 +10,7 @@ import pytest
 from control_plane.apiserver.registry import registries
 from control_plane.apiserver.storage import factory
 from control_plane.apiserver.storage.interface import Backend
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.component.apiserver.registry.registry_api import Api
 
 

@@ -15,7 +15,7 @@ from control_plane.apiserver.registry.interface import (
 )
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import Entry, Store
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 GROUPS = {
     "csinodes": ("storage.k8s.io", "v1"),

@@ -15,7 +15,7 @@ import pytest
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.registry import registries
 from control_plane.apiserver.storage import factory
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.component.apiserver.registry.registry_api import Api
 from tests.component.apiserver.registry.test_registry_services import addresses, service
 

@@ -15,12 +15,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from control_plane.at_rest import archive, entries
-from control_plane.at_rest.keys import Keys
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
-from control_plane.cluster_backup import source
-from kubeforge import rotation
+from control_plane.lib.datastore_files import archive, entries
+from control_plane.lib.datastore_files.keys import Keys
+from control_plane.services.backup import source
+from kubeforge.operations import rotation
 from tests import dataset
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.test_encryption_at_rest import etcd_flags, keys, write_config

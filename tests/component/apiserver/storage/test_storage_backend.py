@@ -20,7 +20,7 @@ from control_plane.apiserver.storage.interface import (
     RevisionCompacted,
     RevisionMismatch,
 )
-from control_plane.component_base import clock as clocks
+from control_plane.lib import clock as clocks
 
 ROOT = "/registry/things/"
 

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from control_plane.apiserver.storage import compaction, factory, move
+from control_plane.apiserver.storage import compaction, factory, migrate_to_etcd
 
 ROOT = "/registry/things/"
 
@@ -31,7 +31,7 @@ async def test_all_that_lives_is_in_etcd_and_nothing_of_an_earlier_try(etcd: Any
     try:
         await target.create(ROOT + "half", b"of a run that was killed")
         with closing(sqlite3.connect(tmp_path / "store.db")) as database:
-            assert await move.move(database, target, time.time()) == 102
+            assert await migrate_to_etcd.move(database, target, time.time()) == 102
         found = {item.key: item.value for item in (await target.list("/registry/")).items}
         assert found.keys() == {
             *(f"{ROOT}{number:03}" for number in range(100)),
@@ -76,8 +76,8 @@ async def test_a_move_that_is_killed_anywhere_is_finished_by_the_next(etcd: Any,
         with closing(sqlite3.connect(tmp_path / "store.db")) as database:
             for writes in random.Random(5).sample(range(80), 4):
                 with suppress(Killed, BaseExceptionGroup):
-                    await move.move(database, Dying(target, writes), time.time())
-                await move.move(database, target, time.time())
+                    await migrate_to_etcd.move(database, Dying(target, writes), time.time())
+                await migrate_to_etcd.move(database, target, time.time())
                 assert {item.key: item.value for item in (await target.list(ROOT)).items} == wanted
     finally:
         await target.close()

@@ -10,9 +10,9 @@ import grpc
 import grpc.aio
 import pytest
 
-from control_plane.kubelet.cri.client import RuntimeCallError, RuntimeClient
-from control_plane.kubelet.cri.proto import api_pb2 as cri
-from control_plane.kubelet.tracing import Spans
+from control_plane.node.kubelet.cri.client import RuntimeCallError, RuntimeClient
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.tracing import Spans
 
 trace = pytest.importorskip("opentelemetry.sdk.trace")
 export = pytest.importorskip("opentelemetry.sdk.trace.export")

@@ -15,9 +15,9 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from prometheus_client import REGISTRY
 
 from control_plane.api import protobuf
-from control_plane.component_base.clock import FakeClock
-from control_plane.kubelet.server.pods_api import PodsApi
-from control_plane.kubelet.status.manager import StatusManager
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.server.pods_api import PodsApi
+from control_plane.node.kubelet.status.manager import StatusManager
 
 _FIELDS = {
     "GetPodRequest": (("podUID", 1, "STRING", "OPTIONAL"),),

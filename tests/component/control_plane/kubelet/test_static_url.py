@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from control_plane.component_base.clock import FakeClock
-from control_plane.http11 import server as http
-from control_plane.kubelet.pods import static_url
+from control_plane.lib.clock import FakeClock
+from control_plane.lib.http import server as http
+from control_plane.node.kubelet.pods import static_url
 
 POD = "apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec:\n  containers: [{name: c, image: i}]\n"
 SECRET = "Bearer 0123"

@@ -12,14 +12,16 @@ from typing import Any
 
 import pytest
 
-from kubeforge import pipeline, progress, provisioning
-from kubeforge import state as states
+from kubeforge import progress
 from kubeforge.cli import main
 from kubeforge.inventory import clouds, load, model
-from kubeforge.plan import stage
-from kubeforge.provision import interface
-from kubeforge.provision.stacks import automation, provider
 from kubeforge.pulumi import credentials
+from kubeforge.stages import pipeline
+from kubeforge.stages.plan import stage
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.stacks import automation, provider
+from kubeforge.state import local as states
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION, AwsServer
 from tests.component.kubeforge.cloud import conftest, plugin

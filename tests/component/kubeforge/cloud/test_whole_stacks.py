@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from kubeforge import provisioning
-from kubeforge import state as states
 from kubeforge.inventory import clouds, load
-from kubeforge.provision import interface
-from kubeforge.provision.stacks import provider
 from kubeforge.pulumi.azure import power
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.stacks import provider
+from kubeforge.state import local as states
 from tests.component.kubeforge.cloud import azure_account, conftest, gcp_account, plugin
 
 #: The Automation API leaves the event loops of its threads open.

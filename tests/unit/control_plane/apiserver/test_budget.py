@@ -23,8 +23,8 @@ from control_plane.apiserver.authorization import rules
 from control_plane.apiserver.endpoints import indented
 from control_plane.apiserver.endpoints.connect import links, upstream
 from control_plane.apiserver.filters.audit import auditor
-from control_plane.cel import environment
-from control_plane.cel.library import authz
+from control_plane.lib.cel import environment
+from control_plane.lib.cel.library import authz
 from tests import dataset
 
 

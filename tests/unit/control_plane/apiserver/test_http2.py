@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from control_plane.apiserver import http
 from control_plane.apiserver.http import http2
 from control_plane.apiserver.server import server
-from control_plane.rpc import frames, hpack
+from control_plane.lib.grpc import frames, hpack
 
 HEADERS = [(":method", "GET"), (":scheme", "https"), (":authority", "a"), (":path", "/"), ("accept", "*/*")]
 

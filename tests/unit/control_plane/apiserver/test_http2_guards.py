@@ -13,8 +13,8 @@ import pytest
 from control_plane.api import limits
 from control_plane.apiserver import http
 from control_plane.apiserver.server import server
-from control_plane.rpc import frames, hpack
-from control_plane.rpc.frames import (
+from control_plane.lib.grpc import frames, hpack
+from control_plane.lib.grpc.frames import (
     CONTINUATION,
     DATA,
     END_HEADERS,

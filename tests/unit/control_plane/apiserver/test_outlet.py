@@ -9,7 +9,7 @@ import types
 import pytest
 
 from control_plane.apiserver.http.messages import WRITE_HIGH_WATER
-from control_plane.apiserver.http.outlet import LARGEST_PIECE, SMALLEST_PIECE, Outlet
+from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, SMALLEST_PIECE, Outlet
 
 
 class Tls(asyncio.Transport):

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from control_plane import tls_openssl, tls_resumption
 from control_plane.apiserver.server import tls
 from control_plane.client.config import ClientConfig
+from control_plane.lib.tls import openssl as tls_openssl
+from control_plane.lib.tls import resumption as tls_resumption
 from tests.component.apiserver.running_server import Authority
 
 #: The key_share extension of a ServerHello up to the key (RFC 8446, section 4.2.8).

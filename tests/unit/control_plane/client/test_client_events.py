@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.client.events import EventRecorder
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer, unreachable
 
 POD: Object = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "ns", "uid": "u"}}

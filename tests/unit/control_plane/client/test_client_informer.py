@@ -13,7 +13,7 @@ from control_plane.api.meta import Object, ObjectKey
 from control_plane.api.resources import CONFIG_MAPS, DEVICE_TAINT_RULES, PODS
 from control_plane.client.informer import Informer, Lister
 from control_plane.client.rest import WatchEvent
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer, gone, unreachable
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.api.resources import LEASES
 from control_plane.client.leaderelection import LeaderElectionConfig, LeaderElector, LostLeadership
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer, unreachable
 
 

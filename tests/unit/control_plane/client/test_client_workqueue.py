@@ -11,7 +11,7 @@ from prometheus_client import REGISTRY
 from control_plane.api.errors import not_found
 from control_plane.client.controller import Controller
 from control_plane.client.workqueue import ShutDown, WorkQueue
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 
 @pytest.fixture

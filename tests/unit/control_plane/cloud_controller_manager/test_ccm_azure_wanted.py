@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from control_plane.cloud_controller_manager.interface import CloudError
-from control_plane.cloud_controller_manager.providers.azure import config, instances, wanted
+from control_plane.cloud_controller_manager.providers.azure import config, instances, load_balancer_spec
 from control_plane.component_base.flags import UsageError
 
 SETTINGS = {
@@ -36,7 +36,11 @@ INTERNAL = {"load-balancer-internal": "true"}
 
 def _annotation(key: str) -> str:
     """``../`` begins those that are not Azure's alone."""
-    return key.replace("../", "service.beta.kubernetes.io/") if key.startswith("../") else wanted.PREFIX + key
+    return (
+        key.replace("../", "service.beta.kubernetes.io/")
+        if key.startswith("../")
+        else load_balancer_spec.PREFIX + key
+    )
 
 
 def service(*ports: dict[str, Any], annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:
@@ -45,8 +49,10 @@ def service(*ports: dict[str, Any], annotations: dict[str, str] | None = None, *
     return {"metadata": {**metadata, "annotations": named}, "spec": {"ports": list(ports) or [PORT], **spec}}
 
 
-def read(*ports: dict[str, Any], settings: config.Config = CONFIG, **changes: Any) -> wanted.Wanted:
-    return wanted.read(service(*ports, **changes), settings)
+def read(
+    *ports: dict[str, Any], settings: config.Config = CONFIG, **changes: Any
+) -> load_balancer_spec.Wanted:
+    return load_balancer_spec.read(service(*ports, **changes), settings)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +108,7 @@ def read(*ports: dict[str, Any], settings: config.Config = CONFIG, **changes: An
         ),
     ],
 )
-def test_probes_ask_whoever_knows(asked: wanted.Wanted, expected: set[tuple[Any, ...]]) -> None:
+def test_probes_ask_whoever_knows(asked: load_balancer_spec.Wanted, expected: set[tuple[Any, ...]]) -> None:
     found = {
         (
             name.removeprefix(f"{asked.name}-"),
@@ -147,10 +153,10 @@ def test_ranges_service_tags_and_the_denial_of_others_are_rules() -> None:
 
 def test_rules_keep_their_priority_and_denials_come_last() -> None:
     taken = {"a-TCP": 502, "somebody's": 500}
-    found = wanted.priorities(taken, ["a-TCP", "a-UDP", "a-deny_all"])
+    found = load_balancer_spec.priorities(taken, ["a-TCP", "a-UDP", "a-deny_all"])
     assert found == {"a-TCP": 502, "a-UDP": 501, "a-deny_all": 4095}
     with pytest.raises(CloudError, match="priorities are exhausted"):
-        wanted.priorities({str(number): number for number in range(500, 4096)}, ["new"])
+        load_balancer_spec.priorities({str(number): number for number in range(500, 4096)}, ["new"])
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from control_plane.cloud_controller_manager.interface import CloudError
-from control_plane.cloud_controller_manager.providers.gcp import config, wanted
+from control_plane.cloud_controller_manager.providers.gcp import config, load_balancer_spec
 from control_plane.component_base.flags import UsageError
 
 PORT = {"port": 80, "nodePort": 30080}
@@ -30,15 +30,18 @@ def service(*ports: dict[str, Any], annotations: dict[str, str] | None = None, *
         pytest.param({TYPE: "Internal"}, {}, "INTERNAL", id="by annotation"),
         pytest.param({"cloud.google.com/load-balancer-type": "internal"}, {}, "INTERNAL", id="of old"),
         pytest.param(
-            {TYPE: "Internal"}, {"loadBalancerClass": wanted.EXTERNAL_CLASS}, "EXTERNAL", id="class wins"
+            {TYPE: "Internal"},
+            {"loadBalancerClass": load_balancer_spec.EXTERNAL_CLASS},
+            "EXTERNAL",
+            id="class wins",
         ),
-        pytest.param({}, {"loadBalancerClass": wanted.INTERNAL_CLASS}, "INTERNAL", id="by class"),
+        pytest.param({}, {"loadBalancerClass": load_balancer_spec.INTERNAL_CLASS}, "INTERNAL", id="by class"),
     ],
 )
 def test_internal_or_external_is_said_by_class_or_annotation(
     annotations: dict[str, str], spec: dict[str, Any], scheme: str
 ) -> None:
-    assert wanted.read(service(annotations=annotations, **spec)).scheme == scheme
+    assert load_balancer_spec.read(service(annotations=annotations, **spec)).scheme == scheme
 
 
 @pytest.mark.parametrize(
@@ -53,31 +56,33 @@ def test_a_rule_names_five_ports_and_no_more(
     count: int, annotations: dict[str, str], expected: dict[str, Any]
 ) -> None:
     ports = [{"port": 8000 + number, "nodePort": 30000 + number} for number in range(count)]
-    rule = wanted.read(service(*ports, annotations=annotations)).forwarding_rule("TCP", "192.0.2.1", "b")
+    rule = load_balancer_spec.read(service(*ports, annotations=annotations)).forwarding_rule(
+        "TCP", "192.0.2.1", "b"
+    )
     assert {key: rule[key] for key in ("ports", "portRange", "allPorts") if key in rule} == expected
 
 
 def test_health_is_asked_of_kube_proxy_or_of_the_services_own_port() -> None:
-    assert wanted.read(service()).health_check()["httpHealthCheck"]["port"] == 10256
-    local = wanted.read(service(externalTrafficPolicy="Local", healthCheckNodePort=31000))
+    assert load_balancer_spec.read(service()).health_check()["httpHealthCheck"]["port"] == 10256
+    local = load_balancer_spec.read(service(externalTrafficPolicy="Local", healthCheckNodePort=31000))
     assert local.health_check()["httpHealthCheck"] == {"port": 31000, "requestPath": "/healthz"}
     (_, checkers) = local.firewalls("n", "192.0.2.1", ["t"])
     assert checkers["allowed"] == [{"IPProtocol": "tcp", "ports": ["31000"]}]
 
 
 def test_everybodys_range_among_others_means_everybody() -> None:
-    asked = wanted.read(service(loadBalancerSourceRanges=["192.0.2.0/24", "0.0.0.0/0"]))
+    asked = load_balancer_spec.read(service(loadBalancerSourceRanges=["192.0.2.0/24", "0.0.0.0/0"]))
     assert asked.firewalls("n", "192.0.2.1", ["t"])[0]["sourceRanges"] == ["0.0.0.0/0"]
 
 
 def test_tags_are_configured_or_the_longest_that_instances_names_begin_with() -> None:
     instance = {"name": "prod-node-1", "tags": {"items": ["prod", "prod-node", "http"]}}
-    assert wanted.node_tags([instance], ("mine",), "") == ["mine"]
-    assert wanted.node_tags([instance], (), "prod") == ["prod-node"]
+    assert load_balancer_spec.node_tags([instance], ("mine",), "") == ["mine"]
+    assert load_balancer_spec.node_tags([instance], (), "prod") == ["prod-node"]
     with pytest.raises(CloudError, match="instance prod-node-1 has no tag"):
-        wanted.node_tags([{"name": "prod-node-1"}], (), "")
+        load_balancer_spec.node_tags([{"name": "prod-node-1"}], (), "")
     with pytest.raises(CloudError, match="set node-tags"):
-        wanted.node_tags([instance], (), "other")
+        load_balancer_spec.node_tags([instance], (), "other")
 
 
 @pytest.mark.parametrize(
@@ -95,7 +100,7 @@ def test_tags_are_configured_or_the_longest_that_instances_names_begin_with() ->
 )
 def test_what_cannot_be_honoured_is_refused(changes: dict[str, Any], problem: str) -> None:
     with pytest.raises(CloudError, match=problem):
-        wanted.read(service(**{"annotations": None, **changes}))
+        load_balancer_spec.read(service(**{"annotations": None, **changes}))
 
 
 def test_the_configuration_file_is_upstreams(tmp_path: Path) -> None:

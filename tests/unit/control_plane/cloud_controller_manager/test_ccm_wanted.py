@@ -11,44 +11,46 @@ from control_plane.cloud_controller_manager import options, providers
 from control_plane.cloud_controller_manager.controllers.node import addresses_for, labels_for
 from control_plane.cloud_controller_manager.controllers.service import change_of, eligible
 from control_plane.cloud_controller_manager.interface import Address, CloudError, Machine
-from control_plane.cloud_controller_manager.providers.aws import config, security, wanted
+from control_plane.cloud_controller_manager.providers.aws import config, load_balancer_spec, security
 from control_plane.component_base.flags import UsageError
 
 PORT = {"port": 80, "nodePort": 30080}
 
 
 def service(*ports: dict[str, Any], annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:
-    named = {wanted.PREFIX + key: value for key, value in (annotations or {}).items()}
+    named = {load_balancer_spec.PREFIX + key: value for key, value in (annotations or {}).items()}
     metadata = {"name": "web", "namespace": "shop", "uid": "12345678-1234-1234-1234-123456789012"}
     return {"metadata": {**metadata, "annotations": named}, "spec": {"ports": list(ports) or [PORT], **spec}}
 
 
 def test_one_listener_serves_both_protocols_of_a_port() -> None:
     udp = {**PORT, "protocol": "UDP"}
-    (listener,) = wanted.read(service(PORT, udp)).listeners
+    (listener,) = load_balancer_spec.read(service(PORT, udp)).listeners
     assert listener.protocol == "TCP_UDP"
     with pytest.raises(CloudError, match="port 80 is listed twice"):
-        wanted.read(service(PORT, {**udp, "nodePort": 30081}))
+        load_balancer_spec.read(service(PORT, {**udp, "nodePort": 30081}))
 
 
 def test_health_checks_follow_the_traffic_policy_and_annotations() -> None:
-    assert wanted.read(service()).health == wanted.HealthCheck(protocol="TCP", port="traffic-port")
-    local = wanted.read(service(externalTrafficPolicy="Local", healthCheckNodePort=31000)).health
+    assert load_balancer_spec.read(service()).health == load_balancer_spec.HealthCheck(
+        protocol="TCP", port="traffic-port"
+    )
+    local = load_balancer_spec.read(service(externalTrafficPolicy="Local", healthCheckNodePort=31000)).health
     assert (local.protocol, local.port, local.path, local.interval) == ("HTTP", "31000", "/healthz", 10)
     chosen = {"healthcheck-protocol": "https", "healthcheck-interval": "7"}
-    found = wanted.read(service(annotations=chosen)).health
+    found = load_balancer_spec.read(service(annotations=chosen)).health
     assert (found.protocol, found.path, found.interval) == ("HTTPS", "/", 7)
 
 
 def test_names_fit_and_differ_for_what_cannot_be_changed() -> None:
-    asked = wanted.read(service(PORT, {"port": 81, "nodePort": 30081}))
+    asked = load_balancer_spec.read(service(PORT, {"port": 81, "nodePort": 30081}))
     names = {asked.group_name(listener) for listener in asked.listeners}
     assert len(names) == 2 and all(len(name) <= 32 and name.startswith("k8s-shopweb-") for name in names)
     assert asked.name == "a1234567812341234123412345678901"
 
 
 def test_rules_admit_clients_to_node_ports_and_the_balancer_to_health_ports() -> None:
-    asked = wanted.read(service(loadBalancerSourceRanges=["192.0.2.0/24"]))
+    asked = load_balancer_spec.read(service(loadBalancerSourceRanges=["192.0.2.0/24"]))
     rules = security.rules_for(asked, ["10.0.0.0/24"])
     assert {(rule.protocol, rule.port, rule.network) for rule in rules} == {
         ("tcp", 30080, "192.0.2.0/24"),
@@ -58,9 +60,9 @@ def test_rules_admit_clients_to_node_ports_and_the_balancer_to_health_ports() ->
 
 def test_annotations_of_other_controllers_are_heeded_where_they_say_what_is_done_here() -> None:
     usual = {"type": "external", "nlb-target-type": "instance", "backend-protocol": "tcp"}
-    assert wanted.read(service(annotations=usual)) == wanted.read(service())
-    assert wanted.read(service(annotations={**usual, "scheme": "internal"})).internal
-    assert not wanted.read(service(annotations={"scheme": "internet-facing"})).internal
+    assert load_balancer_spec.read(service(annotations=usual)) == load_balancer_spec.read(service())
+    assert load_balancer_spec.read(service(annotations={**usual, "scheme": "internal"})).internal
+    assert not load_balancer_spec.read(service(annotations={"scheme": "internet-facing"})).internal
 
 
 @pytest.mark.parametrize(
@@ -80,7 +82,7 @@ def test_annotations_of_other_controllers_are_heeded_where_they_say_what_is_done
 )
 def test_what_cannot_be_honoured_is_refused(changes: dict[str, Any], problem: str) -> None:
     with pytest.raises(CloudError, match=problem):
-        wanted.read(service(**changes))
+        load_balancer_spec.read(service(**changes))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.component_base import app
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 
 @pytest.fixture

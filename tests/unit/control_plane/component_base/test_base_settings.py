@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control_plane.component_base import configfile, logs
-from control_plane.component_base.duration import format_duration, parse_duration
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, read_file, refused
+from control_plane.lib.duration import format_duration, parse_duration
 
 FLAGS = FlagSet(
     "kube-x",

@@ -8,20 +8,23 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.component_base import command_line
+from control_plane.component_base import process_title
 
 
 @pytest.mark.parametrize(
     ("words", "shown"),
     [
         ([b"/opt/bin/python3.11", b"/opt/bin/kubelet", b"--v=2"], [b"/opt/bin/kubelet", b"--v=2"]),
-        ([b"python3", b"-m", b"control_plane.kubelet"], [b"python3", b"-m", b"control_plane.kubelet"]),
+        (
+            [b"python3", b"-m", b"control_plane.node.kubelet"],
+            [b"python3", b"-m", b"control_plane.node.kubelet"],
+        ),
         ([b"/opt/bin/kubelet", b"--v=2"], [b"/opt/bin/kubelet", b"--v=2"]),
         ([b"python3"], [b"python3"]),
     ],
 )
 def test_a_program_is_shown_without_its_interpreter(words: list[bytes], shown: list[bytes]) -> None:
-    assert command_line.without_interpreter(words) == shown
+    assert process_title.without_interpreter(words) == shown
 
 
 def test_the_kernel_tells_the_programs_name_first(tmp_path: Path) -> None:
@@ -31,7 +34,7 @@ def test_the_kernel_tells_the_programs_name_first(tmp_path: Path) -> None:
         "command_line.hide_interpreter()\n"
         "print(open('/proc/self/cmdline').read())\n"
     )
-    root = Path(command_line.__file__).parents[2]
+    root = Path(process_title.__file__).parents[2]
     done = subprocess.run(
         [sys.executable, str(program), "--v=2"],
         env={"PYTHONPATH": str(root)},

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from control_plane.apiserver.registry.validation import cron as validation
-from control_plane.component_base import cron
+from control_plane.lib import cron
 from kubeforge.config import backups
 
 NOON = datetime(2027, 1, 1, 12, tzinfo=UTC)

@@ -7,7 +7,7 @@ import weakref
 
 from control_plane.api import memo
 from control_plane.component_base import memory
-from control_plane.http11.client import Pool
+from control_plane.lib.http.client import Pool
 
 
 def test_caches_are_cleared_in_the_first_quiet_interval_after_a_burst():

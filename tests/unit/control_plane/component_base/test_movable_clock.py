@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from control_plane.component_base.clock import MovableClock
+from control_plane.lib.clock import MovableClock
 
 
 async def test_sleepers_wake_when_their_moment_has_come_and_after_what_is_first() -> None:

@@ -18,8 +18,8 @@ from multidict import CIMultiDict
 from control_plane.api.errors import StatusError
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client
-from control_plane.command_lines import common
 from control_plane.component_base import secure_port
+from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import FlagSet, UsageError, Values
 from control_plane.component_base.front_proxy import FrontProxy
 from tests.ports import free_port

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from control_plane.component_base import tasks
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 
 async def test_a_task_that_fails_ends_alone(caplog: pytest.LogCaptureFixture) -> None:

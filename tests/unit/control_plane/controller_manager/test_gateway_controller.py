@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.controller_manager.service import certificate_rights, gateway, gateway_nodes
+from control_plane.controller_manager.service import certificate_rbac, gateway, gateway_nodes
 from control_plane.controller_manager.service.gateway_nodes import Entrance
 
 
@@ -53,7 +53,7 @@ def test_slices_have_a_hundred_nodes_each() -> None:
 
 
 def test_gateways_may_read_the_named_secrets_and_no_others() -> None:
-    role, binding = certificate_rights.rights("shop", ["b", "a", "b"], gateway.ROLE)
+    role, binding = certificate_rbac.rights("shop", ["b", "a", "b"], gateway.ROLE)
     (rule,) = role["rules"]
     assert rule["resources"] == ["secrets"] and rule["resourceNames"] == ["a", "b"]
     assert binding["subjects"][0]["name"] == "system:gateways" and binding["metadata"]["namespace"] == "shop"

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from control_plane.api.meta import Object, equivalent
 from control_plane.controller_manager.service import gateway_objects
-from control_plane.gateway import entrances
+from control_plane.node.gateway import gateway_api
 from tests.gateways import cluster, gateway, listener, route, rule
 
 NOW, LATER = (datetime(2026, 1, day, tzinfo=UTC) for day in (1, 2))
@@ -14,8 +14,8 @@ ADDRESS = {"type": "IPAddress", "value": "192.0.2.1"}
 GOOD = {"Accepted", "Programmed", "ResolvedRefs"}
 
 
-def planned(*objects: Object) -> entrances.Outcome:
-    return entrances.plan(cluster(*objects, services={"a": []}, port_of=lambda key, port: 31000))
+def planned(*objects: Object) -> gateway_api.Outcome:
+    return gateway_api.plan(cluster(*objects, services={"a": []}, port_of=lambda key, port: 31000))
 
 
 def reasons(conditions: list[Object]) -> dict[str, str]:

@@ -7,8 +7,8 @@ import datetime
 import msgspec
 from prometheus_client import REGISTRY
 
-from control_plane.at_rest import record
 from control_plane.controller_manager.lifecycle.backup_metrics import BackupMetrics
+from control_plane.lib.datastore_files import record
 
 MADE = datetime.datetime(2026, 1, 2, 3, 4, tzinfo=datetime.UTC)
 

@@ -10,10 +10,10 @@ from control_plane.api.errors import not_found
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, LEASES, PODS, REPLICA_SETS, GroupVersionResource
 from control_plane.client.informer import SharedInformerFactory
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.lifecycle import garbage_collector, garbage_graph
 from control_plane.controller_manager.pods import without_owner
+from control_plane.lib.clock import FakeClock
 
 
 class Server:

@@ -12,11 +12,11 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, Unavailable
-from control_plane.component_base.clock import FakeClock
 from control_plane.component_base.flags import UsageError
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.node import lifecycle, ttl
 from control_plane.controller_manager.node.ipam import CidrSet, NodeIpamController, ranges_of
+from control_plane.lib.clock import FakeClock
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -10,9 +10,9 @@ from typing import Any
 from control_plane.api.meta import format_time
 from control_plane.api.resources import CLUSTER_TRUST_BUNDLES, POD_CERTIFICATE_REQUESTS
 from control_plane.client.informer import SharedInformerFactory
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager.access import pod_certificates
 from control_plane.controller_manager.context import ControllerContext, Options
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from control_plane.api.meta import Object, ObjectKey, name_of
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.pod_events import PodEvents
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.controller_manager.test_kcm_ownership import World, owner, pod
 
 WEB, BLUE = ObjectKey("ns", "web"), ObjectKey("ns", "blue")

@@ -8,10 +8,10 @@ import pytest
 
 from control_plane.api.errors import StatusError, not_found
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager import pods
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.workload.backoff import Backoff
+from control_plane.lib.clock import FakeClock
 
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
 

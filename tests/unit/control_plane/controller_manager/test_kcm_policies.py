@@ -13,7 +13,8 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from control_plane.api import aggregated_roles, claims
+from control_plane.api import aggregated_roles
+from control_plane.api import pvc_matching as claims
 from control_plane.api.meta import Object, get_condition
 from control_plane.api.resources import (
     PERSISTENT_VOLUME_CLAIMS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from control_plane import certificates
 from control_plane.controller_manager.access.certificates import is_of_own_service
+from control_plane.lib.tls import certificates
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from control_plane.api.patch import merge_patch, strategic_merge_patch
 from control_plane.api.resources import EVENTS, PODS, GroupVersionResource
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import MERGE, STRATEGIC, Client, WatchEvent
-from control_plane.component_base.clock import FakeClock
 from control_plane.controller_manager.context import ControllerContext, Options
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer
 
 

@@ -16,11 +16,11 @@ from control_plane.api.resources import NAMESPACES, NODES, POD_GROUPS, PODS, SER
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, WatchEvent
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from control_plane.scheduler.config import profile_settings
 from control_plane.scheduler.configuration import PluginConfig, Profile
+from control_plane.scheduler.custom_plugins import OwnPlugin
 from control_plane.scheduler.extenders import ExtenderConfig, Extenders
-from control_plane.scheduler.own_plugins import OwnPlugin
 from control_plane.scheduler.scheduler import Scheduler
 from tests.unit.control_plane.client.fake_server import FakeServer
 

@@ -15,7 +15,7 @@ from control_plane.scheduler.filters import View, run_filters, too_small
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
-from control_plane.scheduler.trials import Room, Trials
+from control_plane.scheduler.preemption_dry_run import Room, Trials
 from tests.unit.control_plane.scheduler.test_scheduler_devices import device, slice_
 
 Object = dict[str, Any]

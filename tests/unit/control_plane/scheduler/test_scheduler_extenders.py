@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from control_plane.http11 import server as http
+from control_plane.lib.http import server as http
 from control_plane.scheduler.extenders import ExtenderConfig, ExtenderError, Extenders
 from control_plane.scheduler.pod_info import parse
 from tests.unit.control_plane.scheduler.cluster import Cluster, scheduling

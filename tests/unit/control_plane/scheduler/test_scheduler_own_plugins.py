@@ -14,10 +14,10 @@ import numpy as np
 import pytest
 
 from control_plane.component_base.flags import UsageError
-from control_plane.scheduler import own_plugins
+from control_plane.scheduler import custom_plugins
 from control_plane.scheduler.config import FLAG_SET, profile_settings, settings_of
 from control_plane.scheduler.configuration import Plugin, Plugins, PluginSet, Profile
-from control_plane.scheduler.own_plugins import OwnPlugin
+from control_plane.scheduler.custom_plugins import OwnPlugin
 from tests.unit.control_plane.scheduler.cluster import Cluster, scheduling
 
 EXAMPLE = Path("examples/scheduler-plugin")
@@ -38,7 +38,7 @@ def archive(folder: Path, name: str, module: str, text: str) -> str:
         file.writestr(
             f"{module}-1.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {module}\nVersion: 1\n"
         )
-        entry = f"[{own_plugins.GROUP}]\n{name} = {module}:{name}\n"
+        entry = f"[{custom_plugins.GROUP}]\n{name} = {module}:{name}\n"
         file.writestr(f"{module}-1.dist-info/entry_points.txt", entry)
     return str(path)
 
@@ -62,9 +62,9 @@ def test_a_package_in_an_archive_is_found_by_its_entry_point(tmp_path: Path) -> 
     text = (EXAMPLE / "rack_budget.py").read_text()
     found = settings(tmp_path, archive(tmp_path, "RackBudget", "rack_budget", text))
     profile = found.profiles["default-scheduler"]
-    everywhere = frozenset(own_plugins.POINTS)
+    everywhere = frozenset(custom_plugins.POINTS)
     assert profile.own == (OwnPlugin("RackBudget", everywhere, 7, {"cpus": 3}),)
-    assert own_plugins.load(profile.own[0]).budget == 3000
+    assert custom_plugins.load(profile.own[0]).budget == 3000
 
 
 def test_a_name_that_nobody_has_is_refused(tmp_path: Path) -> None:
@@ -110,14 +110,14 @@ class Faulty:
 @pytest.fixture
 def installed(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = {
-        "Faulty": importlib.metadata.EntryPoint("Faulty", f"{__name__}:Faulty", own_plugins.GROUP),
-        "Gone": importlib.metadata.EntryPoint("Gone", "no_such_module:Gone", own_plugins.GROUP),
+        "Faulty": importlib.metadata.EntryPoint("Faulty", f"{__name__}:Faulty", custom_plugins.GROUP),
+        "Gone": importlib.metadata.EntryPoint("Gone", "no_such_module:Gone", custom_plugins.GROUP),
     }
-    monkeypatch.setattr(own_plugins, "found", lambda: entries)
+    monkeypatch.setattr(custom_plugins, "found", lambda: entries)
 
 
-def plugin(name: str = "Faulty", *points: own_plugins.Point, **args: Any) -> OwnPlugin:
-    return OwnPlugin(name, frozenset(points or own_plugins.POINTS), 1000, args)
+def plugin(name: str = "Faulty", *points: custom_plugins.Point, **args: Any) -> OwnPlugin:
+    return OwnPlugin(name, frozenset(points or custom_plugins.POINTS), 1000, args)
 
 
 @pytest.mark.usefixtures("installed")
@@ -190,8 +190,8 @@ async def test_a_score_that_cannot_be_used_gives_no_points(score: object) -> Non
 
 async def test_the_example_keeps_racks_within_their_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(EXAMPLE))
-    entry = importlib.metadata.EntryPoint("RackBudget", "rack_budget:RackBudget", own_plugins.GROUP)
-    monkeypatch.setattr(own_plugins, "found", lambda: {"RackBudget": entry})
+    entry = importlib.metadata.EntryPoint("RackBudget", "rack_budget:RackBudget", custom_plugins.GROUP)
+    monkeypatch.setattr(custom_plugins, "found", lambda: {"RackBudget": entry})
     cluster = Cluster()
     for name, rack in (("n1", "a"), ("n2", "a"), ("n3", "b")):
         cluster.node(name, cpu="4", labels={"example.com/rack": rack})

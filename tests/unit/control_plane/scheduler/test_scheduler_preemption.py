@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.scheduler import preemption, trials
+from control_plane.scheduler import preemption, preemption_dry_run
 from control_plane.scheduler.filters import FilterResult, View, run_filters
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
@@ -291,7 +291,7 @@ def test_counting_on_paper_gives_the_same_victims_as_trying_in_the_table(
     rival.nominated_node = "n1"
     result: FilterResult = filter_nodes(view, new, FILTERS, [rival])
     found = preemption.find(view, new, result, FILTERS, [], rivals=[rival])
-    monkeypatch.setattr(trials.Trials, "matters", lambda *_: True)
+    monkeypatch.setattr(preemption_dry_run.Trials, "matters", lambda *_: True)
     assert preemption.find(view, new, result, FILTERS, [], rivals=[rival]) == found
     for candidate in found.candidates:
         for victim in candidate.victims:

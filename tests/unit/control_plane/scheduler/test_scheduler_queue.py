@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from control_plane.scheduler.pod_info import PodInfo, parse
 from control_plane.scheduler.queue import Queued, SchedulingQueue
 

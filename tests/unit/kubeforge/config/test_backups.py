@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from control_plane.s3 import bucket
+from control_plane.lib.s3 import bucket
 from kubeforge.config import backups
 
 

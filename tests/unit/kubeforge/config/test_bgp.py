@@ -8,13 +8,14 @@ import msgspec
 import pytest
 import yaml
 
-from control_plane.network import bgp as node
-from kubeforge import errors, services
-from kubeforge import state as states
+from control_plane.node.network import bgp as node
+from kubeforge import errors
 from kubeforge.config import bgp
-from kubeforge.converge import variables
 from kubeforge.inventory import load, model
-from kubeforge.preflight import checks
+from kubeforge.operations import machine_status
+from kubeforge.stages.converge import variables
+from kubeforge.stages.preflight import checks
+from kubeforge.state import local as states
 
 ROUTER = "{address: 192.0.2.1, asn: 64513}"
 
@@ -102,4 +103,4 @@ def test_addresses_that_routers_are_told_may_be_anywhere_and_many(tmp_path: Path
 
 def test_a_session_that_is_down_is_told_by_its_router() -> None:
     lines = ["active", "{}", "bgp=192.0.2.1", "certificate=x y", "bgp=2001:db8::1"]
-    assert list(services.sessions_down(lines)) == ["192.0.2.1", "2001:db8::1"]
+    assert list(machine_status.sessions_down(lines)) == ["192.0.2.1", "2001:db8::1"]

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge import identity
-from kubeforge import state as states
 from kubeforge.config import hardening, schema
+from kubeforge.state import identity
+from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 

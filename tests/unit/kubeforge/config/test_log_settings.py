@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from control_plane.log_shipper.stores import interface
+from control_plane.node.log_shipper.backends import interface
 from kubeforge.config import logs
 
 

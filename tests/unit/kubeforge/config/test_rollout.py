@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kubeforge.config import cloud, layout
-from kubeforge.provision.stacks import fixed
+from kubeforge.stages.provision.stacks import immutable_settings
 
 REGION = "eu-central-1"
 AWS = layout.zones("aws", cloud.CloudSettings(region=REGION))
@@ -183,7 +183,7 @@ def test_labels_and_taints_need_no_new_machine() -> None:
     ],
 )
 def test_what_the_cluster_stands_on_does_not_change(now: cloud.CloudSettings, line: str) -> None:
-    found = [text for text, _ in fixed.refusals("aws", now, made(settings(POOL)))]
+    found = [text for text, _ in immutable_settings.refusals("aws", now, made(settings(POOL)))]
     assert len(found) == bool(line)
     assert not line or found[0].startswith(line)
 
@@ -193,4 +193,4 @@ def test_a_network_of_ones_own_may_have_any_range() -> None:
         POOL, existing=cloud.ExistingNetwork(vpc="vpc-1"), network=ipaddress.IPv4Network("10.99.0.0/16")
     )
     before = msgspec.structs.replace(made(settings(POOL)), details={"existing_vpc": "vpc-1"})
-    assert list(fixed.refusals("aws", now, before)) == []
+    assert list(immutable_settings.refusals("aws", now, before)) == []

@@ -8,8 +8,8 @@ import pytest
 
 from kubeforge.config import cloud, layout
 from kubeforge.config.providers import azure
-from kubeforge.provision.stacks import faults
 from kubeforge.pulumi.azure import quotas
+from kubeforge.stages.provision.stacks import error_hints
 
 SIZES = {
     "standard_d2s_v5": quotas.Size("standardDSv5Family", 2),
@@ -77,4 +77,4 @@ def test_every_exceeded_quota_is_reported(
     ],
 )
 def test_permanent_errors_have_a_specific_hint(message: str, hint: str) -> None:
-    assert hint in faults.explain([message]).hint
+    assert hint in error_hints.explain([message]).hint

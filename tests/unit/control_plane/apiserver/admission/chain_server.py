@@ -14,7 +14,7 @@ from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import Store
 from control_plane.apiserver.webhook.resolver import StoreResolver
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 ADMIN = UserInfo("admin", groups=("system:masters",))

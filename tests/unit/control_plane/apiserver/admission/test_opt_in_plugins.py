@@ -20,8 +20,8 @@ from control_plane.apiserver.authorization.bootstrap_policy.tables import cluste
 from control_plane.apiserver.request import UserInfo
 from control_plane.apiserver.storage.interface import Store
 from control_plane.apiserver.webhook.failure import CallFailed
-from control_plane.component_base.clock import FakeClock
 from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.apiserver.admission.chain_server import Server, attributes_of
 
 JANE = UserInfo("jane")

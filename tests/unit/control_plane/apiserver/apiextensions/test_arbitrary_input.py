@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind
-from control_plane.apiserver.apiextensions import conditions, definition, schemas, serving, strategy
+from control_plane.apiserver.apiextensions import conditions, crd_info, schemas, serving, strategy
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.definition_registry import validate
-from control_plane.apiserver.registry.coding import decode
+from control_plane.apiserver.apiextensions.crd_registry import validate
+from control_plane.apiserver.registry.body_decoding import decode
 
 KIND = GroupVersionKind("example.com", "v1", "Tab")
 CRD = GroupVersionKind("apiextensions.k8s.io", "v1", "CustomResourceDefinition")
@@ -83,9 +83,9 @@ def compiled(found: dict[str, Any]) -> Compiled:
 @relaxed
 @given(schemas_, values)
 def test_objects_are_taken_or_refused(found: dict[str, Any], spec: Any) -> None:
-    version = definition.Version(
+    version = crd_info.Version(
         name="v1", served=True, storage=True, status=True, columns=(), selectable=("spec.a",), deprecation="",
-        scale=definition.ScalePaths("spec.a", "status.a", "status.b"),
+        scale=crd_info.ScalePaths("spec.a", "status.a", "status.b"),
     )  # fmt: skip
     own = compiled(found)
     plan = strategy.build(version, own)
@@ -147,7 +147,7 @@ def test_definitions_are_taken_or_refused(found: dict[str, Any], extra: Any) -> 
         return
     # What is taken can be served, and an object of it read.
     obj.obj["status"] = conditions.desired(obj.obj, [], datetime(2026, 1, 1, tzinfo=UTC))
-    parsed = definition.parse(obj.obj)
+    parsed = crd_info.parse(obj.obj)
     data = json.dumps(obj.obj).encode()
     normalize = serving.normalizer(parsed, {"v1": Compiled(lambda: data, "v1")})
     normalize(

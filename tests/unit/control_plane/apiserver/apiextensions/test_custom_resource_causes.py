@@ -16,7 +16,7 @@ import pytest
 from control_plane.api import codec
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind
-from control_plane.apiserver.apiextensions import definition, strategy
+from control_plane.apiserver.apiextensions import crd_info, strategy
 from control_plane.apiserver.apiextensions.compiled import Compiled
 
 _CASES: list[dict[str, Any]] = json.loads((Path(__file__).parent / "custom_resources.json").read_text())
@@ -34,7 +34,7 @@ def _definition(schema: dict[str, Any]) -> bytes:
 def test_an_object_is_refused_for_upstreams_reasons(case: dict[str, Any]) -> None:
     data = _definition(case["schema"])
     compiled = Compiled(lambda: data, "v1")
-    built = strategy.build(definition.read(data).versions[0], compiled)
+    built = strategy.build(crd_info.read(data).versions[0], compiled)
     new, old = copy.deepcopy(case["object"]), copy.deepcopy(case.get("old"))
     compiled.default(new)
     if old is None:
@@ -58,7 +58,7 @@ def test_an_object_is_refused_for_upstreams_reasons(case: dict[str, Any]) -> Non
     ],
 )
 def test_replicas_of_another_type_are_shown_as_go_prints_them(replicas: Any, shown: str) -> None:
-    paths = definition.ScalePaths(replicas="spec.size", status_replicas="status.size", selector="")
+    paths = crd_info.ScalePaths(replicas="spec.size", status_replicas="status.size", selector="")
     found = strategy.check_scale({"spec": {"size": replicas}}, paths)
     assert [(error.field, error.message) for error in found] == [
         (".spec.size", f"Invalid value: 0: .spec.size accessor error: {shown}, expected int64")

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import definition_registry, internal_form
+from control_plane.apiserver.apiextensions import crd_registry, internal_form
 from control_plane.apiserver.registry.strategies import extension
 from control_plane.apiserver.registry.validation import objectmeta
 
@@ -56,14 +56,14 @@ def test_a_definition_is_refused_for_upstreams_reasons(case: dict[str, Any]) -> 
     old = _prepared(_changed(case["before"])) if "before" in case else None
     new = _prepared(_changed(case["changes"]), old)
     if old is None:
-        check_name = definition_registry.check_name_of(new)
+        check_name = crd_registry.check_name_of(new)
         found = objectmeta.validate_object_meta(new["metadata"], False, check_name)
-        found += definition_registry.validate(new)
+        found += crd_registry.validate(new)
     else:
-        found = definition_registry.validate_update(new, old)
+        found = crd_registry.validate_update(new, old)
     # Upstream goes through maps of fields in any order.
     assert sorted([error.reason, error.field, error.message] for error in found) == case["causes"]
-    assert sorted(definition_registry.warnings(new, old)) == case.get("warnings", [])
+    assert sorted(crd_registry.warnings(new, old)) == case.get("warnings", [])
 
 
 def test_what_is_neither_a_schema_nor_names_is_shown_as_nothing() -> None:

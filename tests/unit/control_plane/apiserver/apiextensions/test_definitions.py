@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import conditions, definition, definition_validation, structural
+from control_plane.apiserver.apiextensions import conditions, crd_info, crd_validation, structural
 from control_plane.apiserver.registry.catalog import version_priority
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -46,8 +46,8 @@ def version(obj: dict[str, Any]) -> dict[str, Any]:
 
 def problems(obj: dict[str, Any], old: dict[str, Any] | None = None) -> list[str]:
     if old is None:
-        return [str(error) for error in definition_validation.validate(obj)]
-    return [str(error) for error in definition_validation.validate_update(obj, old)]
+        return [str(error) for error in crd_validation.validate(obj)]
+    return [str(error) for error in crd_validation.validate_update(obj, old)]
 
 
 def test_a_plain_definition_is_fine() -> None:
@@ -314,7 +314,7 @@ def test_parsing_takes_the_accepted_names() -> None:
     obj = crd()
     status_of(obj)
     obj["spec"]["names"]["shortNames"] = ["late"]
-    parsed = definition.parse(obj)
+    parsed = crd_info.parse(obj)
     assert parsed.short_names == ()
     assert parsed.prefix == "example.com/tabs"
     resource = parsed.resource(parsed.versions[0])
@@ -334,5 +334,5 @@ def test_who_uses_a_deprecated_version_is_told_the_best_newer_one(others: list[s
     obj = crd()
     old = {**version(obj), "name": "v1beta1", "deprecated": True, "storage": False}
     obj["spec"]["versions"] = [old, *({**version(obj), "name": name} for name in others)]
-    parsed = definition.parse(obj)
+    parsed = crd_info.parse(obj)
     assert parsed.versions[0].deprecation == f"example.com/v1beta1 Tab is deprecated{advice}"

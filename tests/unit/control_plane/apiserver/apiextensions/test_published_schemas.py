@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import definition, openapi
+from control_plane.apiserver.apiextensions import crd_info, openapi
 from control_plane.apiserver.endpoints import openapi_v2
 
 _CASE: dict[str, Any] = json.loads((Path(__file__).parent / "published.json").read_text())
@@ -29,8 +29,8 @@ def _without_descriptions(value: Any) -> Any:
 def test_a_schema_is_published_as_upstream_does(form: str) -> None:
     obj = {**_CASE["definition"], "status": {"acceptedNames": _CASE["definition"]["spec"]["names"]}}
     obj["metadata"] = {**obj["metadata"], "uid": "1"}
-    found = definition.parse(obj, json.dumps(obj).encode())
-    made = openapi.definitions(found, found.versions[0], definition.schema_of(obj, "v1"))
+    found = crd_info.parse(obj, json.dumps(obj).encode())
+    made = openapi.definitions(found, found.versions[0], crd_info.schema_of(obj, "v1"))
     if form == "v2":
         made = {name: openapi_v2.from_v3(schema) for name, schema in made.items()}
     assert _without_descriptions(made) == _CASE[form]

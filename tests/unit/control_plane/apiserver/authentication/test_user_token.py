@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from control_plane import certificates
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.authentication import factory, union
+from control_plane.lib.tls import certificates
 from kubeforge.config import schema
-from kubeforge.pki import user_token
+from kubeforge.stages.pki import user_token
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)

@@ -24,7 +24,7 @@ from control_plane.api import (
 )
 from control_plane.apiserver import compression
 from control_plane.apiserver.apiextensions import columns
-from control_plane.apiserver.endpoints import encoded_cache, forms, negotiation, table, yaml_writer
+from control_plane.apiserver.endpoints import encoded_cache, negotiation, representations, table, yaml_writer
 from control_plane.apiserver.registry import registries, strategies
 from control_plane.apiserver.storage import value
 from control_plane.apiserver.storage.cache import ResourceCache
@@ -116,7 +116,7 @@ def test_the_cache_of_fragments_is_bounded():
 
 
 async def assert_same_table(resource, objects, custom=None):
-    rendering = forms.Rendering(resource.gvk, resource, TABLE, custom)
+    rendering = representations.Rendering(resource.gvk, resource, TABLE, custom)
     for obj in objects:
         expected = table.to_table(resource, [obj], list_meta={}, now=datetime.now(UTC), columns=custom)
         for entries in ([entry_of(obj)], await rendering.reduced([entry_of(obj)], "user")):
@@ -158,7 +158,9 @@ async def test_printer_columns_see_every_field_that_they_name(path):
 
 async def test_large_objects_keep_their_metadata_when_they_are_reduced():
     secrets, resource = list(Dataset(scale=0.03).helm_secrets()), BY_KIND["Secret"]
-    rendering = forms.Rendering(resource.gvk, resource, negotiation.Form(transform="PartialObjectMetadata"))
+    rendering = representations.Rendering(
+        resource.gvk, resource, negotiation.Form(transform="PartialObjectMetadata")
+    )
     reduced = await rendering.reduced([*map(entry_of, secrets)], "user")
     assert max(len(entry.data) for entry in reduced) < 1000
     listed = msgspec.json.decode(b"".join(rendering.list(reduced, {})))

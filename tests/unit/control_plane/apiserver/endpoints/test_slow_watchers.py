@@ -12,7 +12,7 @@ from prometheus_client import REGISTRY
 
 from control_plane.api import scheme
 from control_plane.api.meta import GroupVersionKind
-from control_plane.apiserver.endpoints import forms, negotiation, watch, watch_metrics, watch_output
+from control_plane.apiserver.endpoints import negotiation, representations, watch, watch_metrics, watch_output
 from control_plane.apiserver.registry.interface import OpenWatch
 from control_plane.apiserver.request import RequestInfo
 from control_plane.apiserver.storage import watch as storage_watch
@@ -33,12 +33,12 @@ class Output:
     """A client whose reading the test holds back."""
 
     def __init__(self) -> None:
-        self.frames: list[forms.Frame] = []
+        self.frames: list[representations.Frame] = []
         self.reading = asyncio.Event()
         self.waiting = asyncio.Event()
         self._wanted: tuple[int, asyncio.Event] = (0, asyncio.Event())
 
-    async def send(self, frames: Sequence[forms.Frame]) -> None:
+    async def send(self, frames: Sequence[representations.Frame]) -> None:
         self.waiting.set()
         await self.reading.wait()
         self.frames += frames
@@ -51,7 +51,7 @@ class Output:
         if len(self.frames) < count:
             await asyncio.wait_for(self._wanted[1].wait(), 10)
 
-    def end(self, last: Sequence[forms.Frame] = ()) -> None: ...
+    def end(self, last: Sequence[representations.Frame] = ()) -> None: ...
 
 
 def pump(fanout: storage_watch.Fanout, out: Output, initial: Sequence[Entry] = ()) -> asyncio.Task[None]:
@@ -60,7 +60,7 @@ def pump(fanout: storage_watch.Fanout, out: Output, initial: Sequence[Entry] = (
     opened = OpenWatch(list(initial), 0, False, fanout.open("", [], 0, lambda: 0), None)
     info = RequestInfo(is_resource_request=True, path="", verb="watch", version="v1", resource="configmaps")
     counters = watch_metrics.WatchCounters(info)
-    rendering = forms.Rendering(KIND, resource, negotiation.PLAIN)
+    rendering = representations.Rendering(KIND, resource, negotiation.PLAIN)
     made = watch._Pump(opened, rendering, out, time.monotonic() + 60, False, counters)  # type: ignore[arg-type]
     return asyncio.create_task(made.run())
 

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from control_plane.apiserver.filters.accidents import rules
+from control_plane.apiserver.filters.fault_injection import rules
 from control_plane.apiserver.request import RequestInfo, UserInfo
 from control_plane.component_base.flags import UsageError
 

@@ -14,7 +14,7 @@ from control_plane.api import meta
 from control_plane.api.errors import StatusError
 from control_plane.api.structured import fieldset, schema, types, update
 from control_plane.apiserver.registry import managed_entries, managed_fields, reset_fields, scale_fields
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 KIND = meta.GroupVersionKind("example.com", "v1", "Thing")
 ITEM = {

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from control_plane.apiserver.storage.encryption import configuration, kms, providers, transformer
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
-from control_plane.at_rest import ciphers
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
-from control_plane.rpc.channel import Channel
+from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.grpc.channel import Channel
 
 KEY = bytes(range(32))
 PATH = b"/registry/secrets/default/a"

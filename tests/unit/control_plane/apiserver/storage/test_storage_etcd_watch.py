@@ -10,7 +10,7 @@ import pytest
 from control_plane.apiserver.storage import etcd_watch
 from control_plane.apiserver.storage.interface import RevisionCompacted
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
-from control_plane.rpc.status import Code, RpcError
+from control_plane.lib.grpc.status import Code, RpcError
 
 
 class HangingCall:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from control_plane.api import scheme
 from control_plane.apiserver.registry import selection, strategies
 from control_plane.apiserver.registry.strategies.core import node_fields
-from control_plane.apiserver.storage import cache, interest
+from control_plane.apiserver.storage import cache, watch_index
 from control_plane.apiserver.storage.interface import Entry, Event
 from control_plane.apiserver.storage.watch import Fanout
 
@@ -127,7 +127,9 @@ async def test_who_skips_routine_hears_of_all_else(change, is_told):
     gone = Entry("k", "", "w1", 3, b"{}", {}, new.fields)
     events = [Event("MODIFIED", new, old), Event("DELETED", gone, new)]
     fanout = Fanout()
-    skipping, all_ = (fanout.open("", [], 0, int, one) for one in (interest.NO_ROUTINE, interest.EVERYTHING))
+    skipping, all_ = (
+        fanout.open("", [], 0, int, one) for one in (watch_index.NO_ROUTINE, watch_index.EVERYTHING)
+    )
     fanout.publish(events)
     assert await skipping.next(0) == (events if is_told else events[1:])
     assert await all_.next(0) == events

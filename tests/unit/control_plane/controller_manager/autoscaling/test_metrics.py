@@ -13,7 +13,7 @@ from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client
 from control_plane.controller_manager.autoscaling.metrics import MetricsClient
 from control_plane.controller_manager.autoscaling.replicas import NoProposal
-from control_plane.http11 import server as http
+from control_plane.lib.http import server as http
 
 AT = {"timestamp": "2026-01-01T00:00:00Z"}
 

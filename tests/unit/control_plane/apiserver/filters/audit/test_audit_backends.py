@@ -11,7 +11,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.filters.audit.backend import TRUNCATED, Counters, Truncating
 from control_plane.apiserver.filters.audit.buffered import BatchOptions, Buffered
 from control_plane.apiserver.filters.audit.log_backend import RotatingFile, Rotation
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 
 class Sink:

@@ -9,7 +9,7 @@ import pytest
 from control_plane.api.meta import Object
 from control_plane.apiserver.bootstrap import flow_control, flow_control_objects
 from control_plane.apiserver.filters.flowcontrol import allocation, schemas
-from control_plane.apiserver.filters.flowcontrol.dropped import DroppedRequests
+from control_plane.apiserver.filters.flowcontrol.retry_after import DroppedRequests
 from control_plane.apiserver.registry.validation import flow_control as validation
 from control_plane.apiserver.request import RequestInfo, UserInfo
 

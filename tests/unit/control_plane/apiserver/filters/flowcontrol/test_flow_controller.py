@@ -12,7 +12,7 @@ from control_plane.apiserver.bootstrap import flow_control_objects as table
 from control_plane.apiserver.filters.flowcontrol.controller import Controller
 from control_plane.apiserver.request import RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import Entry, Event
-from control_plane.component_base.clock import FakeClock
+from control_plane.lib.clock import FakeClock
 
 _ALICE = UserInfo("alice", groups=("system:authenticated",))
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from control_plane.apiserver.filters.exchange import Exchange
-from control_plane.apiserver.filters.flowcontrol import work
+from control_plane.apiserver.filters.flowcontrol import work_estimator
 from control_plane.apiserver.request import RequestInfo
 
 
@@ -21,10 +21,10 @@ def _exchange(verb: str, query: dict[str, list[str]] | None = None, **more: Any)
 def _estimate(
     exchange: Exchange, stored: int | None = 0, watchers: int = 0, most: int = 10
 ) -> tuple[int, int, float]:
-    watches = work.WatchCounts()
+    watches = work_estimator.WatchCounts()
     for _ in range(watchers):
         watches.add(("", "pods", "", ""))
-    return work.Estimator(lambda group, version, resource: stored, watches)(exchange, most)
+    return work_estimator.Estimator(lambda group, version, resource: stored, watches)(exchange, most)
 
 
 @pytest.mark.parametrize(
@@ -51,16 +51,16 @@ def test_reads_take_seats_by_what_they_read(exchange: Exchange, stored: int | No
 def test_writes_hold_seats_while_their_watchers_are_told() -> None:
     write = _exchange("update", name="x")
     assert _estimate(write, watchers=9) == (1, 0, 0.0)
-    assert _estimate(write, watchers=25) == (1, 3, work.EVENT_SECONDS)
+    assert _estimate(write, watchers=25) == (1, 3, work_estimator.EVENT_SECONDS)
     # What does not fit into the seats takes longer in them.
     seats, final, seconds = _estimate(write, watchers=200, most=5)
-    assert (seats, final) == (1, 5) and seconds == pytest.approx(work.EVENT_SECONDS * 20 / 5)
+    assert (seats, final) == (1, 5) and seconds == pytest.approx(work_estimator.EVENT_SECONDS * 20 / 5)
     token = _exchange("create", name="default", subresource="token")
     assert _estimate(token, watchers=200) == (1, 0, 0.0)
 
 
 def test_watches_are_counted_for_what_they_see() -> None:
-    watches = work.WatchCounts()
+    watches = work_estimator.WatchCounts()
     everywhere, elsewhere = ("", "pods", "", ""), ("", "pods", "b", "")
     for key in (everywhere, ("", "pods", "a", ""), ("", "pods", "a", "x"), elsewhere):
         watches.add(key)
@@ -69,8 +69,8 @@ def test_watches_are_counted_for_what_they_see() -> None:
     watches.remove(everywhere)
     assert watches.interested(_exchange("update", name="y")) == 1
     # A kubelet's watch of its own pods is one of many, of which an event wakes one.
-    assert work.WatchCounts.key(_exchange("watch", field_selector="spec.nodeName=n1")) is None
+    assert work_estimator.WatchCounts.key(_exchange("watch", field_selector="spec.nodeName=n1")) is None
 
 
 def test_one_request_never_takes_more_than_a_part_of_its_level() -> None:
-    assert [work.most_seats(nominal) for nominal in (1, 13, 49, 245)] == [1, 2, 7, 10]
+    assert [work_estimator.most_seats(nominal) for nominal in (1, 13, 49, 245)] == [1, 2, 7, 10]

@@ -8,5 +8,5 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    programs = ("systemd", "belongings", "releases", "identity")
+    programs = ("systemd", "managed_files", "releases", "identity")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {"identity": {"type": "dict", "required": True}}

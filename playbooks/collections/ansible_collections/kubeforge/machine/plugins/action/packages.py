@@ -8,7 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    programs = ("systemd", "belongings", "packages")
+    programs = ("systemd", "managed_files", "packages")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "names": {"type": "list", "elements": "str", "required": True},
         "service": {"type": "str", "default": ""},

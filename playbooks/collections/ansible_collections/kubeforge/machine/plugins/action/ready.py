@@ -8,7 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    programs = ("systemd", "belongings", "releases", "ready")
+    programs = ("systemd", "managed_files", "releases", "ready")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "names": {"type": "list", "elements": "str", "required": True},
         "timeout": {"type": "int", "default": 300},

@@ -8,7 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    programs = ("systemd", "belongings", "kernel", "purge", "safe_remove", "reset")
+    programs = ("systemd", "managed_files", "kernel", "purge", "safe_remove", "reset")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         name: {"type": "list", "elements": "str", "default": []}
         for name in (

@@ -10,7 +10,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 class ActionModule(RemoteAction):
     programs = (
         "systemd",
-        "belongings",
+        "managed_files",
         "releases",
         "atomic_write",
         "runtime",

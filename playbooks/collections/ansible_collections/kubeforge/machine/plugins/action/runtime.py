@@ -152,7 +152,7 @@ def make(part: Part, checksums: dict[str, str], python: str, venv: str, *, own: 
 class ActionModule(RemoteAction):
     """Asks what is missing, then makes and sends it."""
 
-    programs = ("systemd", "belongings", "releases", "atomic_write", "runtime")
+    programs = ("systemd", "managed_files", "releases", "atomic_write", "runtime")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "bundle": {"type": "path", "required": True},
         "root": {"type": "path", "required": True},

@@ -8,7 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    programs = ("systemd", "belongings", "releases", "packages", "etcdctl", "unit", "ready", "updates")
+    programs = ("systemd", "managed_files", "releases", "packages", "etcdctl", "unit", "ready", "updates")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "units": {"type": "list", "elements": "str", "required": True},
     }

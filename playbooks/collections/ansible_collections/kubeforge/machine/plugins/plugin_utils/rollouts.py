@@ -1,4 +1,4 @@
-"""The base of the actions that take part in a rollout, which `kubeforge.rollout.changes` drives.
+"""The base of the actions that take part in a rollout, which `kubeforge.operations.upgrade.changes` drives.
 
 The variable `kubeforge_rollout` selects the `step`; without it, changes are applied directly.
 

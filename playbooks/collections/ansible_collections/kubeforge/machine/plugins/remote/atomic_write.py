@@ -1,1 +1,1 @@
-../../../../../../../control_plane/atomic_write.py
+../../../../../../../control_plane/lib/files/atomic_write.py

@@ -11,7 +11,7 @@ import shutil
 import stat
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings, health, undo
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, health, managed_files, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 UNIT_FILE = re.compile(r"/systemd/system/([^/]+)\.service(\.d/[^/]+)?$")
@@ -138,10 +138,10 @@ def apply(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
             with open(entry["dest"], "rb") as file:
                 found = file.read()
             if found != content:
-                belongings.keep_file(entry["dest"], found)
+                managed_files.keep_file(entry["dest"], found)
         changes.file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
     wanted = {entry["dest"] for entry in params["files"]}
-    for path in belongings.written(params["tidy"]):
+    for path in managed_files.written(params["tidy"]):
         if path not in wanted:
             changes.remove(path)
     return {

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, managed_files
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 RECORD = "/var/lib/kubeforge/packages"
@@ -108,7 +108,7 @@ def _services_held() -> Iterator[None]:
     try:
         yield
     finally:
-        if os.path.exists(POLICY) and belongings.written([POLICY]):
+        if os.path.exists(POLICY) and managed_files.written([POLICY]):
             os.unlink(POLICY)
 
 
@@ -216,7 +216,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     installed = present(wanted)
     missing = [names for names in choices if not installed.keys() & set(names)]
     if params.get("service") and not check and len(missing) < len(choices):
-        belongings.note_service(params["service"])
+        managed_files.note_service(params["service"])
     if missing and not check:
         with transaction([name for names in missing for name in names]):
             record(install_missing(missing))

@@ -14,7 +14,7 @@ import shutil
 import tempfile
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, belongings
+from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, managed_files
 
 ROOT = "/opt/kubeforge"
 IDENTITY = "/etc/kubeforge/machine.json"
@@ -72,7 +72,7 @@ def note(identity: dict[str, Any], top: str = "") -> bool:
 
 def files(top: str = "") -> list[str]:
     """Return what roles have written, as it would be named on a machine."""
-    found = belongings.written([f"{top}{pattern}" for pattern in WRITTEN])
+    found = managed_files.written([f"{top}{pattern}" for pattern in WRITTEN])
     found += [f"{top}{path}" for path in UNSIGNED if os.path.exists(f"{top}{path}")]
     return [path.removeprefix(top) for path in found]
 

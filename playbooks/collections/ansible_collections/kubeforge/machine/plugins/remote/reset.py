@@ -11,8 +11,8 @@ import subprocess
 from typing import Any
 
 from ansible_collections.kubeforge.machine.plugins.remote import (
-    belongings,
     kernel,
+    managed_files,
     purge,
     safe_remove,
     systemd,
@@ -138,16 +138,16 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         recover()
     packages = purge.recorded()
     if check:
-        return _result(_notes(params, packages, belongings.services()))
+        return _result(_notes(params, packages, managed_files.services()))
     with purge.Marked(packages) as marked:
-        shared = belongings.services() | {
+        shared = managed_files.services() | {
             purge.SERVICES[name] for name in marked.needed if name in purge.SERVICES
         }
         notes = _notes(params, [name for name in packages if name not in marked.needed], shared)
         if notes:
             _take_off(params, shared)
             # Before the packages are purged, so that their configuration files go with them.
-            belongings.put_files_back()
+            managed_files.put_files_back()
             marked.remove()
     if notes:
         _put_back(params, shared)
@@ -176,7 +176,7 @@ def _paths(params: dict[str, Any], shared: set[str]) -> list[str]:
             found += [entry for pattern in entries for entry in sorted(glob.glob(f"{path}/{pattern}"))]
         else:
             found.append(path)
-    found += belongings.written(params["written"])
+    found += managed_files.written(params["written"])
     return [
         path
         for path in found
@@ -234,7 +234,7 @@ def _put_back(params: dict[str, Any], shared: set[str]) -> None:
     kernel.restore(keep_network="containerd" in shared)
     # The directory for volumes inside it may be a disk of its own, which is empty by now.
     with contextlib.suppress(safe_remove.MountPointError):
-        empty(belongings.ROOT)
+        empty(managed_files.ROOT)
     systemd.systemctl("daemon-reload")
     systemd.systemctl("reset-failed")
     for name in sorted(shared):

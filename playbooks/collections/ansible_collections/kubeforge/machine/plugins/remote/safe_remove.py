@@ -1,1 +1,1 @@
-../../../../../../../control_plane/safe_remove.py
+../../../../../../../control_plane/lib/files/safe_remove.py

@@ -12,7 +12,7 @@ import tarfile
 from contextlib import suppress
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import belongings, releases, safe_remove, undo
+from ansible_collections.kubeforge.machine.plugins.remote import managed_files, releases, safe_remove, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 UNIT_TREES = ("", f"{undo.ROOT}/files", f"{releases.ROOT}/releases/*/files")
@@ -88,7 +88,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Report the missing packages, and install those that were uploaded."""
     missing = {one["directory"]: one for one in params["packages"] if not os.path.isdir(one["directory"])}
     if params["service"] and missing and not check:
-        belongings.note_service(params["service"])
+        managed_files.note_service(params["service"])
     for directory, package in missing.items():
         if directory in params["uploads"] and not check:
             install(package, params["uploads"][directory])

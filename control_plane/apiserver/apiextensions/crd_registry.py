@@ -1,0 +1,221 @@
+"""The registry of definitions themselves.
+
+Source: kubernetes/apiextensions-apiserver pkg/registry/customresourcedefinition (strategy.go, etcd.go).
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+import msgspec
+
+from control_plane.api import errors, meta, validation_names
+from control_plane.api.errors import FieldError
+from control_plane.api.meta import Object
+from control_plane.apiserver import budget
+from control_plane.apiserver.apiextensions import conditions, crd_info, schemas
+from control_plane.apiserver.apiextensions.values import quoted
+from control_plane.apiserver.registry import deletion
+from control_plane.apiserver.registry.generic import GenericRegistry
+from control_plane.apiserver.registry.interface import (
+    DeleteOptions,
+    Registry,
+    Reply,
+    UpdateTransform,
+    Validating,
+)
+from control_plane.apiserver.registry.status import StatusRegistry
+from control_plane.apiserver.registry.strategy import CheckName, Strategy
+from control_plane.apiserver.request import RequestContext
+
+_MARKED = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
+_NUMBER_FORMATS = {"integer": ("int32", "int64"), "number": ("float", "double")}
+_TOO_DEEP = "the schema is nested too deeply"
+
+
+def check_name_of(obj: Object) -> CheckName:
+    spec = obj.get("spec") or {}
+    wanted = f"{(spec.get('names') or {}).get('plural') or ''}.{spec.get('group') or ''}"
+
+    def check_name(name: str, prefix: bool) -> list[str]:
+        found = validation_names.name_is_dns_subdomain(name, prefix)
+        return found if name == wanted else [*found, 'must be spec.names.plural+"."+spec.group']
+
+    return check_name
+
+
+# What looks into schemas is loaded when the first definition is written: a server starts sooner without.
+
+
+def validate(obj: Object) -> list[FieldError]:
+    from control_plane.apiserver.apiextensions import crd_validation
+
+    try:
+        return crd_validation.validate(obj)
+    except RecursionError as error:
+        raise errors.bad_request(_TOO_DEEP) from error
+
+
+def validate_update(new: Object, old: Object) -> list[FieldError]:
+    from control_plane.apiserver.apiextensions import crd_validation
+
+    try:
+        return crd_validation.validate_update(new, old)
+    except RecursionError as error:
+        raise errors.bad_request(_TOO_DEEP) from error
+
+
+def validate_status(new: Object, old: Object) -> list[FieldError]:
+    from control_plane.apiserver.apiextensions import crd_validation
+
+    return crd_validation.validate_status_update(new, old)
+
+
+def warnings(obj: Object, old: Object | None) -> list[str]:
+    """Of what has no effect, unless it was there before."""
+    found = _warnings(obj)
+    before = _warnings(old) if found and old is not None else ()
+    return [text for text in found if text not in before]
+
+
+def _warnings(obj: Object) -> list[str]:
+    names: set[str] = set()
+    sets: set[str] = set()
+    for version in (obj.get("spec") or {}).get("versions") or ():
+        for schema in schemas.walk((version.get("schema") or {}).get("openAPIV3Schema")):
+            if schema.get("format") and not _is_known_format(schema["format"], schema.get("type") or ""):
+                names.add(schema["format"])
+            if schema.get(schemas.LIST_TYPE) == "set":
+                kind = (schemas.items(schema) or {}).get("type")
+                if kind in ("object", "array"):
+                    sets.add(kind)
+    return [
+        *(f"unrecognized format {quoted(name)}" for name in sorted(names)),
+        *(
+            f'x-kubernetes-list-type: set for items of type "{kind}" is not supported by server-side apply '
+            "or CEL validation rules"
+            for kind in sorted(sets)
+        ),
+    ]
+
+
+def _is_known_format(name: str, kind: str) -> bool:
+    from control_plane.apiserver.apiextensions import formats
+
+    if kind in ("", "string"):
+        return formats.check_of(name) is not None
+    return name in _NUMBER_FORMATS.get(kind, ())
+
+
+#: Bytes of a definition that are validated at once; the others are in a thread, while requests go on.
+_SMALL = 32 * 1024
+_deferred: ContextVar[bool] = ContextVar("definition_validation_deferred", default=False)
+
+
+class DefinitionRegistry(GenericRegistry):
+    """A first deletion only marks: instances are removed before their definition."""
+
+    def _in_a_thread(self, context: RequestContext, validating: Validating) -> Validating:
+        async def checked(new: Object | None, old: Object | None) -> None:
+            if new is not None:
+                if old is None:
+                    found = await budget.offload(context.user.name, validate, new)
+                else:
+                    found = await budget.offload(context.user.name, validate_update, new, old)
+                if found:
+                    raise self.invalid(meta.name_of(new), found)
+                told = await budget.offload(context.user.name, warnings, new, old)
+                known = set(context.warnings)
+                context.warnings += [text for text in told if text not in known]
+            await validating(new, old)
+
+        return checked
+
+    async def create(
+        self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
+    ) -> Reply:
+        if len(msgspec.json.encode(obj)) <= _SMALL:
+            return await super().create(context, namespace, name, obj, validating)
+        token = _deferred.set(True)
+        try:
+            return await super().create(context, namespace, name, obj, self._in_a_thread(context, validating))
+        finally:
+            _deferred.reset(token)
+
+    async def update(
+        self,
+        context: RequestContext,
+        namespace: str,
+        name: str,
+        transform: UpdateTransform,
+        validating: Validating,
+        *,
+        allow_create: bool = False,
+    ) -> tuple[Reply, bool]:
+        known = self.store.peek(self.prefix, "", name)
+        write = super().update
+        if known is not None and len(known.data) <= _SMALL:
+            return await write(context, namespace, name, transform, validating, allow_create=allow_create)
+        token = _deferred.set(True)
+        try:
+            slow = self._in_a_thread(context, validating)
+            return await write(context, namespace, name, transform, slow, allow_create=allow_create)
+        finally:
+            _deferred.reset(token)
+
+    @classmethod
+    def over(cls, inner: GenericRegistry) -> DefinitionRegistry:
+        """The plain registry with this one's behaviour."""
+        strategy: Strategy = msgspec.structs.replace(
+            inner.strategy,
+            check_name_of=check_name_of,
+            validate=lambda obj: [] if _deferred.get() else validate(obj),
+            validate_update=lambda new, old: [] if _deferred.get() else validate_update(new, old),
+            validate_status=validate_status,
+            warnings=lambda new, old: [] if _deferred.get() else warnings(new, old),
+        )
+        return cls(inner.resource, strategy, inner.store, inner.clock)
+
+    async def delete(
+        self,
+        context: RequestContext,
+        namespace: str,
+        name: str,
+        options: DeleteOptions,
+        validating: Validating,
+    ) -> tuple[Reply, bool]:
+        entry = (
+            None if options.ignore_store_read_error else await self.store.get(self.prefix, namespace, name)
+        )
+        if entry is not None and not meta.is_deleting(entry.decode()) and not context.dry_run:
+            problem = deletion.check_options(options)
+            if problem is not None:
+                raise problem
+            return await self._mark(name, options, validating), False
+        return await super().delete(context, namespace, name, options, validating)
+
+    async def _mark(self, name: str, options: DeleteOptions, validating: Validating) -> Reply:
+        async def mark(existing: Object | None, revision: int) -> Object:
+            assert existing is not None
+            deletion.check_preconditions(existing, options, self.resource.kind, self.resource.group)
+            await validating(None, existing)
+            now = self.clock.now()
+            metadata = dict(existing["metadata"])
+            metadata.setdefault("deletionTimestamp", meta.format_time(now))
+            finalizers = list(metadata.get("finalizers") or ())
+            if crd_info.CLEANUP_FINALIZER not in finalizers:
+                finalizers.append(crd_info.CLEANUP_FINALIZER)
+            metadata["finalizers"] = finalizers
+            status = dict(existing.get("status") or {})
+            conditions.put(status, "Terminating", "True", "InstanceDeletionPending", _MARKED, now)
+            return {**existing, "metadata": metadata, "status": status}
+
+        try:
+            return await self.store.update(self.prefix, "", name, mark)
+        except KeyError as error:
+            raise self.not_found(name) from error
+
+
+def registries(inner: GenericRegistry) -> dict[str, Registry]:
+    main = DefinitionRegistry.over(inner)
+    return {"": main, "status": StatusRegistry(main)}

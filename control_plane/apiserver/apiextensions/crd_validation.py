@@ -1,0 +1,373 @@
+"""Validation of definitions, with upstream's messages.
+
+Upstream validates its internal form, in which what all versions have in common (schema, subresources,
+columns, selectable fields) stands at the top of ``spec``: paths in errors are those, as with upstream.
+
+Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation/validation.go,
+pkg/apis/apiextensions/v1/conversion.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from control_plane.api import errors, validation_names
+from control_plane.api.errors import FieldError
+from control_plane.api.meta import Object
+from control_plane.apiserver.apiextensions import (
+    conditions,
+    conversion_validation,
+    crd_info,
+    fieldpaths,
+    internal_form,
+    schema_validation,
+    schemas,
+)
+from control_plane.apiserver.registry.validation import common
+
+_COLUMN_TYPES = ("boolean", "date", "integer", "number", "string")
+_COLUMN_FORMATS = (
+    "byte", "date", "date-time", "double", "float", "int32", "int64", "password",
+)  # fmt: skip
+_MAX_WARNING = 256
+
+
+def validate(obj: Object) -> list[FieldError]:
+    found = _spec(obj.get("spec") or {}, schema_validation.Options(), established=False)
+    found += status(obj)
+    found += _stored_versions(obj)
+    found += _approval(obj, None)
+    found += _preserve_unknown(obj, None)
+    return found
+
+
+def validate_update(new: Object, old: Object) -> list[FieldError]:
+    spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
+    established = crd_info.is_true(old, "Established")
+    found = _spec(spec, schema_validation.Options(), established=established, old=old_spec)
+    if found:
+        # What is forgiven takes a look at all old schemas: only few updates need one.
+        options = schema_validation.Options.for_update(old_spec, spec)
+        found = _spec(spec, options, established=established, old=old_spec)
+    names, old_names = spec.get("names") or {}, old_spec.get("names") or {}
+    if established:
+        _immutable(spec.get("scope"), old_spec.get("scope"), "spec.scope", found)
+        _immutable(names.get("kind"), old_names.get("kind"), "spec.names.kind", found)
+    _immutable(spec.get("group"), old_spec.get("group"), "spec.group", found)
+    _immutable(names.get("plural"), old_names.get("plural"), "spec.names.plural", found)
+    found += status(new)
+    found += _stored_versions(new)
+    found += _approval(new, old)
+    found += _preserve_unknown(new, old)
+    return found
+
+
+def validate_status_update(new: Object, old: Object) -> list[FieldError]:
+    return status(new)
+
+
+def _immutable(value: Any, old: Any, path: str, found: list[FieldError]) -> None:
+    if value != old:
+        found.append(errors.field_invalid(path, value, common.IMMUTABLE))
+
+
+def status(obj: Object) -> list[FieldError]:
+    names = (obj.get("status") or {}).get("acceptedNames") or {}
+    return list(_names(names, "status.acceptedNames"))
+
+
+def _stored_versions(obj: Object) -> list[FieldError]:
+    path = "status.storedVersions"
+    stored = (obj.get("status") or {}).get("storedVersions") or []
+    if not stored:
+        return [errors.field_invalid(path, None, "must have at least one stored version")]
+    found: list[FieldError] = []
+    left = {name: index for index, name in enumerate(stored)}
+    for version in (obj.get("spec") or {}).get("versions") or ():
+        name = version.get("name") or ""
+        if left.pop(name, None) is None and version.get("storage"):
+            found.append(errors.field_invalid(path, stored, f"must have the storage version {name}"))
+    for name, index in left.items():
+        text = (
+            f"missing from spec.versions; {name} was previously a storage version, and must remain in "
+            "spec.versions until a storage migration ensures no data remains persisted in "
+            f"{name} and removes {name} from status.storedVersions"
+        )
+        found.append(errors.field_invalid(f"{path}[{index}]", name, text))
+    return found
+
+
+def _approval(new: Object, old: Object | None) -> list[FieldError]:
+    if not conditions.is_protected((new.get("spec") or {}).get("group") or ""):
+        return []
+    annotations = (new.get("metadata") or {}).get("annotations")
+    state, reason = conditions.approval(annotations)
+    if old is not None and conditions.approval((old.get("metadata") or {}).get("annotations"))[0] == state:
+        return []
+    path = f"metadata.annotations[{conditions.APPROVED_ANNOTATION}]"
+    if state == "Invalid":
+        return [errors.field_invalid(path, (annotations or {})[conditions.APPROVED_ANNOTATION], reason)]
+    if state == "Missing":
+        return [errors.field_required(path, reason)]
+    return []
+
+
+def _preserve_unknown(new: Object, old: Object | None) -> list[FieldError]:
+    if old is not None and (old.get("spec") or {}).get("preserveUnknownFields"):
+        return []
+    spec = new.get("spec") or {}
+    if spec.get("preserveUnknownFields"):
+        path, found = "spec.preserveUnknownFields", list[FieldError]()
+        if any(_has_defaults(_schema(version)) for version in spec.get("versions") or ()):
+            text = "must be false in order to use defaults in the schema"
+            found.append(errors.field_invalid(path, True, text))
+        text = (
+            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema "
+            "instead"
+        )
+        return [*found, errors.field_invalid(path, True, text)]
+    return []
+
+
+def _has_defaults(schema: Object | None) -> bool:
+    return schema is not None and schemas.has(schema, lambda one: one.get("default") is not None)
+
+
+def _spec(
+    spec: Object, options: schema_validation.Options, *, established: bool, old: Object | None = None
+) -> list[FieldError]:
+    found: list[FieldError] = []
+    group = spec.get("group") or ""
+    if not group:
+        found.append(errors.field_required("spec.group"))
+    elif problems := validation_names.is_dns1123_subdomain(group):
+        found.append(errors.field_invalid("spec.group", group, ",".join(problems)))
+    elif "." not in group:
+        found.append(errors.field_invalid("spec.group", group, "should be a domain with at least one dot"))
+    _one_of(spec.get("scope"), ("Cluster", "Namespaced"), "spec.scope", found)
+    versions: list[Object] = spec.get("versions") or []
+    for index, version in enumerate(versions):
+        if _schema(version) is None and (options.require_schema or version.get("served")):
+            path = f"spec.versions[{index}].schema.openAPIV3Schema"
+            why = "" if options.require_schema else "because otherwise all fields are pruned"
+            found.append(errors.field_required(path, why))
+    common_fields = _in_common(versions)
+    names: set[str] = set()
+    for index, version in enumerate(versions):
+        name = version.get("name") or ""
+        path = f"spec.versions[{index}]"
+        if problems := validation_names.is_dns1035_label(name):
+            found.append(errors.field_invalid(f"{path}.name", name, ",".join(problems)))
+        found += _version(version, path, common_fields, options)
+        names.add(name)
+    if len(names) != len(versions):
+        shown = internal_form.versions(versions, common_fields)
+        found.append(internal_form.invalid("spec.versions", shown, "must contain unique version names"))
+    if sum(1 for version in versions if version.get("storage")) != 1:
+        text = "must have exactly one version marked as storage version"
+        told = None
+        if spec.get("versions") is not None:
+            told = internal_form.versions(versions, common_fields)
+        found.append(internal_form.invalid("spec.versions", told, text))
+    # Upstream's internal form names the first version once more.
+    first = versions[0].get("name") if versions else ""
+    if first and (problems := validation_names.is_dns1035_label(first)):
+        found.append(errors.field_invalid("spec.version", first, ",".join(problems)))
+    given = spec.get("names") or {}
+    for field in ("plural", "singular", "kind", "listKind"):
+        if not given.get(field):
+            found.append(errors.field_required(f"spec.names.{field}"))
+    found += _names(given, "spec.names")
+    found += _top_level(versions, common_fields, options)
+    found += conversion_validation.validate(spec, established, old)
+    return found
+
+
+def _one_of(value: Any, accepted: Iterable[str], path: str, found: list[FieldError]) -> None:
+    if not value:
+        found.append(errors.field_required(path))
+    elif value not in accepted:
+        found.append(errors.field_not_supported(path, value, accepted))
+
+
+def _schema(version: Object) -> Object | None:
+    found: Object | None = (version.get("schema") or {}).get("openAPIV3Schema")
+    return found
+
+
+def _in_common(versions: list[Object]) -> frozenset[str]:
+    """What all versions say alike stands at the top in upstream's internal form."""
+    if not versions:
+        return frozenset()
+    first = versions[0]
+    return frozenset(
+        field
+        for field in ("schema", "subresources", "additionalPrinterColumns", "selectableFields")
+        if first.get(field) and all(version.get(field) == first.get(field) for version in versions)
+    )
+
+
+def _version(
+    version: Object, path: str, hoisted: frozenset[str], options: schema_validation.Options
+) -> Iterable[FieldError]:
+    for problem in _deprecation(version):
+        where = f"{path}.deprecationWarning"
+        yield errors.field_invalid(where, version.get("deprecationWarning"), problem)
+    schema = _schema(version)
+    if schema is not None and "schema" not in hoisted:
+        yield from schema_validation.validate(
+            schema, f"{path}.schema", _has_status(version), options.of_version(version.get("name") or "")
+        )
+    if "subresources" not in hoisted:
+        yield from _subresources(version.get("subresources") or {}, f"{path}.subresources")
+    if "additionalPrinterColumns" not in hoisted:
+        yield from _columns(version, f"{path}.additionalPrinterColumns")
+    if version.get("selectableFields") and "selectableFields" not in hoisted:
+        yield from _selectable(version, f"{path}.selectableFields", options)
+
+
+def _top_level(
+    versions: list[Object], hoisted: frozenset[str], options: schema_validation.Options
+) -> Iterable[FieldError]:
+    if not versions:
+        return
+    first = versions[0]
+    if "schema" in hoisted:
+        has_status = any(_has_status(version) for version in versions)
+        schema = _schema(first)
+        if schema is not None:
+            yield from schema_validation.validate(
+                schema, "spec.validation", has_status, options.of_version(first.get("name") or "")
+            )
+    if "subresources" in hoisted:
+        yield from _subresources(first["subresources"], "spec.subresources")
+    if "additionalPrinterColumns" in hoisted:
+        yield from _columns(first, "spec.additionalPrinterColumns")
+    if "selectableFields" in hoisted:
+        yield from _selectable(first, "spec.selectableFields", options)
+
+
+def _has_status(version: Object) -> bool:
+    return (version.get("subresources") or {}).get("status") is not None
+
+
+def _deprecation(version: Object) -> Iterable[str]:
+    warning = version.get("deprecationWarning")
+    if warning is None:
+        return
+    if not version.get("deprecated"):
+        yield "can only be set for deprecated versions"
+        return
+    if len(warning.encode()) > _MAX_WARNING:
+        yield f"must be <= {_MAX_WARNING} characters long"
+    if not warning:
+        yield "must not be an empty string"
+    for index, letter in enumerate(warning):
+        if not letter.isprintable():
+            yield (
+                "must only contain printable UTF-8 characters; non-printable character found at index "
+                f"{index}"
+            )
+            break
+
+
+def _names(names: Object, path: str) -> Iterable[FieldError]:
+    for field in ("plural", "singular"):
+        text = names.get(field)
+        if text and (problems := validation_names.is_dns1035_label(text)):
+            yield errors.field_invalid(f"{path}.{field}", text, ",".join(problems))
+    for field in ("kind", "listKind"):
+        text = names.get(field)
+        if text and (problems := validation_names.is_dns1035_label(text.lower())):
+            detail = "may have mixed case, but should otherwise match: " + ",".join(problems)
+            yield errors.field_invalid(f"{path}.{field}", text, detail)
+    for field in ("shortNames", "categories"):
+        for index, text in enumerate(names.get(field) or ()):
+            if problems := validation_names.is_dns1035_label(text):
+                yield errors.field_invalid(f"{path}.{field}[{index}]", text, ",".join(problems))
+    if names.get("kind") and names.get("kind") == names.get("listKind"):
+        text = "kind and listKind may not be the same"
+        yield errors.field_invalid(f"{path}.listKind", names["listKind"], text)
+
+
+def _columns(version: Object, path: str) -> Iterable[FieldError]:
+    for index, column in enumerate(version.get("additionalPrinterColumns") or ()):
+        where = f"{path}[{index}]"
+        if not column.get("name"):
+            yield errors.field_required(f"{where}.name")
+        kind, form = column.get("type") or "", column.get("format") or ""
+        choices = f"must be one of {','.join(_COLUMN_TYPES)}"
+        if not kind:
+            yield errors.field_required(f"{where}.type", choices)
+        elif kind not in _COLUMN_TYPES:
+            yield errors.field_invalid(f"{where}.type", kind, choices)
+        if form and form not in _COLUMN_FORMATS:
+            text = f"must be one of {','.join(_COLUMN_FORMATS)}"
+            yield errors.field_invalid(f"{where}.format", form, text)
+        if not column.get("jsonPath"):
+            yield errors.field_required(f"{where}.JSONPath")
+        else:
+            yield from _simple_path(column["jsonPath"], f"{where}.JSONPath")
+
+
+def _simple_path(text: str, path: str) -> Iterable[FieldError]:
+    if not text.startswith("."):
+        yield errors.field_invalid(path, text, "must be a simple json path starting with .")
+
+
+def _subresources(subresources: Object, path: str) -> Iterable[FieldError]:
+    scale = subresources.get("scale")
+    if not isinstance(scale, dict):
+        return
+    for field, lead, required in (
+        ("specReplicasPath", (".spec.",), True),
+        ("statusReplicasPath", (".status.",), True),
+        ("labelSelectorPath", (".spec.", ".status."), False),
+    ):
+        text, where = scale.get(field) or "", f"{path}.scale.{field}"
+        if not text:
+            if required:
+                yield errors.field_required(where)
+            continue
+        problems = list(_simple_path(text, where))
+        if problems:
+            yield from problems
+        elif not text.startswith(lead):
+            under = lead[0].rstrip(".") if len(lead) == 1 else "either .spec or .status"
+            yield errors.field_invalid(where, text, f"should be a json path under {under}")
+
+
+def _selectable(version: Object, path: str, options: schema_validation.Options) -> Iterable[FieldError]:
+    schema = _schema(version)
+    if schema is None:
+        text = "may only be set when `version.schema.openAPIV3Schema` is not included"
+        if path == "spec.selectableFields":
+            text = "may only be set when validations.schema is included"
+        yield errors.field_invalid(path, "", text)
+        return
+    seen: set[str] = set()
+    for index, field in enumerate(version["selectableFields"]):
+        where, text = f"{path}[{index}].jsonPath", field.get("jsonPath") or ""
+        if not text:
+            yield errors.field_required(where)
+            continue
+        try:
+            names, target = fieldpaths.resolve(text, schema, arrays=False)
+        except fieldpaths.BadFieldPath as error:
+            yield errors.field_invalid(where, text, f"is an invalid path: {error}")
+            continue
+        if names.startswith(".metadata"):
+            yield errors.field_invalid(where, text, "must not point to fields in metadata")
+        if target.get("type") not in ("string", "boolean", "integer"):
+            detail = (
+                "must point to a field of type string, boolean or integer. Enum string fields and strings "
+                "with formats are allowed."
+            )
+            yield errors.field_invalid(where, text, detail)
+        if names in seen:
+            yield errors.field_duplicate(where, text)
+        seen.add(names)
+    most = schema_validation.MAX_SELECTABLE
+    if len(seen) > most and version.get("name") not in options.many_selectable:
+        yield errors.field_too_many(path, len(seen), most)

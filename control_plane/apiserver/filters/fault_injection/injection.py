@@ -1,0 +1,158 @@
+"""How an accident happens to one request: at the stage, or behind it, to its watch and its webhooks.
+
+Source: k8s.io/apiserver/pkg/server/filters, pkg/endpoints/handlers/responsewriters/status.go, and etcd's
+api/v3rpc/rpctypes/error.go for what clients are told when a store has trouble.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+
+from control_plane.api import errors
+from control_plane.apiserver import http
+from control_plane.apiserver.filters import inflight
+from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.fault_injection import rules
+from control_plane.apiserver.registry import selection
+from control_plane.apiserver.request import OpenedWatch
+from control_plane.apiserver.storage.interface import WatchEnded
+from control_plane.lib.duration import parse_duration
+
+log = logging.getLogger(__name__)
+
+_CREDENTIAL_ID = "authentication.kubernetes.io/credential-id"
+_TOKEN = "JTI="
+_STORE_TIMED_OUT = "etcdserver: request timed out"
+
+
+def token_of(exchange: Exchange) -> str:
+    """The identifier of the service account's token that the request came with; empty: it had none."""
+    for identifier in exchange.authenticated.extra.get(_CREDENTIAL_ID, ()):
+        if identifier.startswith(_TOKEN):
+            return identifier
+    return ""
+
+
+def continues(exchange: Exchange) -> bool:
+    """Whether a list or a watch begins where an earlier answer ended."""
+    query = exchange.query
+    if exchange.info.verb == "list":
+        return bool(_first(query, "continue"))
+    from_version = _first(query, "resourceVersion") not in ("", "0")
+    return exchange.info.verb == "watch" and from_version and _first(query, "sendInitialEvents") != "true"
+
+
+def _first(query: dict[str, list[str]], name: str) -> str:
+    return (query.get(name) or [""])[0]
+
+
+def is_behind(rule: rules.Rule, exchange: Exchange) -> bool:
+    """Whether the rule comes into it when the request has passed the stages."""
+    if rule.expire_versions:
+        return exchange.info.verb == "watch"
+    return bool(rule.fail_webhooks or rule.cut_watches or rule.end_watches)
+
+
+async def happen(rule: rules.Rule, exchange: Exchange) -> None:
+    """Raises StatusError, Answered or Disconnected for what ends the request."""
+    _tell(rule, exchange)
+    if rule.delay:
+        await asyncio.sleep(parse_duration(rule.delay))
+    if rule.refuse is not None:
+        raise _refusal(rule.refuse, rule.retry_after, exchange)
+    if rule.expire_tokens:
+        raise errors.unauthorized()
+    if rule.expire_versions:
+        start, _ = selection.decode_token(_first(exchange.query, "continue"), "")
+        raise selection.expired(start, "", True)
+    if rule.lose_answer:
+        # Runs when the request is over, and before its answer is written.
+        exchange.release.append(exchange.request.connection.abort)
+
+
+def _refusal(code: int, retry_after: int, exchange: Exchange) -> Exception:
+    info = exchange.info
+    match code:
+        case 409:
+            return errors.conflict(info.resource, info.name, group=info.group)
+        case 429:
+            headers = (("Retry-After", str(retry_after)), inflight.NOSNIFF)
+            return Answered(http.text(429, inflight.MESSAGE, headers))
+        case 503:
+            return Answered(http.text(503, "service unavailable\n", (inflight.NOSNIFF,)))
+        case 504:
+            return errors.timeout("request did not complete within the allotted timeout")
+    return errors.StatusError(500, "", _STORE_TIMED_OUT)
+
+
+class Behind:
+    """Implements ``request.Accidents`` for one request.
+
+    Args:
+        running: all rules as they are when it is called.
+        watches: those of all requests; this one's is in it while it runs.
+    """
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        request: rules.Request,
+        running: Callable[[], Iterable[rules.Running]],
+        watches: set[Behind],
+    ) -> None:
+        self._exchange = exchange
+        self._request = request
+        self._running = running
+        self._watches = watches
+        self._watch: OpenedWatch | None = None
+        self._timers: list[asyncio.TimerHandle] = []
+
+    def webhook_is_away(self, name: str) -> bool:
+        for running in self._running():
+            if name in running.rule.fail_webhooks and running.happens(self._request):
+                _tell(running.rule, self._exchange)
+                return True
+        return False
+
+    def watching(self, watch: OpenedWatch) -> None:
+        self._watch = watch
+        for running in self._running():
+            if running.rule.expire_versions and running.happens(self._request):
+                _tell(running.rule, self._exchange)
+                asked = _first(self._exchange.query, "resourceVersion")
+                watch.end(errors.resource_expired(f"too old resource version: {asked} ({watch.revision})"))
+                return
+        self._watches.add(self)
+        self._exchange.release.append(self._over)
+        self.break_off(self._running())
+
+    def break_off(self, ordered: Iterable[rules.Running]) -> None:
+        """Starts the time of those rules that break this watch off."""
+        loop = asyncio.get_running_loop()
+        for running in ordered:
+            rule = running.rule
+            if (rule.cut_watches or rule.end_watches) and running.happens(self._request):
+                seconds = parse_duration(rule.cut_watches or rule.end_watches)
+                self._timers.append(loop.call_later(seconds, self._break, rule))
+
+    def _break(self, rule: rules.Rule) -> None:
+        _tell(rule, self._exchange)
+        if rule.cut_watches:
+            self._exchange.request.connection.abort()
+        elif self._watch is not None:
+            self._watch.end(WatchEnded())
+
+    def _over(self) -> None:
+        self._watches.discard(self)
+        for timer in self._timers:
+            timer.cancel()
+
+
+def _tell(rule: rules.Rule, exchange: Exchange) -> None:
+    happened = ", ".join(rule.accidents() or ["delay"])
+    info = exchange.info
+    log.info(
+        "injected fault %s (%s): %s %s of %s", rule.name, happened, info.verb, info.path, exchange.user.name
+    )

@@ -1,0 +1,104 @@
+"""The request stage that injects faults, and the endpoint that configures them.
+
+Rules come in named sets. The set of ``--faults`` is called ``flag``. Users who may access non-resource URLs,
+that is administrators, manage other sets below ``/debug/faults/``. The responses are those that upstream's
+server gives when it really has the problem.
+"""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+
+from control_plane.api import errors
+from control_plane.apiserver import http
+from control_plane.apiserver.filters.exchange import Exchange
+from control_plane.apiserver.filters.fault_injection import injection, rules
+from control_plane.component_base.flags import UsageError, read_file
+
+log = logging.getLogger(__name__)
+
+FLAG = "flag"
+_BODY_LIMIT = 1 << 20
+
+
+def build(text: str) -> Accidents:
+    """``text``: of the flag. Raises: UsageError."""
+    accidents = Accidents()
+    inline = text.lstrip().startswith("{")
+    data = text.encode() if inline else read_file(text, "faults")
+    accidents.order(FLAG, rules.parse(data, "--faults" if inline else text))
+    return accidents
+
+
+class Accidents:
+    """All that is ordered, and the watches that run."""
+
+    def __init__(self) -> None:
+        self._sets: dict[str, rules.RuleSet] = {}
+        self._watches: set[injection.Behind] = set()
+        #: Tokens, and the set by which they have expired.
+        self._expired: dict[str, str] = {}
+
+    def order(self, name: str, document: rules.Document) -> None:
+        """Replaces the set of that name; its counts start anew. Watches that run are concerned too."""
+        self.cancel(name)
+        ordered = self._sets[name] = rules.RuleSet(document)
+        log.info("fault injection %s: %d rules with seed %d", name, len(ordered.rules), ordered.seed)
+        for watching in list(self._watches):
+            watching.break_off(ordered.rules)
+
+    def cancel(self, name: str) -> bool:
+        self._expired = {token: by for token, by in self._expired.items() if by != name}
+        return self._sets.pop(name, None) is not None
+
+    def running(self) -> list[rules.Running]:
+        return [running for ordered in self._sets.values() for running in ordered.rules]
+
+    async def __call__(self, exchange: Exchange) -> None:
+        if not exchange.info.is_resource_request:
+            return
+        token = injection.token_of(exchange)
+        if token in self._expired:
+            raise errors.unauthorized()
+        request = rules.Request(
+            exchange.info,
+            exchange.user,
+            exchange.request.headers.get("user-agent", ""),
+            injection.continues(exchange),
+        )
+        exchange.accidents = injection.Behind(exchange, request, self.running, self._watches)
+        for name, ordered in list(self._sets.items()):
+            for running in ordered.rules:
+                rule = running.rule
+                if injection.is_behind(rule, exchange) or (rule.expire_tokens and not token):
+                    continue
+                if running.happens(request):
+                    if rule.expire_tokens:
+                        self._expired[token] = name
+                    await injection.happen(rule, exchange)
+
+    async def serve(self, request: http.Request, name: str) -> http.Response:
+        """GET all, PUT and DELETE one set. Raises: StatusError."""
+        if request.method == "GET" and not name:
+            return _json({name: ordered.report() for name, ordered in self._sets.items()})
+        if not name:
+            raise errors.StatusError(405, "MethodNotAllowed", "name the set of rules: /debug/faults/NAME")
+        if request.method == "PUT":
+            try:
+                self.order(name, rules.parse(await request.read(_BODY_LIMIT), name))
+            except UsageError as error:
+                raise errors.bad_request(str(error)) from error
+        elif request.method not in ("GET", "DELETE"):
+            raise errors.StatusError(405, "MethodNotAllowed", "only GET, PUT and DELETE are served here")
+        if name not in self._sets:
+            raise errors.StatusError(404, "NotFound", f'there is no set of fault rules named "{name}"')
+        answer = _json(self._sets[name].report())
+        if request.method == "DELETE":
+            self.cancel(name)
+        return answer
+
+
+def _json(answer: object) -> http.Response:
+    return http.Response(200, msgspec.json.format(msgspec.json.encode(answer), indent=2) + b"\n")

@@ -1,0 +1,146 @@
+"""What protects the server from its clients, made of flags: priority and fairness, or plain in-flight limits.
+
+Source: k8s.io/apiserver/pkg/server/config.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING
+
+from prometheus_client import REGISTRY
+
+from control_plane.apiserver.bootstrap import writer
+from control_plane.apiserver.filters import cors, inflight
+from control_plane.apiserver.filters.chain import Stage
+from control_plane.apiserver.filters.flowcontrol import dump
+from control_plane.apiserver.filters.flowcontrol import metrics as flow_metrics
+from control_plane.apiserver.filters.flowcontrol.controller import Controller
+from control_plane.apiserver.filters.flowcontrol.filter import PriorityAndFairness
+from control_plane.apiserver.filters.shared_limits import Usage
+from control_plane.apiserver.registry.catalog import Catalog
+from control_plane.apiserver.server import options
+from control_plane.apiserver.storage.interface import Store
+from control_plane.lib.clock import RealClock
+
+if TYPE_CHECKING:
+    from control_plane.apiserver.filters.audit.auditor import Auditor
+    from control_plane.apiserver.filters.fault_injection.stage import Accidents
+    from control_plane.apiserver.filters.tracing import Tracing
+
+Check = Callable[[], Awaitable[None]]
+
+
+class Guards:
+    """``limit`` is the stage that says who may run now; ``current`` counts what runs."""
+
+    limit: Stage
+    current: Mapping[str, int]
+    auditor: Auditor | None = None
+
+    def __init__(
+        self,
+        settings: options.Settings,
+        store: Store,
+        catalog: Catalog,
+        usage: Callable[[str], Usage] | None = None,
+    ) -> None:
+        values = settings.values
+        self._clock = RealClock()
+        self.flow_control: Controller | None = None
+        self._write = writer.Writer(catalog)
+        self.tracing: Tracing | None = None
+        if values.string("tracing-config-file"):
+            from control_plane.apiserver.filters import tracing
+
+            self.tracing = tracing.build(values.string("tracing-config-file"))
+        origins = values.strings("cors-allowed-origins")
+        self.cors = cors.Cors(origins) if origins else None
+        if any(values.string(f"audit-{name}") for name in ("policy-file", "log-path", "webhook-config-file")):
+            from control_plane.apiserver.filters.audit import factory
+
+            self.auditor = factory.build(values, self._clock)
+        self.accidents: Accidents | None = None
+        if fault_rules := values.string("faults") or values.string("accidents"):
+            from control_plane.apiserver.filters.fault_injection import stage
+
+            self.accidents = stage.build(fault_rules)
+        reads, writes = map(values.integer, ("max-requests-inflight", "max-mutating-requests-inflight"))
+        if not values.boolean("enable-priority-and-fairness"):
+            plain = inflight.MaxInFlight(reads, writes, usage)
+            self.limit, self.current = plain, plain.current
+            return
+
+        def count(group: str, version: str, resource: str) -> int | None:
+            found = catalog.resource(group, version, resource)
+            if found is None or not found.storage_prefix:
+                return None
+            try:
+                return store.count(found.storage_prefix)
+            except ValueError:
+                return None
+
+        self.flow_control = Controller(store, reads + writes, self._clock, usage)
+        fair = PriorityAndFairness(
+            self.flow_control, count, request_timeout=values.seconds("request-timeout")
+        )
+        self.limit, self.current = fair, fair.current
+        REGISTRY.register(flow_metrics.FlowControlMetrics(self.flow_control))
+
+    def start(self) -> None:
+        """When the store is loaded, before the first request."""
+        if self.flow_control is not None:
+            self.flow_control.start()
+
+    def checks(self) -> dict[str, Check]:
+        async def started() -> None:
+            """Both are ready before the first request is taken."""
+
+        if self.flow_control is None:
+            return {}
+        names = ("priority-and-fairness-config-consumer", "priority-and-fairness-filter")
+        return {f"poststarthook/{name}": started for name in names}
+
+    def stages(self, authenticate: Stage, impersonate: Stage, authorize: Stage) -> tuple[Stage, ...]:
+        """The stages of a request: audit comes right after it is known who asks."""
+        stages: tuple[Stage | None, ...] = (
+            authenticate,
+            self.tracing,
+            self.auditor,
+            impersonate,
+            self.limit,
+            self.accidents,
+            authorize,
+        )
+        return tuple(stage for stage in stages if stage is not None)
+
+    async def run(self) -> None:
+        """Upkeep, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            if self.flow_control is not None:
+                group.create_task(self.flow_control.run(self._write), name="priority-and-fairness")
+            if self.auditor is not None:
+                group.create_task(self.auditor.run(), name="audit")
+            # Without either there is nothing to do, but its end would be taken for a failure.
+            await asyncio.Event().wait()
+
+    async def close(self) -> None:
+        """When no request runs any more."""
+        if self.tracing is not None:
+            await asyncio.to_thread(self.tracing.close)
+
+    def dump(self, path: str, query: dict[str, list[str]]) -> str | None:
+        """A table below ``/debug/api_priority_and_fairness/``; ``None``: there is no such path."""
+        controller = self.flow_control
+        if controller is None:
+            return None
+        match path.removeprefix(dump.PREFIX):
+            case "dump_priority_levels":
+                return dump.priority_levels(controller)
+            case "dump_queues":
+                return dump.queues(controller)
+            case "dump_requests":
+                details = bool((query.get("includeRequestDetails") or [""])[0])
+                return dump.requests(controller, self._clock, details=details)
+        return None

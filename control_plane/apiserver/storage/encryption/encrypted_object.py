@@ -1,0 +1,76 @@
+"""A value that a KMS plug-in's key has sealed, as it is stored: the sealed seed beside the sealed data.
+
+Source: k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2/envelope.go.
+"""
+
+from __future__ import annotations
+
+from google.protobuf.message import DecodeError
+
+from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
+from control_plane.lib.datastore_files import ciphers
+
+_MAX_KEY_ID = 1024
+_MAX_SOURCE = 1024
+_MAX_ANNOTATIONS = 32 * 1024
+
+
+def fingerprint(header: pb.EncryptedObject) -> bytes:
+    """Equal for values that were sealed with the same seed."""
+    parts: list[bytes] = [header.encryptedDEKSource, header.keyID.encode()]
+    for name in sorted(header.annotations):
+        parts += [name.encode(), header.annotations[name]]
+    lengths = b"".join(len(part).to_bytes(4, "big") for part in parts)
+    return header.encryptedDEKSourceType.to_bytes(4, "big") + lengths + b"".join(parts)
+
+
+def key_id_problem(key_id: str) -> tuple[str, str]:
+    """What is wrong with it, in words and as a metric's label."""
+    size = len(key_id.encode())
+    if not size:
+        return "keyID is empty", "empty"
+    if size > _MAX_KEY_ID:
+        return f"keyID is {size} bytes, which exceeds the max size of {_MAX_KEY_ID}", "too_long"
+    return "", "ok"
+
+
+def header_problem(header: pb.EncryptedObject) -> str:
+    size = len(header.encryptedDEKSource)
+    if header.encryptedDEKSourceType not in (pb.AES_GCM_KEY, pb.HKDF_SHA256_XNONCE_AES_GCM_SEED):
+        return f"unknown encryptedDEKSourceType: {header.encryptedDEKSourceType}"
+    if not size:
+        return "failed to validate encrypted DEK source: encrypted DEK source is empty"
+    if size > _MAX_SOURCE:
+        return (
+            f"failed to validate encrypted DEK source: encrypted DEK source is {size} bytes, "
+            f"which exceeds the max size of {_MAX_SOURCE}"
+        )
+    problem, _ = key_id_problem(header.keyID)
+    if problem:
+        return f"failed to validate key id: {problem}"
+    total = sum(len(name) + len(value) for name, value in header.annotations.items())
+    if total > _MAX_ANNOTATIONS:
+        return (
+            f"failed to validate annotations: total size of annotations is {total}, "
+            f"which exceeds the max size of {_MAX_ANNOTATIONS}"
+        )
+    for name in header.annotations:
+        if "." not in name.strip("."):
+            return (
+                f'failed to validate annotations: annotations: Invalid value: "{name}": '
+                "should be a domain with at least two segments separated by dots"
+            )
+    return ""
+
+
+def read(value: bytes) -> pb.EncryptedObject:
+    try:
+        found = pb.EncryptedObject.FromString(value)
+    except DecodeError as error:
+        raise ciphers.CipherError(f"proto: {error}") from error
+    if not found.encryptedData:
+        raise ciphers.CipherError("encrypted data is empty")
+    problem = header_problem(found)
+    if problem:
+        raise ciphers.CipherError(problem)
+    return found

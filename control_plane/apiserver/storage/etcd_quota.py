@@ -1,0 +1,115 @@
+"""A full etcd recovers by itself once something can be deleted: history, free pages and the alarm go.
+
+With the alarm NOSPACE etcd refuses all writes but deletions, also the key by which API servers agree on
+compaction. So history is compacted up to now, members give free pages back one after the other, and the alarm
+is cleared. A probe raises it again if there is still no room.
+
+Source: etcd.io/docs/v3.5/op-guide/maintenance (space quota).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from typing import Any, Final
+
+from control_plane.apiserver.storage.etcd_members import QUORUM_READ, Members, Rejected
+from control_plane.apiserver.storage.proto import etcd_pb2 as pb
+from control_plane.lib import clock as clocks
+
+log = logging.getLogger(__name__)
+
+PROBLEM: Final = "etcd is out of space; delete unneeded objects, or raise its quota (--quota-backend-bytes)"
+_DEFRAGMENT_SECONDS: Final = 120.0
+_STATUS_SECONDS: Final = 5.0
+#: The part of a member's file that must be free for it to be worth the pause in which it is written anew.
+_WORTH: Final = 0.1
+#: Seconds between attempts that may be in vain, at first and at most.
+_FIRST_PAUSE: Final = 30.0
+_LONGEST_PAUSE: Final = 600.0
+#: A write of about the largest size that etcd accepts. The quota is checked before the comparison fails.
+_PROBE_BYTES: Final = 1_400_000
+
+
+class Backoff:
+    """Paces the attempts whose use is not known beforehand, for as long as the alarm lasts."""
+
+    def __init__(self, clock: clocks.Clock | None = None) -> None:
+        self._clock = clock or clocks.RealClock()
+        self.reset()
+
+    def reset(self) -> None:
+        self._pause, self._revision = _FIRST_PAUSE, 0
+        self._next_probe = self._next_defragmentation = -math.inf
+
+    def may_probe(self) -> bool:
+        """At a steady pace, so that a higher quota is noticed soon."""
+        now = self._clock.monotonic()
+        if now < self._next_probe:
+            return False
+        self._next_probe = now + _FIRST_PAUSE
+        return True
+
+    def may_defragment(self, revision: int) -> bool:
+        """Less and less often, and only if something was deleted since the last time."""
+        now = self._clock.monotonic()
+        if now < self._next_defragmentation or revision == self._revision:
+            return False
+        self._next_defragmentation, self._revision = now + self._pause, revision
+        self._pause = min(2 * self._pause, _LONGEST_PAUSE)
+        return True
+
+
+async def relieve(members: Members, backoff: Backoff | None = None) -> str:
+    """Why there is no room for writes; empty where there is. Raises BackendUnavailable."""
+    backoff = backoff or Backoff()
+    alarms = await _alarms(members)
+    if not alarms:
+        backoff.reset()
+        return ""
+    revision = (await members.call("range", QUORUM_READ)).message.header.revision
+    try:
+        await members.call("compact", pb.CompactionRequest(revision=revision), patient=True)
+    except Rejected as error:
+        log.debug("nothing to compact: %s", error)
+    before = await _sizes(members)
+    # etcd 3.3 does not report the size in use.
+    is_worth = any(0 < used < total * (1 - _WORTH) for total, used in before)
+    if not is_worth and not backoff.may_probe():
+        return PROBLEM
+    if is_worth or (not all(used for _, used in before) and backoff.may_defragment(revision)):
+        await members.of_each("defragment", pb.DefragmentRequest(), _DEFRAGMENT_SECONDS)
+        log.info("etcd was full: %s MiB before, %s now", _shown(before), _shown(await _sizes(members)))
+    # Also without free pages: the quota may have been raised.
+    for alarm in alarms:
+        request = pb.AlarmRequest(
+            action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=pb.NOSPACE
+        )
+        await members.call("alarm", request)
+    await _probe(members)
+    return PROBLEM if await _alarms(members) else ""
+
+
+async def _probe(members: Members) -> None:
+    """Makes etcd raise the alarm again at once if it is still full; writes nothing."""
+    never = pb.Compare(key=b"\0", target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=-1)
+    write = pb.RequestOp(request_put=pb.PutRequest(key=b"\0", value=bytes(_PROBE_BYTES)))
+    try:
+        await members.call("txn", pb.TxnRequest(compare=[never], success=[write]))
+    except Rejected as error:
+        log.debug("etcd is still full: %s", error)
+
+
+async def _alarms(members: Members) -> list[Any]:
+    answer = await members.call("alarm", pb.AlarmRequest(action=pb.AlarmRequest.GET))
+    return [alarm for alarm in answer.message.alarms if alarm.alarm == pb.NOSPACE]
+
+
+async def _sizes(members: Members) -> list[tuple[int, int]]:
+    """Bytes of each member's file, and how many of them are in use."""
+    found = await members.of_each("status", pb.StatusRequest(), _STATUS_SECONDS)
+    return [(int(one.dbSize), int(one.dbSizeInUse)) for one in found if one is not None]
+
+
+def _shown(sizes: list[tuple[int, int]]) -> str:
+    return ", ".join(str(total >> 20) for total, _ in sizes)

@@ -1,0 +1,81 @@
+"""Copies the embedded store's data into an etcd: `python -m control_plane.apiserver.storage.migrate_to_etcd`.
+
+The API server is stopped meanwhile, and nobody else uses that etcd: what an earlier try has left there goes.
+Values stay as they are at rest, encrypted ones too, and what expires does so when it would have.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import fcntl
+import sqlite3
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import closing
+
+from control_plane.apiserver.storage import compaction, factory, paging
+from control_plane.apiserver.storage.interface import Backend
+
+_LIVE = """
+SELECT key, value, expires FROM changes JOIN (SELECT MAX(revision) AS newest FROM changes GROUP BY key)
+ON revision = newest WHERE deleted = 0
+"""
+_AT_ONCE = 32
+
+
+async def _keys(backend: Backend) -> AsyncIterator[tuple[str, int]]:
+    async for page in paging.pages(backend, "/"):
+        for item in page.items:
+            yield item.key, item.revision
+
+
+async def move(database: sqlite3.Connection, target: Backend, now: float) -> int:
+    """Return how many objects were copied."""
+    async for key, revision in _keys(target):
+        await target.delete(key, revision)
+    rows = database.execute(_LIVE)
+    copied = 0
+
+    async def copy() -> None:
+        nonlocal copied
+        for key, value, expires in rows:
+            # The compaction key holds a revision of the old store, which means nothing in etcd.
+            if key == compaction.KEY or (expires and expires <= now):
+                continue
+            await target.create(key, bytes(value), ttl=max(1, int(expires - now)) if expires else 0)
+            copied += 1
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(_AT_ONCE):
+            group.create_task(copy())
+    return copied
+
+
+async def _run(arguments: argparse.Namespace) -> int:
+    target = factory.make_backend(
+        [arguments.to], arguments.etcd_cafile, arguments.etcd_certfile, arguments.etcd_keyfile
+    )
+    await target.start()
+    try:
+        with closing(sqlite3.connect(arguments.file)) as database:
+            return await move(database, target, time.time())
+    finally:
+        await target.close()
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("file", help="the SQLite datastore's file")
+    parser.add_argument("to", help="the URL of etcd")
+    for name in ("--etcd-cafile", "--etcd-certfile", "--etcd-keyfile"):
+        parser.add_argument(name, default="")
+    given = parser.parse_args(arguments)
+    # The copy of a killed run goes on after its SSH connection has closed: wait for it.
+    with open(f"{given.file}.move.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        print(f"{asyncio.run(_run(given))} objects copied")
+
+
+if __name__ == "__main__":
+    main()

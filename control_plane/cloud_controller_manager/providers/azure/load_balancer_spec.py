@@ -1,0 +1,203 @@
+"""What a Service asks of Azure, read once, and its parts of the shared load balancer. Pure.
+
+Packets keep the frontend's address and port until they are at a node (upstream's default, floating IP), where
+kube-proxy takes them: rules of the security group are about those too.
+
+Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/consts, pkg/provider (azure_loadbalancer.go).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.api.meta import Object
+from control_plane.cloud_controller_manager.interface import CloudError
+from control_plane.cloud_controller_manager.providers import service_options
+from control_plane.cloud_controller_manager.providers.azure import probes
+from control_plane.cloud_controller_manager.providers.azure.config import Config
+from control_plane.cloud_controller_manager.providers.azure.probes import Probe
+from control_plane.cloud_controller_manager.providers.service_options import Port
+
+PREFIX = "service.beta.kubernetes.io/azure-"
+_INTERNAL = f"{PREFIX}load-balancer-internal"
+_SUBNET = f"{PREFIX}load-balancer-internal-subnet"
+_IDLE = f"{PREFIX}load-balancer-tcp-idle-timeout"
+_ADDRESS = f"{PREFIX}load-balancer-ipv4"
+_LABEL = f"{PREFIX}dns-label-name"
+_PUBLIC = f"{PREFIX}pip-name"
+_RANGES = f"{PREFIX}allowed-ip-ranges"
+_TAGS = f"{PREFIX}allowed-service-tags"
+_DENY = f"{PREFIX}deny-all-except-load-balancer-source-ranges"
+_KNOWN = (_INTERNAL, _SUBNET, _IDLE, _ADDRESS, _LABEL, _PUBLIC, _RANGES, _TAGS, _DENY)
+
+
+class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+    """``sources``: networks and service tags of clients.
+    ``checks``: the probe of each port. ``public_name``: a public address that exists. ``disable_snat``: the
+    nodes' own connections do not leave through the load balancer. ``idle`` is in minutes."""
+
+    name: str
+    service: str
+    internal: bool
+    subnet: str
+    ports: tuple[Port, ...]
+    checks: tuple[Probe, ...]
+    sources: tuple[str, ...]
+    deny_others: bool
+    sticky: bool
+    disable_snat: bool
+    address: str
+    public_name: str
+    label: str
+    idle: int
+
+    def part_name(self, port: Port) -> str:
+        return f"{self.name}-{port.protocol}-{port.port}"
+
+    def owns(self, name: str) -> bool:
+        return name == self.name or name.startswith(f"{self.name}-")
+
+    def probes(self) -> dict[str, dict[str, Any]]:
+        """By name."""
+        found = {f"{self.name}-{probe.name}": probe.settings for probe in self.checks}
+        return {name: {"name": name, "properties": settings} for name, settings in found.items()}
+
+    def rules(self, balancer: str, pool: str) -> list[dict[str, Any]]:
+        """``balancer`` and ``pool`` are identifiers."""
+        frontend = {"id": f"{balancer}/frontendIPConfigurations/{self.name}"}
+        found = []
+        for port, probe in zip(self.ports, self.checks, strict=True):
+            settings: dict[str, Any] = {
+                "protocol": port.protocol.capitalize(),
+                "frontendIPConfiguration": frontend,
+                "backendAddressPool": {"id": pool},
+                "probe": {"id": f"{balancer}/probes/{self.name}-{probe.name}"},
+                "frontendPort": port.port,
+                "backendPort": port.port,
+                "enableFloatingIP": True,
+                "disableOutboundSnat": self.disable_snat,
+                "loadDistribution": "SourceIP" if self.sticky else "Default",
+            }
+            if port.protocol == "TCP":
+                settings |= {"enableTcpReset": True, "idleTimeoutInMinutes": self.idle}
+            found.append({"name": self.part_name(port), "properties": settings})
+        return found
+
+    def security_rules(self, address: str) -> dict[str, dict[str, Any]]:
+        """By name, without their priorities: what clients may send to the frontend's address."""
+        found: dict[str, dict[str, Any]] = {}
+        for protocol in dict.fromkeys(port.protocol for port in self.ports):
+            numbers = sorted(port.port for port in self.ports if port.protocol == protocol)
+            for source in self.sources:
+                shown = source.replace("/", "_")
+                found[f"{self.name}-{protocol}-{shown}"] = {
+                    "description": self.service,
+                    "protocol": protocol.capitalize(),
+                    "access": "Allow",
+                    "direction": "Inbound",
+                    "sourcePortRange": "*",
+                    "sourceAddressPrefix": source,
+                    "destinationPortRanges": [str(number) for number in numbers],
+                    "destinationAddressPrefix": address,
+                }
+        if self.deny_others:
+            found[f"{self.name}-deny_all"] = {
+                "description": self.service,
+                "protocol": "*",
+                "access": "Deny",
+                "direction": "Inbound",
+                "sourcePortRange": "*",
+                "sourceAddressPrefix": "*",
+                "destinationPortRange": "*",
+                "destinationAddressPrefix": address,
+            }
+        return found
+
+
+def read(service: Object, config: Config) -> Wanted:
+    """Raises CloudError: an annotation, or a field, that cannot be honoured."""
+    spec = service.get("spec") or {}
+    annotations = meta.annotations_of(service)
+    for name in sorted(annotations):
+        azures = name.startswith((PREFIX, "service.beta.kubernetes.io/port_"))
+        if azures and name not in _KNOWN and not probes.knows(name):
+            raise CloudError(f"annotation {name} is not supported")
+    service_options.needs_ipv4(service, "Azure")
+    ports = service_options.ports(service, "Azure")
+    checks = probes.read(
+        spec["ports"],
+        annotations,
+        local=service_options.local_health_port(service),
+        shared=config.shared_probe,
+    )
+    if not all(probe.port for probe in checks):
+        raise CloudError(
+            "a Service without node ports needs clusterServiceLoadBalancerHealthProbeMode: shared"
+        )
+    internal = service_options.truth(annotations, _INTERNAL)
+    sources = (
+        *service_options.source_ranges(service, also=_RANGES),
+        *service_options.listed(annotations.get(_TAGS, "")),
+    )
+    subnet = annotations.get(_SUBNET, "") or config.subnetName
+    if internal and not subnet:
+        raise CloudError("an internal load balancer needs subnetName in the cloud configuration")
+    address = annotations.get(_ADDRESS, "") or str(spec.get("loadBalancerIP") or "")
+    try:
+        if address:
+            ipaddress.IPv4Address(address)
+    except ValueError as error:
+        raise CloudError(f"load balancer address: {error}") from error
+    return Wanted(
+        name=service_options.name_of(service),
+        service=service_options.full_name(service),
+        internal=internal,
+        subnet=subnet,
+        ports=ports,
+        checks=checks,
+        # Azure's own rules would let the network in; the nodes' group may say otherwise before them.
+        sources=sources or (("VirtualNetwork",) if internal else ("Internet",)),
+        deny_others=service_options.truth(annotations, _DENY),
+        sticky=service_options.is_sticky(service),
+        disable_snat=config.disableOutboundSNAT,
+        address=address,
+        public_name=annotations.get(_PUBLIC, ""),
+        label=annotations.get(_LABEL, ""),
+        idle=_number(annotations, _IDLE, 4, 4, 100),
+    )
+
+
+def _number(annotations: Mapping[str, str], name: str, default: int, low: int, high: int) -> int:
+    text = annotations.get(name, str(default))
+    if not (text.isascii() and text.isdigit() and low <= int(text) <= high):
+        raise CloudError(f"annotation {name}: {text!r} is not a number from {low} to {high}")
+    return int(text)
+
+
+def priorities(taken: Mapping[str, int], names: list[str]) -> dict[str, int]:
+    """Of security rules: what allows comes before what denies, a rule that is there keeps its own.
+
+    Args:
+        taken: priorities by the names of all the group's rules.
+
+    Raises:
+        CloudError: there are not enough.
+    """
+    used = set(taken.values())
+    found = {}
+    for name in names:
+        if name in taken:
+            found[name] = taken[name]
+            continue
+        numbers = range(4095, 499, -1) if name.endswith("-deny_all") else range(500, 4096)
+        free = next((number for number in numbers if number not in used), None)
+        if free is None:
+            raise CloudError("securityGroup priorities are exhausted")
+        used.add(free)
+        found[name] = free
+    return found

@@ -1,0 +1,229 @@
+"""What a Service asks of Google Cloud, read once, and the resources that make it. Pure.
+
+Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_annotations.go, gce_loadbalancer*.go;
+github.com/kubernetes/ingress-gce pkg/l4/resources (backend services instead of target pools).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from typing import Any, Literal
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.api.meta import Object
+from control_plane.cloud_controller_manager.interface import CloudError
+from control_plane.cloud_controller_manager.providers import service_options
+from control_plane.cloud_controller_manager.providers.service_options import Port
+
+EXTERNAL_CLASS = "networking.gke.io/l4-regional-external"
+INTERNAL_CLASS = "networking.gke.io/l4-regional-internal"
+_TYPES = ("networking.gke.io/load-balancer-type", "cloud.google.com/load-balancer-type")
+_GLOBAL_ACCESS = "networking.gke.io/internal-load-balancer-allow-global-access"
+_SUBNET = "networking.gke.io/internal-load-balancer-subnet"
+_TIER = "cloud.google.com/network-tier"
+_RBS = "cloud.google.com/l4-rbs"
+#: About load balancers, and not supported.
+_REFUSED = (
+    "alpha.cloud.google.com/load-balancer-backend-share",
+    "cloud.google.com/load-balancer-backend-share",
+    "cloud.google.com/load-balancer-resource-labels",
+    "networking.gke.io/load-balancer-ip-addresses",
+    "networking.gke.io/weighted-load-balancing",
+)
+#: kube-proxy's own health, for traffic that may go to any node.
+_KUBE_PROXY_PORT = 10256
+#: A forwarding rule names at most so many ports one by one.
+_PORTS = 5
+#: Google's health checkers, of internal and of external load balancers.
+CHECKERS = {
+    "INTERNAL": ("130.211.0.0/22", "35.191.0.0/16"),
+    "EXTERNAL": ("209.85.152.0/22", "209.85.204.0/22", "35.191.0.0/16"),
+}
+
+Scheme = Literal["EXTERNAL", "INTERNAL"]
+
+
+class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+    """``sources``: networks of clients. ``sticky``: a client stays at one node. ``address``: asked for by
+    loadBalancerIP."""
+
+    name: str
+    service: str
+    scheme: Scheme
+    ports: tuple[Port, ...]
+    tier: str
+    subnet: str
+    global_access: bool
+    address: str
+    sources: tuple[str, ...]
+    sticky: bool
+    local_health_port: int
+
+    @property
+    def description(self) -> str:
+        return json.dumps({"kubernetes.io/service-name": self.service})
+
+    @property
+    def health_port(self) -> int:
+        return self.local_health_port or _KUBE_PROXY_PORT
+
+    @property
+    def protocols(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(port.protocol for port in self.ports))
+
+    def numbers(self, protocol: str) -> list[int]:
+        return sorted(port.port for port in self.ports if port.protocol == protocol)
+
+    def rule_name(self, protocol: str) -> str:
+        """Of the forwarding rule: the plain name unless there are two."""
+        return self.name if protocol == self.protocols[0] else f"{self.name}-{protocol.lower()}"
+
+    def group_name(self, subnetwork: str) -> str:
+        """Of an endpoint group, which is for one subnetwork; there may be one in each zone."""
+        return f"{self.name}-{hashlib.sha256(subnetwork.encode()).hexdigest()[:8]}"
+
+    # -- resources, as far as they are the Service's alone
+
+    def health_check(self) -> dict[str, Any]:
+        return {
+            "name": self.name,
+            "description": self.description,
+            "type": "HTTP",
+            "httpHealthCheck": {"port": self.health_port, "requestPath": "/healthz"},
+            "checkIntervalSec": 8,
+            "timeoutSec": 1,
+            "healthyThreshold": 1,
+            "unhealthyThreshold": 3,
+        }
+
+    def backend_service(self, health_check: str, groups: list[str]) -> dict[str, Any]:
+        return {
+            "name": self.name,
+            "description": self.description,
+            "protocol": "UNSPECIFIED",  # one for rules of both protocols
+            "loadBalancingScheme": self.scheme,
+            "sessionAffinity": "CLIENT_IP" if self.sticky else "NONE",
+            "healthChecks": [health_check],
+            "backends": [{"group": group, "balancingMode": "CONNECTION"} for group in groups],
+        }
+
+    def forwarding_rule(self, protocol: str, address: str, backend: str) -> dict[str, Any]:
+        numbers = self.numbers(protocol)
+        body: dict[str, Any] = {
+            "name": self.rule_name(protocol),
+            "description": self.description,
+            "IPAddress": address,
+            "IPProtocol": protocol,
+            "loadBalancingScheme": self.scheme,
+            "backendService": backend,
+        }
+        if len(numbers) <= _PORTS:
+            body["ports"] = [str(number) for number in numbers]
+        elif self.scheme == "INTERNAL":
+            body["allPorts"] = True
+        else:
+            # The firewall lets in what is really asked for.
+            body["portRange"] = f"{numbers[0]}-{numbers[-1]}"
+        if self.scheme == "INTERNAL":
+            body["allowGlobalAccess"] = self.global_access
+        else:
+            body["networkTier"] = self.tier
+        return body
+
+    def firewalls(self, network: str, address: str, tags: list[str]) -> list[dict[str, Any]]:
+        """Clients may reach the ports at the load balancer's address, which packets keep; health checkers the
+        health port."""
+        about = {"network": network, "targetTags": tags, "description": self.description}
+        return [
+            {
+                **about,
+                "name": f"k8s-fw-{self.name}",
+                "sourceRanges": list(self.sources or ("0.0.0.0/0",)),
+                "destinationRanges": [address],
+                "allowed": [
+                    {
+                        "IPProtocol": protocol.lower(),
+                        "ports": [str(number) for number in self.numbers(protocol)],
+                    }
+                    for protocol in self.protocols
+                ],
+            },
+            {
+                **about,
+                "name": f"k8s-{self.name}-http-hc",
+                "sourceRanges": list(CHECKERS[self.scheme]),
+                "allowed": [{"IPProtocol": "tcp", "ports": [str(self.health_port)]}],
+            },
+        ]
+
+
+def read(service: Object) -> Wanted:
+    """Raises CloudError: an annotation, or a field, that cannot be honoured."""
+    spec = service.get("spec") or {}
+    annotations = meta.annotations_of(service)
+    for name in _REFUSED:
+        if name in annotations:
+            raise CloudError(f"annotation {name} is not supported")
+    if annotations.get(_RBS, "enabled") != "enabled":
+        raise CloudError(
+            f"annotation {_RBS}: only enabled is supported, because target pools are not created"
+        )
+    service_options.needs_ipv4(service, "Google Cloud")
+    tier = annotations.get(_TIER, "Premium")
+    if tier not in ("Premium", "Standard"):
+        raise CloudError(f'unsupported network tier: "{tier}"')
+    return Wanted(
+        name=service_options.name_of(service),
+        service=service_options.full_name(service),
+        scheme=_scheme(spec, annotations),
+        ports=service_options.ports(service, "Google Cloud"),
+        tier=tier.upper(),
+        subnet=annotations.get(_SUBNET, ""),
+        global_access=service_options.truth(annotations, _GLOBAL_ACCESS),
+        address=str(spec.get("loadBalancerIP") or ""),
+        sources=service_options.source_ranges(service),
+        sticky=service_options.is_sticky(service),
+        local_health_port=service_options.local_health_port(service),
+    )
+
+
+def _scheme(spec: Object, annotations: Mapping[str, str]) -> Scheme:
+    """The class says it, else the annotation."""
+    chosen = spec.get("loadBalancerClass")
+    if chosen is not None:
+        return "INTERNAL" if chosen == INTERNAL_CLASS else "EXTERNAL"
+    for name in _TYPES:
+        if name in annotations:
+            if annotations[name].lower() == "internal":
+                return "INTERNAL"
+            if annotations[name].lower() != "external":
+                raise CloudError(f"annotation {name}: {annotations[name]!r} is neither Internal nor External")
+            break
+    return "EXTERNAL"
+
+
+def node_tags(instances: list[Any], configured: tuple[str, ...], prefix: str) -> list[str]:
+    """Network tags that firewall rules for the nodes are about: the configured ones, else of each instance
+    the longest that its name begins with. Raises CloudError."""
+    if configured:
+        return sorted(configured)
+    found = set()
+    for instance in instances:
+        if not instance["name"].startswith(prefix):
+            continue
+        tags = [
+            tag for tag in (instance.get("tags") or {}).get("items") or () if instance["name"].startswith(tag)
+        ]
+        if not tags:
+            raise CloudError(
+                f"instance {instance['name']} has no tag that is a prefix of its name; set "
+                "node-tags in the cloud configuration"
+            )
+        found.add(max(tags, key=len))
+    if not found:
+        raise CloudError("no instances found: set node-tags in the cloud configuration")
+    return sorted(found)

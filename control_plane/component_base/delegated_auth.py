@@ -1,0 +1,209 @@
+"""Delegated authentication and authorization: a component asks the API server who a caller is and what it may
+do.
+
+Client certificates are verified by TLS against the client CA; bearer tokens by TokenReview; permissions by
+SubjectAccessReview. Answers are cached briefly, as upstream does (10 s; 5 min for allowed, 30 s for denied).
+
+Source: k8s.io/apiserver/pkg/server/options (authentication.go, authorization.go).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import ssl
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+import msgspec
+
+from control_plane.api import certificate_subjects
+from control_plane.api.errors import StatusError, forbidden, unauthorized
+from control_plane.api.meta import Object
+from control_plane.api.resources import SUBJECT_ACCESS_REVIEWS, TOKEN_REVIEWS, GroupVersionResource
+from control_plane.client.rest import Client, Unavailable
+from control_plane.lib.clock import Clock, RealClock
+
+log = logging.getLogger(__name__)
+
+_REVIEW_SECONDS = 10.0
+_TOKEN_TTL = 10.0
+_ALLOWED_TTL = 300.0
+_DENIED_TTL = 30.0
+_CACHE = 4096
+
+
+class AuthorizationError(StatusError):
+    """The API server could not be asked, so the request is neither allowed nor forbidden."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(500, "InternalError", message)
+
+
+class Caller(msgspec.Struct, frozen=True):
+    name: str
+    uid: str = ""
+    groups: tuple[str, ...] = ()
+
+
+ANONYMOUS = Caller("system:anonymous", groups=("system:unauthenticated",))
+
+
+class FrontProxyCallers(Protocol):
+    """What ``front_proxy.FrontProxy`` is to this module, which must not load ``cryptography`` for it."""
+
+    def caller(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller | None: ...
+
+    def is_only_for_proxies(self, peer: ssl.SSLObject | None) -> bool: ...
+
+
+class _Cache:
+    """A bounded map whose entries expire."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._entries: OrderedDict[object, tuple[float, Any]] = OrderedDict()
+
+    def get(self, key: object) -> Any:
+        entry = self._entries.get(key)
+        if entry is None or entry[0] < self._clock.monotonic():
+            return None
+        return entry[1]
+
+    def put(self, key: object, value: object, ttl: float) -> None:
+        self._entries[key] = (self._clock.monotonic() + ttl, value)
+        self._entries.move_to_end(key)
+        if len(self._entries) > _CACHE:
+            self._entries.popitem(last=False)
+
+
+def caller_of_certificate(peer: ssl.SSLObject | None) -> Caller | None:
+    """The identity in a *verified* client certificate. Raises StatusError 401 if its subject is ambiguous."""
+    certificate = peer.getpeercert() if peer is not None else None
+    if not certificate:
+        return None
+    subject: Any = certificate.get("subject") or ()
+    try:
+        identity = certificate_subjects.identity(pair for relative in subject for pair in relative)
+    except certificate_subjects.AmbiguousSubject as error:
+        raise unauthorized() from error
+    if not identity.common_name:
+        return None
+    return Caller(identity.common_name, identity.uid, (*identity.organizations, "system:authenticated"))
+
+
+class DelegatedAuth:
+    """Answers for one component.
+
+    Args:
+        client: asked for TokenReviews, and for SubjectAccessReviews unless there is an ``authorizer``.
+        anonymous: lets unauthenticated callers go on to authorization.
+        front_proxy: whom else to believe.
+        token_ttl, allowed_ttl, denied_ttl: how long answers are kept, in seconds.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        anonymous: bool = True,
+        clock: Clock | None = None,
+        authorizer: Client | None = None,
+        front_proxy: FrontProxyCallers | None = None,
+        token_ttl: float = _TOKEN_TTL,
+        allowed_ttl: float = _ALLOWED_TTL,
+        denied_ttl: float = _DENIED_TTL,
+    ) -> None:
+        self._client = client
+        self._authorizer = authorizer or client
+        self._front_proxy = front_proxy
+        self._anonymous = anonymous
+        self._token_ttl = token_ttl
+        self._decision_ttls = denied_ttl, allowed_ttl
+        clock = clock or RealClock()
+        self._tokens = _Cache(clock)
+        self._decisions = _Cache(clock)
+
+    async def authenticate(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller:
+        """Raises ``StatusError`` 401."""
+        proxy = self._front_proxy
+        caller = proxy.caller(peer, headers) if proxy is not None else None
+        if caller is None and not (proxy is not None and proxy.is_only_for_proxies(peer)):
+            caller = caller_of_certificate(peer)
+        if caller is not None:
+            return caller
+        scheme, _, token = headers.get("Authorization", "").partition(" ")
+        if scheme.lower() == "bearer" and token:
+            return await self._review_token(token.strip())
+        if self._anonymous:
+            return ANONYMOUS
+        raise unauthorized()
+
+    async def _review_token(self, token: str) -> Caller:
+        key = _digest(token.encode(errors="replace"))
+        cached = self._tokens.get(key)
+        if cached is not None:
+            return cached  # type: ignore[no-any-return]
+        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
+        status = await _review(self._client, TOKEN_REVIEWS, review)
+        if status is None or not status.get("authenticated"):
+            raise unauthorized()
+        user = status.get("user") or {}
+        caller = Caller(
+            str(user.get("username") or ""), str(user.get("uid") or ""), tuple(user.get("groups") or ())
+        )
+        self._tokens.put(key, caller, self._token_ttl)
+        return caller
+
+    async def authorize(self, caller: Caller, attributes: Object) -> None:
+        """``attributes`` is ``{"resourceAttributes": ...}`` or ``{"nonResourceAttributes": ...}``.
+
+        Raises:
+            StatusError: 403.
+            AuthorizationError: the API server is unavailable and no decision is cached.
+        """
+        if "system:masters" in caller.groups:
+            return
+        key = _digest(msgspec.json.encode((caller, attributes)))
+        decision: tuple[bool, str] | None = self._decisions.get(key)
+        if decision is None:
+            spec = {"user": caller.name, "uid": caller.uid, "groups": list(caller.groups), **attributes}
+            review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec}
+            status = await _review(self._authorizer, SUBJECT_ACCESS_REVIEWS, review)
+            if status is None:
+                raise AuthorizationError(
+                    f"Authorization error (user={caller.name}): cannot reach the API server"
+                )
+            decision = bool(status.get("allowed")), str(status.get("reason") or "")
+            self._decisions.put(key, decision, self._decision_ttls[decision[0]])
+        if not decision[0]:
+            raise _refusal(caller, attributes)
+
+
+def _digest(data: bytes) -> bytes:
+    """A cache key whose size the client does not choose."""
+    return hashlib.sha256(data).digest()
+
+
+async def _review(client: Client, resource: GroupVersionResource, review: Object) -> Object | None:
+    """The status of a review; None, and a log line, if the API server gives none."""
+    try:
+        async with asyncio.timeout(_REVIEW_SECONDS):
+            return (await client.create(resource, review)).get("status") or {}
+    except (Unavailable, StatusError, TimeoutError) as error:
+        log.warning("%s failed: %s", review["kind"], str(error) or f"no response in {_REVIEW_SECONDS:g} s")
+        return None
+
+
+def _refusal(caller: Caller, attributes: Object) -> StatusError:
+    path = attributes.get("nonResourceAttributes") or {}
+    if path:
+        return forbidden("", "", f'User "{caller.name}" cannot {path.get("verb")} path "{path.get("path")}"')
+    wanted = attributes.get("resourceAttributes") or {}
+    what = wanted.get("resource", "")
+    if wanted.get("subresource"):
+        what = f"{what}/{wanted['subresource']}"
+    text = f'User "{caller.name}" cannot {wanted.get("verb")} resource "{what}"'
+    return forbidden(what, str(wanted.get("name") or ""), text)

@@ -1,0 +1,47 @@
+"""The command line of kube-scheduler. Source: cmd/kube-scheduler/app/options (options.go, deprecated.go)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from control_plane.component_base.feature_gates import SWITCHES, Gates
+from control_plane.component_base.flag_tables import common
+from control_plane.component_base.flags import Flag, FlagSet, group
+
+COMMAND: Final = "kube-scheduler"
+
+#: Features that pods would be placed wrongly without.
+_NEEDED: Final = frozenset(("CompositePodGroup", "GangScheduling", "TopologyAwareWorkloadScheduling"))
+
+FLAG_SET: Final = FlagSet(
+    COMMAND,
+    (
+        *group(
+            "Misc",
+            Flag("config", help="path to a KubeSchedulerConfiguration"),
+            Flag("write-config-to", help="write the configuration to this file and exit"),
+            Flag("master", help="address of the API server, overrides the kubeconfig's"),
+        ),
+        *common.secure_port(10259),
+        *group(
+            "Deprecated",
+            *common.PROFILING,
+            Flag("kubeconfig", help="path to the kubeconfig"),
+            *common.CLIENT,
+            Flag(
+                "pod-max-in-unschedulable-pods-duration",
+                "duration",
+                300.0,
+                "time after which an unschedulable pod is retried even if nothing has changed",
+            ),
+        ),
+        *common.leader_election(COMMAND),
+        *group("Feature gate", *common.GATES),
+        *common.METRICS,
+        *group(
+            "KubeForge",
+            Flag("plugins", help="archive or directory of Python packages with custom plugins"),
+        ),
+    ),
+    Gates(switches=SWITCHES, needed=_NEEDED),
+)

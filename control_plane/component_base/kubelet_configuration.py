@@ -1,0 +1,405 @@
+"""The form of a KubeletConfiguration (kubelet.config.k8s.io/v1beta1), for both packages: the kubelet decodes
+its file with it, and ``kubeforge`` what stands in an inventory, before a machine is touched.
+
+Decoded strictly, with upstream's defaults. Unknown keys are refused with the nearest valid name; known keys
+of features that our kubelet does not have are refused unless they ask for the default. Durations are seconds.
+
+Source: k8s.io/kubelet/config/v1beta1/types.go, kubernetes pkg/kubelet/apis/config/v1beta1/defaults.go.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, Literal
+
+import msgspec
+
+from control_plane.api import suggestions
+from control_plane.component_base.feature_gates import Gates
+from control_plane.lib.duration import parse_duration
+
+API_VERSION: Final = "kubelet.config.k8s.io/v1beta1"
+
+
+class Duration(float):
+    """Seconds, written as Go durations."""
+
+
+PullPolicy = Literal[
+    "NeverVerify", "NeverVerifyPreloadedImages", "NeverVerifyAllowlistedImages", "AlwaysVerify"
+]
+
+
+class X509(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    client_ca_file: str = msgspec.field(name="clientCAFile", default="")
+
+
+class Webhook(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    enabled: bool = True
+    cache_ttl: Duration = msgspec.field(name="cacheTTL", default=Duration(120))
+
+
+class Anonymous(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    enabled: bool = False
+
+
+class Authentication(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    x509: X509 = X509()
+    webhook: Webhook = Webhook()
+    anonymous: Anonymous = Anonymous()
+
+
+class AuthorizationWebhook(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    cache_authorized_ttl: Duration = msgspec.field(name="cacheAuthorizedTTL", default=Duration(300))
+    cache_unauthorized_ttl: Duration = msgspec.field(name="cacheUnauthorizedTTL", default=Duration(30))
+
+
+class Authorization(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    mode: str = "Webhook"
+    webhook: AuthorizationWebhook = AuthorizationWebhook()
+
+
+class MemorySwap(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    swap_behavior: Literal["", "NoSwap", "LimitedSwap"] = ""
+
+
+class UserNamespaces(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """``idsPerPod``: users and groups of each pod that has its own."""
+
+    ids_per_pod: int = msgspec.field(name="idsPerPod", default=65536)
+
+
+class CrashLoopBackOff(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    max_container_restart_period: Duration = Duration(300)
+
+
+class MemoryReservation(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Memory of one node (NUMA) that is not for pods."""
+
+    numa_node: int
+    limits: dict[str, str]
+
+
+class ShutdownPeriod(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Time for the pods from a priority on, below the next one that is given."""
+
+    priority: int
+    shutdown_grace_period_seconds: int
+
+
+class Logging(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """``flushFrequency`` and ``options`` tune buffers of upstream's logger; lines are written at once."""
+
+    format: Literal["", "text", "json"] = ""
+    verbosity: int = 0
+    flush_frequency: Any = 0
+    options: dict[str, Any] = {}
+
+
+class Tracing(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """``samplingRatePerMillion``: how many of a million traces are taken that nobody has begun already."""
+
+    endpoint: str = "localhost:4317"
+    sampling_rate_per_million: int = 0
+
+
+Enforcement = Literal[
+    "none",
+    "pods",
+    "system-reserved",
+    "kube-reserved",
+    "system-reserved-compressible",
+    "kube-reserved-compressible",
+]
+
+
+class KubeletConfiguration(
+    msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True, kw_only=True
+):
+    api_version: str = API_VERSION
+    kind: str = "KubeletConfiguration"
+    enable_server: bool = True
+    static_pod_path: str = ""
+    static_pod_url: str = msgspec.field(name="staticPodURL", default="")
+    static_pod_url_header: dict[str, tuple[str, ...]] = msgspec.field(name="staticPodURLHeader", default={})
+    sync_frequency: Duration = Duration(60)
+    file_check_frequency: Duration = Duration(20)
+    http_check_frequency: Duration = msgspec.field(name="httpCheckFrequency", default=Duration(20))
+    address: str = "0.0.0.0"
+    port: int = 10250
+    read_only_port: int = 0
+    tls_cert_file: str = ""
+    tls_private_key_file: str = ""
+    tls_cipher_suites: tuple[str, ...] = ()
+    tls_min_version: str = "VersionTLS12"
+    rotate_certificates: bool = False
+    server_tls_bootstrap: bool = msgspec.field(name="serverTLSBootstrap", default=False)
+    authentication: Authentication = Authentication()
+    authorization: Authorization = Authorization()
+    registry_pull_qps: int = msgspec.field(name="registryPullQPS", default=5)
+    registry_burst: int = 10
+    event_record_qps: int = msgspec.field(name="eventRecordQPS", default=50)
+    event_burst: int = 100
+    enable_debugging_handlers: bool = True
+    healthz_port: int = 10248
+    healthz_bind_address: str = "127.0.0.1"
+    cluster_domain: str = ""
+    cluster_dns: tuple[str, ...] = msgspec.field(name="clusterDNS", default=())
+    streaming_connection_idle_timeout: Duration = Duration(4 * 3600)
+    node_status_update_frequency: Duration = Duration(10)
+    node_status_report_frequency: Duration = Duration(300)
+    node_lease_duration_seconds: int = 40
+    image_pull_credentials_verification_policy: PullPolicy = "NeverVerifyPreloadedImages"
+    preloaded_images_verification_allowlist: tuple[str, ...] = ()
+    image_minimum_gc_age: Duration = msgspec.field(name="imageMinimumGCAge", default=Duration(120))
+    image_maximum_gc_age: Duration = msgspec.field(name="imageMaximumGCAge", default=Duration(0))
+    image_gc_high_threshold_percent: int = msgspec.field(name="imageGCHighThresholdPercent", default=85)
+    image_gc_low_threshold_percent: int = msgspec.field(name="imageGCLowThresholdPercent", default=80)
+    cgroups_per_qos: bool = msgspec.field(name="cgroupsPerQOS", default=True)
+    cgroup_driver: str = "cgroupfs"
+    cgroup_root: str = ""
+    kubelet_cgroups: str = ""
+    system_cgroups: str = ""
+    runtime_request_timeout: Duration = Duration(120)
+    max_pods: int = 110
+    pods_per_core: int = 0
+    pod_cidr: str = msgspec.field(name="podCIDR", default="")
+    pod_pids_limit: int = -1
+    resolv_conf: str = "/etc/resolv.conf"
+    cpu_cfs_quota: bool = msgspec.field(name="cpuCFSQuota", default=True)
+    cpu_cfs_quota_period: Duration = msgspec.field(name="cpuCFSQuotaPeriod", default=Duration(0.1))
+    node_status_max_images: int = 50
+    max_open_files: int = 1_000_000
+    kube_api_qps: int = msgspec.field(name="kubeAPIQPS", default=50)
+    kube_api_burst: int = msgspec.field(name="kubeAPIBurst", default=100)
+    serialize_image_pulls: bool = True
+    max_parallel_image_pulls: int = 0
+    eviction_hard: dict[str, str] = msgspec.field(
+        default_factory=lambda: {
+            "memory.available": "100Mi",
+            "nodefs.available": "10%",
+            "nodefs.inodesFree": "5%",
+            "imagefs.available": "15%",
+            "imagefs.inodesFree": "5%",
+        }
+    )
+    eviction_soft: dict[str, str] = {}
+    eviction_soft_grace_period: dict[str, str] = {}
+    eviction_pressure_transition_period: Duration = Duration(300)
+    eviction_max_pod_grace_period: int = 0
+    eviction_minimum_reclaim: dict[str, str] = {}
+    merge_default_eviction_settings: bool = False
+    pod_logs_dir: str = "/var/log/pods"
+    enable_controller_attach_detach: bool = True
+    protect_kernel_defaults: bool = False
+    fail_swap_on: bool = True
+    memory_throttling_factor: float | None = None
+    memory_reservation_policy: Literal["None", "TieredReservation"] = "None"
+    memory_swap: MemorySwap = MemorySwap()
+    user_namespaces: UserNamespaces = UserNamespaces()
+    single_process_oom_kill: bool = msgspec.field(name="singleProcessOOMKill", default=False)
+    container_log_max_size: str = "10Mi"
+    container_log_max_files: int = 5
+    container_log_max_workers: int = 1
+    container_log_monitor_interval: Duration = Duration(10)
+    system_reserved: dict[str, str] = {}
+    kube_reserved: dict[str, str] = {}
+    system_reserved_cgroup: str = ""
+    kube_reserved_cgroup: str = ""
+    enforce_node_allocatable: tuple[Enforcement, ...] = ("pods",)
+    reserved_system_cpus: str = msgspec.field(name="reservedSystemCPUs", default="")
+    reserved_memory: tuple[MemoryReservation, ...] = ()
+    cpu_manager_policy: Literal["none", "static"] = "none"
+    cpu_manager_policy_options: dict[str, str] = {}
+    cpu_manager_reconcile_period: Duration = Duration(10)
+    memory_manager_policy: Literal["None", "Static"] = "None"
+    topology_manager_policy: Literal["none", "best-effort", "restricted", "single-numa-node"] = "none"
+    topology_manager_scope: Literal["container", "pod"] = "container"
+    topology_manager_policy_options: dict[str, str] = {}
+    allowed_unsafe_sysctls: tuple[str, ...] = ()
+    volume_stats_agg_period: Duration = Duration(60)
+    seccomp_default: bool = False
+    register_node: bool = True
+    provider_id: str = msgspec.field(name="providerID", default="")
+    register_with_taints: tuple[dict[str, Any], ...] = ()
+    container_runtime_endpoint: str = "unix:///run/containerd/containerd.sock"
+    image_service_endpoint: str = ""
+    shutdown_grace_period: Duration = Duration(0)
+    shutdown_grace_period_critical_pods: Duration = Duration(0)
+    shutdown_grace_period_by_pod_priority: tuple[ShutdownPeriod, ...] = ()
+    crash_loop_back_off: CrashLoopBackOff = CrashLoopBackOff()
+    fail_cgroup_v1: bool = msgspec.field(name="failCgroupV1", default=False)
+    logging: Logging = Logging()
+    enable_system_log_handler: bool = True
+    enable_system_log_query: bool = False
+    enable_profiling_handler: bool = True
+    enable_debug_flags_handler: bool = True
+    enable_contention_profiling: bool = False
+    make_iptables_util_chains: bool = msgspec.field(name="makeIPTablesUtilChains", default=True)
+    hairpin_mode: str = "promiscuous-bridge"
+    oom_score_adj: int = -999
+    local_storage_capacity_isolation: bool = True
+    iptables_masquerade_bit: int = 14
+    iptables_drop_bit: int = 15
+    volume_plugin_dir: str = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec/"
+    content_type: str = "application/vnd.kubernetes.protobuf"
+    config_map_and_secret_change_detection_strategy: Literal["Get", "Cache", "Watch"] = "Watch"
+    kernel_memcg_notification: bool = False
+    feature_gates: dict[str, bool] = {}
+    tracing: Tracing | None = None
+
+
+FIELDS: Final = {field.encode_name: field.name for field in msgspec.structs.fields(KubeletConfiguration)}
+
+_DEFAULT_ONLY: Final[Mapping[str, tuple[Any, ...]]] = {
+    "qosReserved": (None, {}),
+    "showHiddenMetricsForVersion": ("",),
+    "runOnce": (False,),
+    "nodeStatusReportJitter": (None,),
+    "podCIDR": (None, ""),
+    "enableControllerAttachDetach": (None, True),
+    "defaultPodSysctls": (None, {}),
+    "tlsCurvePreferences": (None, []),
+}
+"""Keys of features that this kubelet does not have, or not in full, with the values that it can honour."""
+
+_RANGES: Final[Mapping[str, tuple[float, float]]] = {
+    "containerLogMaxFiles": (2, math.inf),
+    "containerLogMaxWorkers": (1, math.inf),
+    "containerLogMonitorInterval": (3, math.inf),
+    "cpuCFSQuotaPeriod": (0.001, 1),
+    "healthzPort": (0, 65535),
+    "imageGCHighThresholdPercent": (0, 100),
+    "imageGCLowThresholdPercent": (0, 100),
+    "imageMaximumGCAge": (0, math.inf),
+    "imageMinimumGCAge": (0, math.inf),
+    "maxParallelImagePulls": (0, math.inf),
+    "maxPods": (0, math.inf),
+    "nodeLeaseDurationSeconds": (1, math.inf),
+    "nodeStatusMaxImages": (-1, math.inf),
+    "oomScoreAdj": (-1000, 1000),
+    "podsPerCore": (0, math.inf),
+    "port": (1, 65535),
+    "readOnlyPort": (0, 65535),
+}
+"""The least and the most; seconds for durations."""
+
+_ZERO_MEANS_ZERO: Final = frozenset({"imageMaximumGCAge", "staticPodPath", "resolvConf"})
+_NESTED: Final = frozenset({"authentication", "authorization", "webhook"})
+
+
+def _hook(kind: type, value: Any) -> Any:
+    if kind is not Duration:
+        raise NotImplementedError(kind)
+    if isinstance(value, str):
+        return Duration(parse_duration(value))
+    if isinstance(value, int):
+        return Duration(value / 1e9)
+    raise ValueError(f"expected a duration such as 10s, got {value!r}")
+
+
+def _without_zeros(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Upstream reads an empty duration or text as "take the default"."""
+    return {
+        key: _without_zeros(value) if key in _NESTED and isinstance(value, Mapping) else value
+        for key, value in document.items()
+        if value not in ("0s", "") or key in _ZERO_MEANS_ZERO
+    }
+
+
+def read(document: Mapping[str, Any]) -> KubeletConfiguration:
+    """Raises: ValueError: one line with the key and what is wrong with it."""
+    cleaned = {}
+    for key, value in document.items():
+        if key in _DEFAULT_ONLY and value not in _DEFAULT_ONLY[key]:
+            raise ValueError(f"{key}: {value!r} is not supported by KubeForge")
+        if value is not None and (key in FIELDS or key not in _DEFAULT_ONLY):
+            cleaned[key] = value
+    cleaned = _without_zeros(cleaned)
+    known = [*FIELDS, *_DEFAULT_ONLY]
+    for key in cleaned:
+        if key not in known:
+            near = suggestions.nearest(str(key), known)
+            hint = f" (did you mean {near}?)" if near else ""
+            raise ValueError(f"unknown field {key!r}{hint}")
+    if "nodeStatusUpdateFrequency" in cleaned:
+        cleaned.setdefault("nodeStatusReportFrequency", cleaned["nodeStatusUpdateFrequency"])
+    found = msgspec.convert(cleaned, KubeletConfiguration, dec_hook=_hook)
+    if found.max_parallel_image_pulls > 1 and "serializeImagePulls" not in cleaned:
+        found = msgspec.structs.replace(found, serialize_image_pulls=False)
+    _check_numbers(found)
+    _check_shutdown(found)
+    _check_enforcement(found)
+    if 0 < found.image_maximum_gc_age <= found.image_minimum_gc_age:
+        raise ValueError("imageMaximumGCAge must be greater than imageMinimumGCAge")
+    factor = found.memory_throttling_factor
+    if factor is not None and not 0 < factor <= 1:
+        raise ValueError(f"memoryThrottlingFactor: {factor} must be greater than 0, and 1 at most")
+    if not found.pod_logs_dir.startswith("/") or not found.pod_logs_dir.isascii():
+        raise ValueError(f"podLogsDir: {found.pod_logs_dir!r} must be an absolute path of ASCII characters")
+    if found.merge_default_eviction_settings:
+        merged = KubeletConfiguration().eviction_hard | found.eviction_hard
+        found = msgspec.structs.replace(found, eviction_hard=merged)
+    rate = found.tracing.sampling_rate_per_million if found.tracing else 0
+    if not 0 <= rate <= 1_000_000:
+        raise ValueError(f"tracing.samplingRatePerMillion: {rate} must be between 0 and 1000000")
+    ids = found.user_namespaces.ids_per_pod
+    if ids % 65536 or not 0 < ids < 1 << 32:
+        raise ValueError(f"userNamespaces.idsPerPod: {ids} must be a multiple of 65536 below 4294967296")
+    list(gate_notes(found))
+    return found
+
+
+def _check_enforcement(found: KubeletConfiguration) -> None:
+    """Raises: ValueError."""
+    asked = found.enforce_node_allocatable
+    if "none" in asked and len(asked) > 1:
+        text = 'may not contain additional enforcements when "none" is specified'
+        raise ValueError(f"enforceNodeAllocatable {text}")
+    if asked not in ((), ("none",)) and not found.cgroups_per_qos:
+        raise ValueError("enforceNodeAllocatable is not supported unless cgroupsPerQOS is set to true")
+    for kind, cgroup in (("system", found.system_reserved_cgroup), ("kube", found.kube_reserved_cgroup)):
+        chosen = [name for name in asked if name.startswith(kind)]
+        if len(chosen) > 1:
+            raise ValueError(f"enforceNodeAllocatable: {' and '.join(chosen)} cannot be specified together")
+        if chosen and not cgroup:
+            text = f"must be specified when {chosen[0]!r} is contained in enforceNodeAllocatable"
+            raise ValueError(f"{kind}ReservedCgroup {text}")
+
+
+def gate_notes(found: KubeletConfiguration) -> Iterator[str]:
+    """What is to be told about its feature gates. Raises: ValueError for a feature that is not there."""
+    try:
+        yield from Gates().notes({gate: str(on).lower() for gate, on in found.feature_gates.items()})
+    except ValueError as error:
+        raise ValueError(f"featureGates: {error}") from error
+
+
+def _check_numbers(found: KubeletConfiguration) -> None:
+    """Raises: ValueError."""
+    for key, (least, most) in _RANGES.items():
+        value = getattr(found, FIELDS[key])
+        if not least <= value <= most:
+            limits = f"{least:g} or greater" if most == math.inf else f"between {least:g} and {most:g}"
+            raise ValueError(f"{key}: {value:g} must be {limits}")
+    restart = found.crash_loop_back_off.max_container_restart_period
+    if not 1 <= restart <= 300:
+        raise ValueError(f"crashLoopBackOff.maxContainerRestartPeriod: {restart:g} must be between 1 and 300")
+    if found.image_gc_low_threshold_percent >= found.image_gc_high_threshold_percent:
+        raise ValueError("imageGCLowThresholdPercent must be less than imageGCHighThresholdPercent")
+    if found.serialize_image_pulls and found.max_parallel_image_pulls > 1:
+        raise ValueError("maxParallelImagePulls cannot be larger than 1 unless serializeImagePulls is false")
+
+
+def _check_shutdown(found: KubeletConfiguration) -> None:
+    """Raises: ValueError."""
+    whole, critical = found.shutdown_grace_period, found.shutdown_grace_period_critical_pods
+    if critical > whole:
+        raise ValueError("shutdownGracePeriodCriticalPods must be <= shutdownGracePeriod")
+    for name, period in (("shutdownGracePeriod", whole), ("shutdownGracePeriodCriticalPods", critical)):
+        if 0 < period < 1:
+            raise ValueError(f"{name} must be either zero or otherwise >= 1 sec")
+    if whole and found.shutdown_grace_period_by_pod_priority:
+        text = "Cannot specify both shutdownGracePeriodByPodPriority and shutdownGracePeriod at the same time"
+        raise ValueError(text)

@@ -1,0 +1,372 @@
+"""Keeps simulated nodes and their pods true in the API.
+
+Every Node of the cluster is one of them, whoever made it; one that is deleted is gone. Pods are brought on
+when they change and when ``pod`` says that their time has come: one heap holds those moments for all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.dev.simulation import behaviour, members, nodes, pod
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.node import admission, lease
+from control_plane.node.kubelet.status import facts as status_facts
+from control_plane.node.kubelet.status import generate
+from control_plane.node.kubelet.status.manager import StatusManager
+
+log = logging.getLogger(__name__)
+
+_REGISTRATIONS: Final = 16
+_LEASE_SECONDS: Final = 40
+#: Nodes above which leases are renewed less often: many together must not keep the API server busy.
+_MANY_NODES: Final = 100
+_LONGEST_LEASE: Final = 160
+_PRESSURE: Final = {"MemoryPressure": False, "DiskPressure": False, "PIDPressure": False}
+
+
+class Fleet:
+    """``rules``: what pods do. ``port``: where logs and exec are served for all nodes; 0: nowhere.
+    ``keeps_pods``: False where others say what becomes of them. ``manages``: which Nodes are simulated, for
+    clusters that have real ones too. ``lease_seconds``: 0 means longer leases the more nodes there are.
+    ``client_of``: by the name of a node, a client of its own for its lease."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        informers: SharedInformerFactory,
+        clock: Clock,
+        rules: Sequence[behaviour.Rule] = (),
+        *,
+        port: int = 0,
+        keeps_pods: bool = True,
+        manages: Callable[[meta.Object], bool] = lambda _: True,
+        lease_seconds: int = 0,
+        client_of: Callable[[str], rest.Client] | None = None,
+    ) -> None:
+        self._client_of = client_of or (lambda _: client)
+        self._lease_seconds = lease_seconds
+        self._manages = manages
+        self._others: set[str] = set()
+        self._keeps_pods = keeps_pods
+        self._client = client
+        self._clock = clock
+        self._rules = rules
+        self._port = port
+        self._node_informer = informers.informer(resources.NODES)
+        self._pod_informer = informers.informer(resources.PODS)
+        self._recorder = EventRecorder(client, "kubelet", clock=clock, limit=100_000)
+        self._nodes: dict[str, members.Node] = {}
+        self._pods: dict[str, members.Pod] = {}
+        self._early: dict[str, dict[str, meta.Object]] = {}
+        self._due: list[tuple[float, str]] = []
+        self._sooner = asyncio.Event()
+        self._group: asyncio.TaskGroup
+        self._status: StatusManager
+
+    # -- nodes
+
+    async def register(self, machines: Iterable[nodes.Machine], cluster_network: str = "") -> None:
+        """Makes the nodes that are not there yet. Raises: StatusError, Unavailable."""
+        waiting = iter(machines)
+
+        async def work() -> None:
+            for machine in waiting:
+                network = nodes.pod_network_of(machine.number, cluster_network) if cluster_network else ""
+                fresh = nodes.node(machine, self._port, self._clock.now(), network)
+                try:
+                    await self._client.create(resources.NODES, fresh)
+                except errors.StatusError as error:
+                    if not errors.is_already_exists(error):
+                        raise
+
+        await asyncio.gather(*(work() for _ in range(_REGISTRATIONS)))
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            self._group = group
+            self._status = StatusManager(self._client, group, self._clock, lambda shown: shown)
+            self._node_informer.add_handler(
+                on_add=self._node_changed,
+                on_update=lambda _, new: self._node_changed(new),
+                on_delete=self._node_gone,
+            )
+            if self._keeps_pods:
+                self._pod_informer.add_handler(
+                    on_add=self._pod_changed,
+                    on_update=lambda _, new: self._pod_changed(new),
+                    on_delete=self._pod_gone,
+                )
+            group.create_task(self._recorder.run(), name="node-events")
+            group.create_task(self._wake_pods(), name="pod-times")
+
+    def _node_changed(self, node: meta.Object) -> None:
+        name = meta.name_of(node)
+        if not self._manages(node):
+            self._others.add(name)
+            self._early.pop(name, None)
+            return
+        known = self._nodes.get(name)
+        if known is None:
+            known = self._nodes[name] = members.Node(node, {}, set())
+            for early in self._early.pop(name, {}).values():
+                self._pod_changed(early)
+        was_lost, known.object = known.lost, node
+        if known.lost:
+            if known.task is not None:
+                known.task.cancel()
+                known.task = known.keeper = None
+            return
+        if known.task is None:
+            known.task = self._group.create_task(self._keep(known), name=f"node-{name}")
+        if was_lost:
+            for one in list(known.pods.values()):
+                self._bring_on(one)
+
+    def _node_gone(self, node: meta.Object) -> None:
+        self._others.discard(meta.name_of(node))
+        known = self._nodes.pop(meta.name_of(node), None)
+        if known is None:
+            return
+        if known.task is not None:
+            known.task.cancel()
+        for uid in known.pods:
+            self._forget(uid)
+
+    async def _keep(self, node: members.Node) -> None:
+        """Tells that the node is ready, if that is not told yet, and renews its lease."""
+        name = meta.name_of(node.object)
+        while self._is_silent(node.object):
+            try:
+                await self._tell(node)
+                break
+            except (errors.StatusError, rest.Unavailable) as error:
+                log.warning("the status of node %s cannot be written: %s", name, error)
+                await self._clock.sleep(1.0)
+        usual = min(_LONGEST_LEASE, max(_LEASE_SECONDS, _LEASE_SECONDS * len(self._nodes) // _MANY_NODES))
+        seconds = self._lease_seconds or usual
+        node.keeper = lease.LeaseKeeper(
+            self._client_of(name), self._clock, name, seconds, lambda: meta.uid_of(node.object)
+        )
+        await node.keeper.run()
+
+    def _is_silent(self, node: meta.Object) -> bool:
+        """Whether nobody has said yet that it is ready, or another process has, on another port."""
+        endpoint = ((node.get("status") or {}).get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
+        return not meta.is_condition_true(node, "Ready") or endpoint.get("Port", 0) != self._port
+
+    async def _tell(self, node: members.Node) -> None:
+        told = node.object.get("status") or {}
+        address = node.address or nodes.address_of(-len(self._nodes))
+        given = nodes.facts(
+            meta.name_of(node.object),
+            address,
+            told.get("capacity") or {},
+            self._port,
+            self._clock.now(),
+            told.get("conditions") or (),
+        )
+        status = nodes.status(given)
+        status["addresses"] = [*status["addresses"], {"$patch": "replace"}]
+        await self._client.patch(
+            resources.NODES,
+            meta.name_of(node.object),
+            {"status": status},
+            patch_type=rest.STRATEGIC,
+            subresource="status",
+        )
+
+    # -- pods
+
+    def find(self, namespace: str, name: str) -> tuple[meta.Object, pod.SimulatedPod] | None:
+        """A pod with its newest status, and what runs of it."""
+        shown = self._pod_informer.lister.get(name, namespace)
+        if shown is None or not pod_util.spec_of(shown).get("nodeName"):
+            return None
+        if not self._keeps_pods:
+            return shown, pod.SimulatedPod(shown, str)
+        known = self._pods.get(meta.uid_of(shown))
+        return (known.object, known.machine) if known is not None else None
+
+    def address_of_node(self, name: str) -> str:
+        """Empty for an unknown one."""
+        return self._nodes[name].address if name in self._nodes else ""
+
+    def address_of_pod(
+        self, node: str, on_host: bool = False, uid: str = "", name: str = "", namespace: str = ""
+    ) -> str:
+        """The address that a pod has, or is to have. For rules that write it themselves."""
+        known = self._nodes.get(node)
+        if known is None or on_host:
+            return self.address_of_node(node)
+        shown = self._pod_informer.lister.get(name, namespace)
+        told = ((shown or {}).get("status") or {}).get("podIP")
+        return str(told or known.new_address())
+
+    def pods_of(self, node: str) -> list[tuple[meta.Object, pod.SimulatedPod]] | None:
+        """Those on a node; None for a node that is lost or not there."""
+        known = self._nodes.get(node)
+        if known is None or known.lost:
+            return None
+        return [(one.object, one.machine) for one in known.pods.values()]
+
+    async def renew_leases(self) -> None:
+        """At once, for all nodes."""
+        await asyncio.gather(*(one.keeper.renew() for one in self._nodes.values() if one.keeper is not None))
+
+    def behaviour_of(self, shown: meta.Object) -> behaviour.Behaviour:
+        try:
+            return behaviour.of_pod(shown, self._rules)
+        except ValueError as error:
+            log.warning("pod %s: annotation %s: %s", pod_util.display(shown), behaviour.ANNOTATION, error)
+            return behaviour.Behaviour()
+
+    def _pod_changed(self, shown: meta.Object) -> None:
+        name = pod_util.spec_of(shown).get("nodeName")
+        if not name or name in self._others:
+            return
+        uid = meta.uid_of(shown)
+        known = self._pods.get(uid)
+        if known is None:
+            node = self._nodes.get(name)
+            if node is None:  # its node is told of by another watch
+                self._early.setdefault(name, {})[uid] = shown
+                return
+            if pod_util.is_terminal(shown) and not meta.is_deleting(shown):
+                return
+            known = members.Pod(shown, pod.SimulatedPod(shown, node.new_address), node)
+            known.rejected = not known.machine.runtime.containers and self._reject(shown, node)
+            self._pods[uid] = node.pods[uid] = known
+        elif _changed(known.object, shown):
+            known.object = shown
+        else:  # our own status has come back
+            known.object = shown
+            self._status.observe(shown)
+            return
+        self._bring_on(known)
+
+    def _reject(self, shown: meta.Object, node: members.Node) -> bool:
+        """Whether the node cannot take the pod, which then has failed."""
+        others = [one.object for one in node.pods.values() if not one.machine.terminal and not one.rejected]
+        allocatable = (node.object.get("status") or {}).get("allocatable") or {}
+        problem = admission.check(shown, node.object, others, allocatable, _PRESSURE)
+        if problem is None or meta.is_deleting(shown):
+            return False
+        old = shown.get("status") or {}
+        self._status.set(shown, generate.rejected(shown, *problem, old, self._clock.now()))
+        self._record(shown, pod.Event("Warning", *problem, ""), meta.name_of(node.object))
+        return True
+
+    def _pod_gone(self, shown: meta.Object) -> None:
+        uid = meta.uid_of(shown)
+        self._early.get(pod_util.spec_of(shown).get("nodeName") or "", {}).pop(uid, None)
+        known = self._pods.get(uid)
+        if known is not None:
+            known.node.pods.pop(uid, None)
+            known.node.used.difference_update(known.machine.runtime.ips)
+            self._forget(uid)
+
+    def _forget(self, uid: str) -> None:
+        if self._pods.pop(uid, None) is not None:
+            self._status.forget(uid)
+
+    def _bring_on(self, known: members.Pod) -> None:
+        if known.node.lost:
+            return
+        shown, machine = known.object, known.machine
+        if known.rejected:
+            if meta.is_deleting(shown):
+                self._status.delete_when_sent(shown)
+            return
+        does = self.behaviour_of(shown)
+        now = self._clock.now()
+        wake = machine.advance(shown, does, now.timestamp())
+        events, machine.events = machine.events, []
+        for event in events:
+            self._record(shown, event, meta.name_of(known.node.object))
+        self._status.set(shown, self._status_of(known, does))
+        if machine.terminal:
+            known.node.used.difference_update(*(one.ips for one in machine.runtime.sandboxes))
+            if meta.is_deleting(shown):
+                self._status.delete_when_sent(shown)
+        if wake and wake != known.wake:
+            heapq.heappush(self._due, (wake, machine.runtime.uid))
+            if self._due[0][0] == wake:
+                self._sooner.set()
+        known.wake = wake
+
+    def _status_of(self, known: members.Pod, does: behaviour.Behaviour) -> meta.Object:
+        shown, machine = known.object, known.machine
+        if does.ready:
+            shown = _with_probes(shown)
+        address = known.node.address
+        return generate.pod_status(
+            status_facts.Input(
+                pod=shown,
+                runtime=machine.runtime,
+                old=self._status.get(known.object),
+                probes=status_facts.Probes(machine.ready, machine.ready),
+                waiting=machine.waiting,
+                host_ips=(address,) if address else (),
+                now=self._clock.now(),
+                terminal=machine.terminal,
+                ending=meta.is_deleting(shown),
+                failure=machine.failure,
+            )
+        )
+
+    def _record(self, shown: meta.Object, event: pod.Event, node: str) -> None:
+        about = {"apiVersion": "v1", "kind": "Pod", "metadata": shown["metadata"]}
+        self._recorder.event(
+            about, event.kind, event.reason, event.message, field_path=event.field, host=node
+        )
+
+    async def _wake_pods(self) -> None:
+        while True:
+            now = self._clock.now().timestamp()
+            while self._due and self._due[0][0] <= now:
+                moment, uid = heapq.heappop(self._due)
+                known = self._pods.get(uid)
+                if known is not None and known.wake == moment:
+                    known.wake = 0.0
+                    self._bring_on(known)
+            self._sooner.clear()
+            await self._until_due(self._due[0][0] - now if self._due else None)
+
+    async def _until_due(self, seconds: float | None) -> None:
+        if seconds is None:
+            await self._sooner.wait()
+            return
+        sleep = asyncio.ensure_future(self._clock.sleep(seconds))
+        sooner = asyncio.ensure_future(self._sooner.wait())
+        try:
+            await asyncio.wait((sleep, sooner), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            sleep.cancel()
+            sooner.cancel()
+
+
+def _changed(old: meta.Object, new: meta.Object) -> bool:
+    """Whether more than the status differs."""
+    before, after = meta.metadata(old), meta.metadata(new)
+    return any(
+        before.get(field) != after.get(field)
+        for field in ("generation", "deletionTimestamp", "annotations", "labels", "ownerReferences")
+    )
+
+
+def _with_probes(shown: meta.Object) -> meta.Object:
+    """The pod as if every container had a readiness probe: a rule says when it succeeds."""
+    spec = shown["spec"]
+    containers = [{**one, "readinessProbe": {"exec": {}}} for one in pod_util.containers(shown)]
+    return {**shown, "spec": {**spec, "containers": containers}}

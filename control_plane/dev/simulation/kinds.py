@@ -1,0 +1,37 @@
+"""Runs the stages of every kind that has some, custom ones as soon as they are served."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Sequence
+
+from control_plane.client import rest
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.dev.simulation import discovery, stages
+from control_plane.dev.simulation.stage_runner import StageRunner
+from control_plane.lib.clock import Clock
+
+
+async def run(
+    client: rest.Client,
+    informers: SharedInformerFactory,
+    rules: Sequence[stages.Stage],
+    clock: Clock,
+    chances: random.Random,
+) -> None:
+    """Until cancelled."""
+    recorder = EventRecorder(client, "kwok", clock=clock)
+    by_kind: dict[stages.ResourceRef, list[stages.Stage]] = {}
+    for rule in rules:
+        by_kind.setdefault(rule.spec.resource_ref, []).append(rule)
+
+    async def follow(reference: stages.ResourceRef, found: list[stages.Stage]) -> None:
+        resource = await discovery.served(client, reference.api_group, reference.kind)
+        await StageRunner(client, informers.informer(resource), found, recorder, clock, chances).run()
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(recorder.run(), name="stage-events")
+        for reference, found in by_kind.items():
+            group.create_task(follow(reference, found), name=f"stages-{reference.kind}")

@@ -1,0 +1,157 @@
+"""What simulated nodes are: their size, labels, taints and zone, and the status that a kubelet gives them."""
+
+from __future__ import annotations
+
+import ipaddress
+import platform
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+
+from control_plane import KUBERNETES_VERSION
+from control_plane.api import meta, quantity
+from control_plane.node.kubelet import machine as machines
+from control_plane.node.kubelet.node import status as node_status
+
+ZONE: Final = "topology.kubernetes.io/zone"
+REGION: Final = "topology.kubernetes.io/region"
+#: A node with this annotation and the value ``lost`` is silent: no lease, no word about its pods.
+STATE: Final = "simulation.kubeforge.io/state"
+LOST: Final = "lost"
+RUNTIME_VERSION: Final = "simulated://1.0"
+_ADDRESSES = ipaddress.ip_network("10.112.0.0/16")
+_USUAL: Final[Mapping[str, str]] = {"cpu": "8", "memory": "32Gi", "pods": "110", "ephemeral-storage": "100Gi"}
+_OWN: Final = frozenset(_USUAL)
+_EFFECTS: Final = ("NoSchedule", "PreferNoSchedule", "NoExecute")
+
+
+class Pool(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True):
+    """Nodes of one kind, ``name-1`` and on. ``zones`` are given to them in turn; ``taints`` are written as
+    for ``--register-with-taints``: ``key=value:Effect``."""
+
+    name: str = "node"
+    count: int = 1
+    capacity: dict[str, str] = {}
+    labels: dict[str, str] = {}
+    taints: tuple[str, ...] = ()
+    zones: tuple[str, ...] = ()
+
+
+class Pools(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A file of them."""
+
+    pools: tuple[Pool, ...]
+
+
+class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    """One node to be: ``number`` counts over all pools."""
+
+    name: str
+    number: int
+    capacity: Mapping[str, str]
+    labels: Mapping[str, str]
+    taints: Sequence[meta.Object]
+
+
+def taint_of(text: str) -> meta.Object:
+    """Raises: ValueError."""
+    pair, _, effect = text.rpartition(":")
+    key, _, value = pair.partition("=")
+    if not key or effect not in _EFFECTS:
+        raise ValueError(f'taint "{text}": expected key=value:Effect, with one of {", ".join(_EFFECTS)}')
+    return {"key": key, **({"value": value} if value else {}), "effect": effect}
+
+
+def machines_of(pools: Sequence[Pool]) -> Iterator[Machine]:
+    """Raises: ValueError for a capacity or a taint that cannot be."""
+    number = 0
+    for pool in pools:
+        for name, amount in pool.capacity.items():
+            if quantity.parse(amount) < 0:
+                raise ValueError(f"capacity {name}={amount} is negative")
+        taints = [taint_of(text) for text in pool.taints]
+        for index in range(pool.count):
+            number += 1
+            zone = {ZONE: pool.zones[index % len(pool.zones)]} if pool.zones else {}
+            yield Machine(
+                name=f"{pool.name}-{index + 1}",
+                number=number,
+                capacity={**_USUAL, **pool.capacity},
+                labels={**zone, **pool.labels},
+                taints=taints,
+            )
+
+
+def facts(
+    name: str,
+    address: str,
+    capacity: Mapping[str, str],
+    port: int,
+    now: datetime,
+    old_conditions: Sequence[meta.Object] = (),
+) -> node_status.Input:
+    """What the kubelet's functions make a node's status of."""
+    full = {**_USUAL, **capacity}
+    identity = uuid.uuid5(uuid.NAMESPACE_DNS, name)
+    return node_status.Input(
+        name=name,
+        addresses=(address,) if address else (),
+        hostname=name,
+        machine=machines.Machine(
+            cpus=max(1, int(quantity.parse(full["cpu"]))),
+            memory=int(quantity.parse(full["memory"])),
+            swap=0,
+            architecture=machines.architecture(),
+            kernel=platform.release(),
+            os_image="KubeForge simulation",
+            machine_id=identity.hex,
+            system_uuid=str(identity),
+            boot_id=str(identity),
+        ),
+        max_pods=int(quantity.parse(full["pods"])),
+        ephemeral_storage=int(quantity.parse(full["ephemeral-storage"])),
+        reserved={},
+        runtime_version=RUNTIME_VERSION,
+        kubelet_version=KUBERNETES_VERSION,
+        port=port,
+        images=(),
+        pressure={},
+        ready_problems=(),
+        now=now,
+        old_conditions=old_conditions,
+        extended={key: amount for key, amount in full.items() if key not in _OWN},
+    )
+
+
+def status(given: node_status.Input) -> meta.Object:
+    """As a kubelet's, and an address at which this computer reaches the simulation for logs and exec."""
+    made = node_status.status(given)
+    made["addresses"] = [*made["addresses"], {"type": "InternalDNS", "address": "localhost"}]
+    return {key: value for key, value in made.items() if value is not None}
+
+
+def node(machine: Machine, port: int, now: datetime, pod_network: str = "") -> meta.Object:
+    """The object as which it registers. ``pod_network`` spares the controller manager giving it one."""
+    given = facts(machine.name, address_of(machine.number), machine.capacity, port, now)
+    made = node_status.node_object(given, machine.labels, machine.taints, {})
+    spec: dict[str, Any] = made["spec"]
+    if pod_network:
+        spec |= {"podCIDR": pod_network, "podCIDRs": [pod_network]}
+    made["status"] = status(given)
+    return made
+
+
+def address_of(number: int) -> str:
+    return str(_ADDRESSES[number % _ADDRESSES.num_addresses])
+
+
+def pod_network_of(number: int, cluster: str, mask: int = 24) -> str:
+    """The ``number``-th range of that size; empty beyond the last."""
+    network = ipaddress.ip_network(cluster)
+    base = int(network.network_address) + number * (1 << (network.max_prefixlen - mask))
+    if base > int(network.broadcast_address):
+        return ""
+    return f"{ipaddress.ip_address(base)}/{mask}"

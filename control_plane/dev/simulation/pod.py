@@ -1,0 +1,276 @@
+"""One simulated pod: what its containers have come to at a moment, decided by the kubelet's own functions.
+
+Nothing here waits or writes: ``advance`` is told the time and says when it wants to be asked again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.dev.simulation.behaviour import Behaviour
+from control_plane.node.kubelet import pod_actions, pod_util
+from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
+
+RUNTIME: Final = "simulated"
+#: Seconds between two starts of a container that crashes, as the kubelet's.
+_FIRST_BACKOFF, _LAST_BACKOFF = 10.0, 300.0
+_KILLED: Final = 137
+_NANO: Final = 1_000_000_000
+_DEADLINE = ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline")
+
+
+class Event(msgspec.Struct, frozen=True):
+    kind: str
+    reason: str
+    message: str
+    field: str
+
+
+class SimulatedPod:
+    """``terminal``: nothing of it runs any more, nor will. ``ready`` has the probes' results by container id.
+    ``waiting``: why containers do not run, by name."""
+
+    def __init__(self, pod: meta.Object, new_address: Callable[[], str]) -> None:
+        self.runtime = _recovered(pod)
+        self.terminal = False
+        self.failure: tuple[str, str] | None = None
+        self.waiting: dict[str, tuple[str, str]] = {}
+        self.ready: dict[str, bool] = {}
+        self.events: list[Event] = []
+        self._new_address = new_address
+        self._backoff = Backoff(_FIRST_BACKOFF, _LAST_BACKOFF)
+        self._asked: dict[str, float] = {}
+        self._count = len(self.runtime.containers)
+        self._wake = 0.0
+
+    def advance(self, pod: meta.Object, behaviour: Behaviour, now: float) -> float:
+        """Brings the pod to ``now`` (seconds since 1970); returns when it will change by itself, 0: never."""
+        self._wake = 0.0
+        self.waiting = {}
+        if meta.is_deleting(pod) or self._overdue(pod, now):
+            self._stop(pod, behaviour, now)
+            return self._wake
+        while not self.terminal:
+            self._end_due(pod, behaviour, now)
+            self._probe(behaviour, now)
+            started = {identity: True for identity, ready in self.ready.items() if ready}
+            plan = pod_actions.compute(pod, self.runtime, pod_actions.Health({}, started))
+            if plan.restart_all:
+                self._replace(containers=())
+                continue
+            if plan.kill_pod and not plan.create_sandbox:
+                self._over(now)
+            elif not self._carry_out(pod, plan, behaviour, now):
+                break
+        self._probe(behaviour, now)
+        return self._wake
+
+    def _overdue(self, pod: meta.Object, now: float) -> bool:
+        deadline = pod_util.spec_of(pod).get("activeDeadlineSeconds")
+        started = (pod.get("status") or {}).get("startTime")
+        if self.terminal or not deadline or not started:
+            return False
+        end = meta.parse_time(started).timestamp() + deadline
+        if now < end:
+            self._ask_at(end)
+            return False
+        self.failure = _DEADLINE
+        return True
+
+    def _carry_out(
+        self, pod: meta.Object, plan: pod_actions.PodActions, behaviour: Behaviour, now: float
+    ) -> bool:
+        """Whether anything was changed."""
+        changed = plan.create_sandbox
+        if plan.create_sandbox:
+            self._begin_sandbox(pod, plan.attempt, now)
+        for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
+            changed = self._start(pod, name, behaviour, now) or changed
+        return changed
+
+    def _replace(self, **changes: object) -> None:
+        self.runtime = msgspec.structs.replace(self.runtime, **changes)
+
+    def _ask_at(self, moment: float) -> None:
+        self._wake = min(self._wake or moment, moment)
+
+    def _begin_sandbox(self, pod: meta.Object, attempt: int, now: float) -> None:
+        on_host = pod_util.is_host_network(pod)
+        sandbox = SandboxStatus(
+            id=self._new_id(),
+            ready=True,
+            attempt=attempt,
+            created_at=int(now * _NANO),
+            host_network=on_host,
+            ips=() if on_host else (self._new_address(),),
+        )
+        self._replace(sandboxes=(sandbox,))
+
+    def _new_id(self) -> str:
+        """64 digits, as a runtime's."""
+        self._count += 1
+        return f"{self.runtime.uid.replace('-', ''):0<32.32}{self._count:032x}"
+
+    def _start(self, pod: meta.Object, name: str, behaviour: Behaviour, now: float) -> bool:
+        container = pod_util.find_container(pod, name)
+        before = self.runtime.find(name)
+        if container is None:
+            return False
+        if before is not None and before.state is State.EXITED:
+            finished = before.finished_at / _NANO
+            wait = self._backoff.remaining(name, finished, now)
+            if wait > 0:
+                text = pod_util.back_off_text(pod, name, self._backoff.delay(name))
+                self.waiting[name] = ("CrashLoopBackOff", text)
+                self._ask_at(now + wait)
+                return False
+            self._backoff.advance(name, finished, now)
+        elif not self._pulled(pod, container, behaviour, now):
+            return False
+        field = pod_util.field_path(pod, name)
+        self.events.append(Event("Normal", "Created", "Container created", field))
+        self.events.append(Event("Normal", "Started", "Container started", field))
+        fresh = ContainerStatus(
+            id=self._new_id(),
+            name=name,
+            sandbox_id=self.runtime.sandboxes[0].id,
+            state=State.RUNNING,
+            created_at=int(now * _NANO),
+            started_at=int(now * _NANO),
+            image=str(container.get("image") or ""),
+            image_ref=str(container.get("image") or ""),
+            restart_count=before.restart_count + 1 if before is not None else 0,
+            runtime=RUNTIME,
+        )
+        # The newest first; of those before only the last is asked about.
+        others = [one for one in self.runtime.containers if one.name != name]
+        self._replace(containers=(fresh, *((before,) if before is not None else ()), *others))
+        return True
+
+    def _pulled(self, pod: meta.Object, container: meta.Object, behaviour: Behaviour, now: float) -> bool:
+        name, image = container["name"], container.get("image", "")
+        field = pod_util.field_path(pod, name)
+        first = name not in self._asked
+        asked = self._asked.setdefault(name, now)
+        if behaviour.image == "missing":
+            text = f'Back-off pulling image "{image}": not found'
+            self.waiting[name] = ("ImagePullBackOff", text)
+            if first:
+                self.events.append(Event("Normal", "Pulling", f'Pulling image "{image}"', field))
+                failed = f'Failed to pull image "{image}": not found'
+                self.events.append(Event("Warning", "Failed", failed, field))
+            return False
+        if now < asked + behaviour.pull:
+            if first:
+                self.events.append(Event("Normal", "Pulling", f'Pulling image "{image}"', field))
+            self._ask_at(asked + behaviour.pull)
+            return False
+        text = f'Container image "{image}" already present on machine'
+        if behaviour.pull:
+            text = f'Successfully pulled image "{image}" in {behaviour.pull:g}s'
+        self.events.append(Event("Normal", "Pulled", text, field))
+        return True
+
+    def _end_due(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
+        """Ends containers that have worked for as long as they do."""
+        mains = {container["name"] for container in pod_util.containers(pod)}
+        brief = {one["name"] for one in pod_util.init_containers(pod) if not pod_util.is_sidecar(one)}
+        for status in self.runtime.running:
+            lasts = behaviour.run if status.name in mains else 0.0 if status.name in brief else None
+            if lasts is None:
+                continue
+            end = status.started_at / _NANO + lasts
+            if now + 1e-6 < end:
+                self._ask_at(end)
+            else:
+                self._end(status, end, behaviour.exit if status.name in mains else 0)
+
+    def _end(self, status: ContainerStatus, moment: float, code: int) -> None:
+        ended = msgspec.structs.replace(
+            status, state=State.EXITED, finished_at=int(moment * _NANO), exit_code=code
+        )
+        self._replace(containers=tuple(ended if one is status else one for one in self.runtime.containers))
+
+    def _probe(self, behaviour: Behaviour, now: float) -> None:
+        """Startup and readiness are the same moment: when the container has become ready."""
+        self.ready = {}
+        for status in self.runtime.running:
+            moment = status.started_at / _NANO + behaviour.ready
+            self.ready[status.id] = now + 1e-6 >= moment
+            if not self.ready[status.id]:
+                self._ask_at(moment)
+
+    def _stop(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
+        """It has been deleted, or is out of time: containers get the signal and end a while later."""
+        if self.terminal:
+            return
+        grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
+        lasts = behaviour.stop if grace is None else min(behaviour.stop, float(grace))
+        if "" not in self._asked:
+            for status in self.runtime.running:
+                field = pod_util.field_path(pod, status.name)
+                self.events.append(Event("Normal", "Killing", f"Stopping container {status.name}", field))
+        end = self._asked.setdefault("", now) + lasts
+        if self.runtime.running and now + 1e-6 < end:
+            self._ask_at(end)
+            return
+        for status in self.runtime.running:
+            self._end(status, now, _KILLED)
+        self._over(now)
+
+    def _over(self, now: float) -> None:
+        for status in self.runtime.running:
+            self._end(status, now, _KILLED)
+        sandboxes = tuple(msgspec.structs.replace(one, ready=False) for one in self.runtime.sandboxes)
+        self._replace(sandboxes=sandboxes)
+        self.terminal = True
+
+
+def _recovered(pod: meta.Object) -> PodRuntimeStatus:
+    """The containers that the pod's last status tells of: it may have been running before this process."""
+    status = pod.get("status") or {}
+    uid = meta.uid_of(pod)
+    told = [*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())]
+    containers = tuple(found for one in told if (found := _container(uid, one)) is not None)
+    runtime = PodRuntimeStatus(uid=uid, name=meta.name_of(pod), namespace=meta.namespace_of(pod))
+    if not containers:
+        return runtime
+    ips = tuple(entry["ip"] for entry in status.get("podIPs") or ())
+    sandbox = SandboxStatus(id=uid, ready=True, host_network=pod_util.is_host_network(pod), ips=ips)
+    if sandbox.host_network:
+        sandbox = msgspec.structs.replace(sandbox, ips=())
+    return msgspec.structs.replace(runtime, sandboxes=(sandbox,), containers=containers)
+
+
+def _container(sandbox: str, told: meta.Object) -> ContainerStatus | None:
+    """Rules that write statuses themselves may leave the identity out."""
+    state = told.get("state") or {}
+    if not ("running" in state or "terminated" in state):
+        return None
+    identity = str(told.get("containerID") or f"{RUNTIME}://{sandbox}-{told['name']}")
+    runtime, _, name = identity.partition("://")
+    ended = state.get("terminated") or {}
+    began = (state.get("running") or ended).get("startedAt")
+    return ContainerStatus(
+        id=name,
+        name=told["name"],
+        sandbox_id=sandbox,
+        state=State.EXITED if ended else State.RUNNING,
+        started_at=_nano(began),
+        finished_at=_nano(ended.get("finishedAt")),
+        exit_code=int(ended.get("exitCode") or 0),
+        reason=str(ended.get("reason") or ""),
+        image=str(told.get("image") or ""),
+        image_ref=str(told.get("imageID") or ""),
+        restart_count=int(told.get("restartCount") or 0),
+        runtime=runtime,
+    )
+
+
+def _nano(moment: str | None) -> int:
+    return int(meta.parse_time(moment).timestamp() * _NANO) if moment else 0

@@ -1,0 +1,129 @@
+"""The few programs that simulated containers have, and the streams of ``kubectl exec`` and ``attach``.
+
+Source: kubernetes pkg/kubelet/cri/streaming, k8s.io/apimachinery/pkg/util/remotecommand.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.apiserver.endpoints.connect import spdy
+from control_plane.node.kubelet import pod_util
+
+_NOT_FOUND: Final = 127
+_CHUNK: Final = 65536
+
+
+class Container(msgspec.Struct, frozen=True):
+    pod: meta.Object
+    name: str
+
+
+class Result(msgspec.Struct, frozen=True):
+    output: str = ""
+    code: int = 0
+    error: str = ""
+
+
+def run(container: Container, command: Sequence[str]) -> Result | None:
+    """None: the program writes what it reads."""
+    program, arguments = command[0].rpartition("/")[2], command[1:]
+    match program:
+        case "cat" if not arguments:
+            return None
+        case "echo":
+            return Result(" ".join(arguments) + "\n")
+        case "true":
+            return Result()
+        case "false":
+            return Result(code=1)
+        case "hostname":
+            return Result(meta.name_of(container.pod) + "\n")
+        case "env":
+            return Result("".join(f"{name}={value}\n" for name, value in _environment(container).items()))
+    text = (
+        "OCI runtime exec failed: exec failed: unable to start container process: "
+        f'exec: "{command[0]}": executable file not found in $PATH: unknown'
+    )
+    return Result(code=_NOT_FOUND, error=text)
+
+
+def _environment(container: Container) -> Mapping[str, str]:
+    found = pod_util.find_container(container.pod, container.name) or {}
+    told = {item["name"]: str(item["value"]) for item in found.get("env") or () if "value" in item}
+    return {"HOSTNAME": meta.name_of(container.pod), **told}
+
+
+def output_of(container: meta.Object, image: str) -> str:
+    """What a container has written to its log: an ``echo`` is known by heart."""
+    words = [*(container.get("command") or ()), *(container.get("args") or ())]
+    if words and words[0].rpartition("/")[2] == "echo":
+        return " ".join(words[1:])
+    return f"simulated container of {image}"
+
+
+async def serve(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    query: Mapping[str, Sequence[str]],
+    container: Container,
+    command: Sequence[str] | None,
+) -> None:
+    """One exec, or an attach (``command`` None, which hears nothing), to its end."""
+    writer.write(
+        b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n"
+        b"X-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
+    )
+    session = spdy.Session(first_stream=2)
+    streams: dict[str, int] = {}
+    wanted = 1 + sum(name in query for name in ("input", "output", "error"))
+    result = run(container, command) if command else None
+    echoes = command is not None and result is None
+    while data := await reader.read(_CHUNK):
+        for event in session.receive(data):
+            match event:
+                case spdy.Opened(stream, headers, _):
+                    streams[headers.get("streamtype", "")] = stream
+                    writer.write(session.reply(stream))
+                case spdy.Data(stream, payload, fin) if echoes and stream == streams.get("stdin"):
+                    if payload and "stdout" in streams:
+                        writer.write(session.data(streams["stdout"], payload))
+                    if fin:
+                        result = Result()
+                case spdy.Pinged(answer):
+                    writer.write(answer)
+        if echoes and "input" not in query:
+            result = Result()
+        if result is not None and len(streams) >= wanted:
+            _finish(session, writer, streams, result)
+            await writer.drain()
+            return
+        await writer.drain()
+
+
+def _finish(
+    session: spdy.Session, writer: asyncio.StreamWriter, streams: Mapping[str, int], result: Result
+) -> None:
+    if result.output and "stdout" in streams:
+        writer.write(session.data(streams["stdout"], result.output.encode()))
+    status: dict[str, object] = {"metadata": {}, "status": "Success"}
+    if result.code:
+        status |= {
+            "status": "Failure",
+            "reason": "NonZeroExitCode",
+            "message": result.error
+            or f"command terminated with non-zero exit code: exit status {result.code}",
+            "details": {"causes": [{"reason": "ExitCode", "message": str(result.code)}]},
+        }
+        if result.error and "stderr" in streams:
+            writer.write(session.data(streams["stderr"], result.error.encode() + b"\n"))
+    writer.write(session.data(streams["error"], json.dumps(status).encode(), fin=True))
+    for name in ("stdout", "stderr"):
+        if name in streams:
+            writer.write(session.data(streams[name], b"", fin=True))

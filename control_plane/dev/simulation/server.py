@@ -1,0 +1,195 @@
+"""What kubelets answer on their port, for all simulated nodes at once: logs, exec and attach. And the clock.
+
+The API server reaches it as it reaches kubelets, so only its certificate is accepted. A simulated container
+has a few programs of its own; any other is not found in it, as in an image without a shell.
+
+Source: kubernetes pkg/kubelet/server/server.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.api.errors import StatusError, bad_request, not_found
+from control_plane.component_base import delegated_auth
+from control_plane.dev.simulation import programs
+from control_plane.dev.simulation.fleet import Fleet
+from control_plane.lib.clock import MovableClock
+from control_plane.lib.duration import parse_duration
+from control_plane.lib.http import server as http
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri.state import ContainerStatus, State
+from control_plane.node.kubelet.server import logs, tunnel
+
+#: The common name of the certificate with which the API server comes.
+API_SERVER: Final = "kube-apiserver-kubelet-client"
+#: What a container of a pod with this annotation has written, line by line.
+LOGS: Final = "simulation.kubeforge.io/logs"
+_CLOCK: Final = "/clock"
+_LOOK_SECONDS: Final = 0.2
+_NANO: Final = 1_000_000_000
+
+Handler = Callable[[http.Request], Awaitable[http.Response]]
+
+
+class KubeletServer:
+    """``others``: what else is served here, by the beginning of the path. ``fleet`` is set before anybody
+    asks."""
+
+    def __init__(self, clock: MovableClock) -> None:
+        self._clock = clock
+        self.others: Mapping[str, Handler] = {}
+        self._plain = http.Server(self._answer)
+        self._server: asyncio.Server | None = None
+        self._tunnels: set[asyncio.Task[None]] = set()
+        self.fleet: Fleet
+
+    async def start(self, context: ssl.SSLContext) -> int:
+        """Returns the port."""
+        loop = asyncio.get_running_loop()
+        self._server = await loop.create_server(
+            lambda: tunnel.Switch(self._plain.protocol, self._begin),
+            "127.0.0.1",
+            0,
+            ssl=context,
+            ssl_handshake_timeout=http.HANDSHAKE_TIMEOUT,
+            ssl_shutdown_timeout=1,
+        )
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def stop(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        for task in list(self._tunnels):
+            task.cancel()
+        await self._plain.stop()
+
+    # -- plain requests
+
+    async def _answer(self, request: http.Request) -> http.Response:
+        for prefix, handler in self.others.items():
+            if request.path.startswith(prefix):
+                return await handler(request)
+        try:
+            _check(request.peer)
+            if request.path.startswith("/containerLogs/"):
+                return self._logs(request)
+            if request.path == _CLOCK:
+                return await self._time(request)
+            if request.path.rstrip("/") == "/healthz":
+                return http.text("ok")
+            raise StatusError(501, "NotImplemented", f"simulated nodes do not serve {request.path}")
+        except StatusError as error:
+            return http.text(str(error), error.code)
+
+    async def _time(self, request: http.Request) -> http.Response:
+        """GET tells the time; POST with ``advance=1h`` sets it forward."""
+        if request.method == "POST":
+            text = (request.query.get("advance") or [""])[0]
+            try:
+                await self._clock.advance(parse_duration(text))
+            except ValueError as error:
+                raise bad_request(f"advance={text}: {error}") from error
+        return http.json_response({"now": meta.format_time(self._clock.now())})
+
+    def _locate(self, path: str, *, previous: bool = False) -> tuple[meta.Object, ContainerStatus]:
+        """Of ``/what/<namespace>/<pod>/<container>``. Raises StatusError."""
+        parts = path.strip("/").split("/")[1:]
+        if len(parts) != 3:
+            raise bad_request("expected a namespace, a pod and a container")
+        namespace, name, container = parts
+        found = self.fleet.find(namespace, name)
+        if found is None:
+            raise StatusError(404, "NotFound", f'pod "{name}" does not exist')
+        pod, machine = found
+        if pod_util.find_container(pod, container) is None:
+            raise not_found("container", container)
+        status = logs.source(container, pod, machine.runtime.all_of(container), previous=previous)
+        if isinstance(status, str):
+            raise bad_request(status)
+        return pod, status
+
+    def _logs(self, request: http.Request) -> http.Response:
+        try:
+            query = {name: values[0] for name, values in request.query.items()}
+            options = logs.parse_options(query, self._clock.now())
+        except ValueError as error:
+            raise bad_request(str(error)) from error
+        pod, status = self._locate(request.path, previous=options.previous)
+        shown = [text for line in _written(pod, status) if (text := logs.render(line, options)) is not None]
+        if options.tail is not None:
+            shown = shown[len(shown) - min(options.tail, len(shown)) :]
+        body = b"".join(shown)[: options.limit]
+        if not options.follow:
+            return http.Response(body)
+        return http.Response(self._follow(body, pod, status))
+
+    async def _follow(
+        self, body: bytes, pod: meta.Object, status: ContainerStatus
+    ) -> AsyncGenerator[bytes, None]:
+        """Ends when the container does: nothing more is written by it."""
+        if body:
+            yield body
+        while True:
+            found = self.fleet.find(meta.namespace_of(pod), meta.name_of(pod))
+            now = found[1].runtime.find(status.name) if found is not None else None
+            if now is None or now.id != status.id or now.state is not State.RUNNING:
+                return
+            await asyncio.sleep(_LOOK_SECONDS)
+
+    # -- upgraded connections
+
+    def _begin(self, head: tunnel.Head, rest: bytes, transport: asyncio.Transport) -> None:
+        task = asyncio.ensure_future(self._stream(head, rest, transport))
+        self._tunnels.add(task)
+        task.add_done_callback(self._tunnels.discard)
+
+    async def _stream(self, head: tunnel.Head, rest: bytes, transport: asyncio.Transport) -> None:
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
+        reader.feed_data(rest)
+        try:
+            _check(transport.get_extra_info("ssl_object"))
+            kind = head.path.strip("/").partition("/")[0]
+            if kind not in ("exec", "attach"):
+                raise StatusError(500, "InternalError", "nothing listens on the ports of simulated pods")
+            pod, status = self._locate(head.path)
+            if status.state is not State.RUNNING:
+                raise StatusError(500, "InternalError", f'container not found ("{status.name}")')
+            tunnel.exec_options(head.query)
+            command = head.query.get("command", []) if kind == "exec" else None
+            await programs.serve(reader, writer, head.query, programs.Container(pod, status.name), command)
+        except StatusError as error:
+            writer.write(tunnel.refusal(error))
+        except (OSError, asyncio.IncompleteReadError):
+            pass  # the client has gone
+        finally:
+            with contextlib.suppress(OSError, ssl.SSLError):
+                await writer.drain()
+                writer.close()
+
+
+def _check(peer: ssl.SSLObject | None) -> None:
+    """Raises StatusError 401 for everybody but the API server."""
+    caller = delegated_auth.caller_of_certificate(peer)
+    if caller is None or caller.name != API_SERVER:
+        raise StatusError(401, "Unauthorized", "Unauthorized")
+
+
+def _written(pod: meta.Object, status: ContainerStatus) -> Sequence[bytes]:
+    """Lines as a runtime keeps them."""
+    told = meta.annotations_of(pod).get(LOGS)
+    container = pod_util.find_container(pod, status.name) or {}
+    text = told if told is not None else programs.output_of(container, status.image)
+    moment = datetime.fromtimestamp(status.started_at / _NANO, UTC).isoformat(timespec="microseconds")
+    stamp = f"{moment[:26]}000Z".encode()
+    return [stamp + b" stdout F " + line.encode() + b"\n" for line in text.splitlines()]

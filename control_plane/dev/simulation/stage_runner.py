@@ -1,0 +1,138 @@
+"""Carries ``stages`` out on the objects of one kind: the stage that an object has reached is written when its
+time has come, unless the object has changed before.
+
+Source: kwok pkg/kwok/controllers/stage_controller.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.api import errors, meta, yamltext
+from control_plane.client import rest
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import Informer
+from control_plane.dev.simulation import discovery, stages, template
+from control_plane.lib.clock import Clock
+
+log = logging.getLogger(__name__)
+
+_TYPES: Final[Mapping[str, rest.PatchType]] = {
+    "json": rest.JSON,
+    "merge": rest.MERGE,
+    "strategic": rest.STRATEGIC,
+}
+
+
+class StageRunner:
+    def __init__(
+        self,
+        client: rest.Client,
+        informer: Informer,
+        rules: Sequence[stages.Stage],
+        recorder: EventRecorder,
+        clock: Clock,
+        chances: random.Random,
+    ) -> None:
+        self._client = client
+        self._informer = informer
+        self._rules = rules
+        self._recorder = recorder
+        self._clock = clock
+        self._chances = chances
+        self._waiting: dict[str, asyncio.Task[None]] = {}
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as group:
+
+            def changed(obj: meta.Object) -> None:
+                self._forget(obj)
+                stage = stages.choose(self._rules, obj, self._chances)
+                if stage is not None:
+                    task = group.create_task(self._enter(stage, obj), name=f"stage {stage.name}")
+                    self._waiting[meta.uid_of(obj)] = task
+
+            self._informer.add_handler(
+                on_add=changed, on_update=lambda _, new: changed(new), on_delete=self._forget
+            )
+            await asyncio.Event().wait()
+
+    def _forget(self, obj: meta.Object) -> None:
+        before = self._waiting.pop(meta.uid_of(obj), None)
+        if before is not None:
+            before.cancel()
+
+    async def _enter(self, stage: stages.Stage, obj: meta.Object) -> None:
+        delay = stage.delay(obj, self._clock.now(), self._chances)
+        if delay:
+            await self._clock.sleep(delay)
+        # From here on a new version of the object, which may be our own, does not end this.
+        self._waiting.pop(meta.uid_of(obj), None)
+        try:
+            await self._carry_out(stage, obj)
+        except errors.StatusError as error:
+            if not errors.is_not_found(error):
+                log.warning("stage %s of %s was rejected: %s", stage.name, meta.name_of(obj), error)
+        except (rest.Unavailable, ValueError) as error:
+            log.warning("stage %s of %s: %s", stage.name, meta.name_of(obj), " ".join(str(error).split()))
+
+    async def _carry_out(self, stage: stages.Stage, obj: meta.Object) -> None:
+        name, namespace = meta.name_of(obj), meta.namespace_of(obj)
+        for step, nodes in stage.steps:
+            if step.event is not None:
+                resource = self._informer.resource
+                told = {**obj, "apiVersion": resource.api_version, "kind": resource.kind}
+                self._recorder.event(told, step.event.type, step.event.reason, step.event.message)
+            if step.finalizers is not None:
+                before = meta.metadata(obj).get("finalizers") or []
+                after = stages.changed_finalizers(before, step.finalizers)
+                if after != before:
+                    change = {"metadata": {"finalizers": after}}
+                    await self._client.patch(self._informer.resource, name, change, namespace)
+            if step.delete:
+                await self._client.delete(
+                    self._informer.resource, name, namespace, grace_period_seconds=0, uid=meta.uid_of(obj)
+                )
+            if step.patch is not None:
+                await self._patch(step.patch, yamltext.load(template.render(nodes, obj).encode()), obj)
+            if step.apply is not None:
+                await self._apply(step.apply, yamltext.load(template.render(nodes, obj).encode()))
+
+    async def _patch(self, patch: stages.Patch, body: Any, obj: meta.Object) -> None:
+        kind = _TYPES.get(patch.type)
+        if kind is None:  # built-in kinds are merged by their lists' keys
+            kind = rest.STRATEGIC if self._informer.resource.kind in ("Pod", "Node") else rest.MERGE
+        await self._client.patch(
+            self._informer.resource,
+            meta.name_of(obj),
+            _rooted(body, patch, kind),
+            meta.namespace_of(obj),
+            patch_type=kind,
+            subresource=patch.subresource,
+        )
+
+    async def _apply(self, apply: stages.Apply, body: meta.Object) -> None:
+        resource = await discovery.served(self._client, str(body["apiVersion"]), str(body["kind"]))
+        await self._client.patch(
+            resource,
+            meta.name_of(body),
+            body,
+            meta.namespace_of(body),
+            patch_type=_TYPES.get(apply.type, "application/apply-patch+yaml"),
+            subresource=apply.subresource,
+            field_manager="kwok",
+            force=apply.type in ("apply", ""),
+        )
+
+
+def _rooted(body: Any, patch: stages.Patch, kind: rest.PatchType) -> Any:
+    if not patch.root:
+        return body
+    if kind == rest.JSON:
+        return [{**step, "path": f"/{patch.root}{step['path']}"} for step in body]
+    return {patch.root: body}

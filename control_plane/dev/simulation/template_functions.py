@@ -1,0 +1,145 @@
+"""The functions of templates: Go's own, those of sprig that rules use, and kwok's.
+
+Source: https://pkg.go.dev/text/template, https://masterminds.github.io/sprig,
+https://kwok.sigs.k8s.io/docs/user/go-template.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import yaml
+
+from control_plane.api import meta
+from control_plane.dev.simulation.template import Functions, shown
+from control_plane.lib.clock import Clock
+
+
+def _equal(first: Any, *others: Any) -> bool:
+    return any(first == other and type(first) is type(other) for other in others)
+
+
+def _index(value: Any, *keys: Any) -> Any:
+    for key in keys:
+        if value is None:
+            return None
+        value = value.get(key) if isinstance(value, Mapping) else value[key]
+    return value
+
+
+def _format(template: str, *values: Any) -> str:
+    return template.replace("%v", "%s") % tuple(
+        shown(one) if not isinstance(one, int) else one for one in values
+    )
+
+
+def _dict(*pairs: Any) -> dict[str, Any]:
+    return dict(zip(pairs[::2], pairs[1::2], strict=True))
+
+
+def _quote(value: Any = "") -> str:
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    return text if text.startswith('"') else json.dumps(text, ensure_ascii=False)
+
+
+def _yaml(value: Any, indent: int = 0) -> str:
+    text = str(yaml.safe_dump(value, sort_keys=False, default_flow_style=False))
+    return text if not indent else ("\n" + text).replace("\n", "\n" + "  " * indent)
+
+
+def _indent(width: int, text: str) -> str:
+    return "\n".join(" " * width + line for line in text.split("\n"))
+
+
+_GENERAL: Final[Functions] = {
+    "not": lambda value: not value,
+    "eq": _equal,
+    "ne": lambda one, other: not _equal(one, other),
+    "lt": lambda one, other: one < other,
+    "le": lambda one, other: one <= other,
+    "gt": lambda one, other: one > other,
+    "ge": lambda one, other: one >= other,
+    "len": len,
+    "index": _index,
+    "print": lambda *values: "".join(map(shown, values)),
+    "printf": _format,
+    "dict": _dict,
+    "list": lambda *values: list(values),
+    "default": lambda usual, value=None: value or usual,
+    "empty": lambda value: not value,
+    "coalesce": lambda *values: next((value for value in values if value), None),
+    "ternary": lambda one, other, test: one if test else other,
+    "hasKey": lambda value, key: key in value,
+    "get": lambda value, key: value.get(key, ""),
+    "quote": lambda *values: " ".join(json.dumps(shown(value)) for value in values),
+    "squote": lambda *values: " ".join(f"'{shown(value)}'" for value in values),
+    "trim": lambda text: text.strip(),
+    "upper": lambda text: text.upper(),
+    "lower": lambda text: text.lower(),
+    "replace": lambda old, new, text: text.replace(old, new),
+    "contains": lambda part, text: part in text,
+    "hasPrefix": lambda part, text: text.startswith(part),
+    "hasSuffix": lambda part, text: text.endswith(part),
+    "join": lambda separator, values: separator.join(map(shown, values)),
+    "toString": shown,
+    "toJson": lambda value: json.dumps(value, separators=(",", ":")),
+    "int": lambda value: int(value or 0),
+    "int64": lambda value: int(value or 0),
+    "add": lambda *values: sum(map(int, values)),
+    "add1": lambda value: int(value) + 1,
+    "sub": lambda one, other: int(one) - int(other),
+    "mul": lambda one, other: int(one) * int(other),
+    "div": lambda one, other: int(one) // int(other),
+    "mod": lambda one, other: int(one) % int(other),
+    "until": lambda count: list(range(count)),
+    "first": lambda values: values[0] if values else None,
+    "last": lambda values: values[-1] if values else None,
+    "indent": _indent,
+    "nindent": lambda width, text: "\n" + _indent(width, text),
+    "Quote": _quote,
+    "YAML": _yaml,
+}
+
+_CONDITIONS: Final[Sequence[Mapping[str, str]]] = [
+    {"type": kind, "status": status, "reason": reason, "message": message}
+    for kind, status, reason, message in (
+        ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
+        ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
+        ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
+        ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
+        ("NetworkUnavailable", "False", "RouteCreated", "RouteController created a route"),
+    )
+]
+
+
+def functions(
+    clock: Clock,
+    chances: random.Random,
+    node_address: Callable[[str], str],
+    pod_address: Callable[..., str],
+    port: int,
+    version: str,
+) -> Functions:
+    """``node_address`` is told a node's name; ``pod_address`` the node, whether the pod is on its network,
+    the pod's uid, name and namespace."""
+    began = meta.format_micro_time(clock.now())
+    return {
+        **_GENERAL,
+        "randInt": lambda least, most: chances.randrange(least, most),
+        "Now": lambda: meta.format_micro_time(clock.now()),
+        "now": lambda: meta.format_micro_time(clock.now()),
+        "StartTime": lambda: began,
+        "Version": lambda: version,
+        "NodeConditions": lambda: _CONDITIONS,
+        "NodeIPWith": node_address,
+        "PodIPWith": pod_address,
+        "NodeIPsWith": lambda name: [address] if (address := node_address(name)) else [],
+        "PodIPsWith": lambda *pod: [address] if (address := pod_address(*pod)) else [],
+        # Of the node that the simulation itself is: none; its objects know what they are.
+        "NodeIP": str,
+        "NodeName": str,
+        "NodePort": lambda: port,
+    }

@@ -1,0 +1,105 @@
+"""Volumes for claims: a default storage class whose provisioner makes objects and nothing else.
+
+Source: sigs.k8s.io/sig-storage-lib-external-provisioner/controller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from control_plane.api import errors, meta
+from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES
+from control_plane.client import rest
+from control_plane.client.controller import Controller
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.lib.clock import Clock
+
+PROVISIONER: Final = "simulation.kubeforge.io/volumes"
+_PROVISIONED_BY: Final = "pv.kubernetes.io/provisioned-by"
+_WANTED: Final = "volume.kubernetes.io/storage-provisioner"
+_CLASS: Final[meta.Object] = {
+    "apiVersion": "storage.k8s.io/v1",
+    "kind": "StorageClass",
+    "metadata": {
+        "name": "standard",
+        "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
+    },
+    "provisioner": PROVISIONER,
+    "reclaimPolicy": "Delete",
+    "allowVolumeExpansion": True,
+}
+
+
+async def register(client: rest.Client) -> None:
+    """Makes the class. Raises: StatusError, Unavailable."""
+    try:
+        await client.create(STORAGE_CLASSES, _CLASS)
+    except errors.StatusError as error:
+        if not errors.is_already_exists(error):
+            raise
+
+
+class Provisioner:
+    def __init__(self, client: rest.Client, informers: SharedInformerFactory, clock: Clock) -> None:
+        self._client = client
+        self._claims = informers.informer(PERSISTENT_VOLUME_CLAIMS)
+        self._volumes = informers.informer(PERSISTENT_VOLUMES)
+        self._made: Controller[meta.ObjectKey] = Controller("provisioner", self._provide, clock=clock)
+        self._gone: Controller[str] = Controller("volume-deletion", self._delete, clock=clock)
+        self._claims.on_change(lambda claim: self._made.enqueue(meta.key_of(claim)))
+        self._volumes.on_change(lambda volume: self._gone.enqueue(meta.name_of(volume)))
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._made.run(), name="provisioner")
+            group.create_task(self._gone.run(), name="volume-deletion")
+
+    async def _provide(self, key: meta.ObjectKey) -> None:
+        claim = self._claims.lister.by_key(key)
+        if claim is None or meta.is_deleting(claim) or (claim.get("spec") or {}).get("volumeName"):
+            return
+        if meta.annotations_of(claim).get(_WANTED) != PROVISIONER:
+            return
+        try:
+            await self._client.create(PERSISTENT_VOLUMES, volume_for(claim))
+        except errors.StatusError as error:
+            if not errors.is_already_exists(error):
+                raise
+
+    async def _delete(self, name: str) -> None:
+        volume = self._volumes.lister.get(name)
+        if volume is None or meta.is_deleting(volume):
+            return
+        released = (volume.get("status") or {}).get("phase") == "Released"
+        ours = meta.annotations_of(volume).get(_PROVISIONED_BY) == PROVISIONER
+        if ours and released and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete":
+            await self._client.delete(PERSISTENT_VOLUMES, name)
+
+
+def volume_for(claim: meta.Object) -> meta.Object:
+    """What a provisioner makes for a claim, bound to it."""
+    spec: dict[str, Any] = claim["spec"]
+    uid = meta.uid_of(claim)
+    name = f"pvc-{uid}"
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name, "annotations": {_PROVISIONED_BY: PROVISIONER}},
+        "spec": {
+            "accessModes": spec["accessModes"],
+            "capacity": {"storage": spec["resources"]["requests"]["storage"]},
+            "claimRef": {
+                "apiVersion": "v1",
+                "kind": "PersistentVolumeClaim",
+                "namespace": meta.namespace_of(claim),
+                "name": meta.name_of(claim),
+                "uid": uid,
+            },
+            "hostPath": {"path": f"/simulated/{name}"},
+            "persistentVolumeReclaimPolicy": "Delete",
+            "storageClassName": spec.get("storageClassName") or "",
+            "volumeMode": spec.get("volumeMode") or "Filesystem",
+        },
+    }

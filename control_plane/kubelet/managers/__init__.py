@@ -1,4 +1,0 @@
-"""Parts of the machine that containers have for themselves: processors, memory, all of them near each other.
-
-Loaded only where a policy asks for it; ``control_plane.kubelet.placement`` is what holds without.
-"""

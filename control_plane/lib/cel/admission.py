@@ -1,0 +1,176 @@
+"""Expressions of admission: which variables they may use, and of which types.
+
+Source: k8s.io/apiserver/pkg/admission/plugin/cel (compile.go, composition.go, mutation.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import Final
+
+from control_plane.lib.cel import errors, types
+from control_plane.lib.cel.environment import Environment, Program
+from control_plane.lib.cel.library import authz, jsonpatch
+from control_plane.lib.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, list_of, map_of
+
+AUTHORIZER: Final = "authorizer"
+REQUEST_RESOURCE: Final = "authorizer.requestResource"
+VARIABLES_TYPE: Final = "kubernetes.variables"
+
+#: What each kind of expression must evaluate to.
+CONDITION: Final = (BOOL,)
+MESSAGE: Final = (STRING,)
+ANNOTATION: Final = (STRING, NULL)
+JSON_PATCH: Final = (list_of(jsonpatch.JSON_PATCH),)
+APPLY_CONFIGURATION: Final = (jsonpatch.OBJECT,)
+
+
+@cache
+def request_type() -> Type:
+    """``request``: an AdmissionRequest without the objects."""
+    kind = types.object_type(
+        "kubernetes.GroupVersionKind", {"group": STRING, "version": STRING, "kind": STRING}
+    )
+    resource = types.object_type(
+        "kubernetes.GroupVersionResource", {"group": STRING, "version": STRING, "resource": STRING}
+    )
+    user = types.object_type(
+        "kubernetes.UserInfo",
+        {
+            "username": STRING,
+            "uid": STRING,
+            "groups": list_of(STRING),
+            "extra": map_of(STRING, list_of(STRING)),
+        },
+    )
+    return types.object_type(
+        "kubernetes.AdmissionRequest",
+        {
+            "kind": kind,
+            "resource": resource,
+            "subResource": STRING,
+            "requestKind": kind,
+            "requestResource": resource,
+            "requestSubResource": STRING,
+            "name": STRING,
+            "namespace": STRING,
+            "operation": STRING,
+            "userInfo": user,
+            "dryRun": BOOL,
+            "options": DYN,
+        },
+    )
+
+
+@cache
+def namespace_type() -> Type:
+    """``namespaceObject``; null for requests that are in no namespace."""
+    condition = types.object_type(
+        "kubernetes.NamespaceCondition",
+        {
+            "status": STRING,
+            "type": STRING,
+            "lastTransitionTime": TIMESTAMP,
+            "message": STRING,
+            "reason": STRING,
+        },
+    )
+    metadata = types.object_type(
+        "kubernetes.NamespaceMetadata",
+        {
+            "name": STRING,
+            "generateName": STRING,
+            "namespace": STRING,
+            "labels": map_of(STRING, STRING),
+            "annotations": map_of(STRING, STRING),
+            "UID": STRING,
+            "uid": STRING,
+            "creationTimestamp": TIMESTAMP,
+            "deletionGracePeriodSeconds": INT,
+            "deletionTimestamp": TIMESTAMP,
+            "generation": INT,
+            "resourceVersion": STRING,
+            "finalizers": list_of(STRING),
+        },
+    )
+    return types.object_type(
+        "kubernetes.Namespace",
+        {
+            "metadata": metadata,
+            "spec": types.object_type("kubernetes.NamespaceSpec", {"finalizers": list_of(STRING)}),
+            "status": types.object_type(
+                "kubernetes.NamespaceStatus", {"conditions": list_of(condition), "phase": STRING}
+            ),
+        },
+    )
+
+
+@cache
+def environment(params: bool, authorizer: bool, mutation: bool) -> Environment:
+    """Of objects that nothing is known about; ``mutation`` adds the types that mutations construct."""
+    declared: dict[str, Type] = {
+        "object": DYN,
+        "oldObject": DYN,
+        "request": request_type(),
+        "namespaceObject": namespace_type(),
+    }
+    if params:
+        declared["params"] = DYN
+    if authorizer:
+        declared[AUTHORIZER] = authz.AUTHORIZER
+        declared[REQUEST_RESOURCE] = authz.RESOURCE_CHECK
+    structs = jsonpatch.structs if mutation else None
+    return Environment.kubernetes().extend(declared, structs)
+
+
+Environments = Callable[[bool], Environment]
+
+
+class Compiler:
+    """Compiles a policy's expressions. Variables see those before them; everything else sees all.
+
+    ``environments``: with or without the authorizer. ``composed``: variables are declared, also if there are
+    none.
+    """
+
+    def __init__(self, environments: Environments, *, composed: bool = False) -> None:
+        self._environments = environments
+        self._composed = composed
+        self._types: dict[str, Type] = {}
+
+    def variable(self, name: str, source: str) -> Program:
+        """Raises: CompileError; the variable is then of any type, so that those that use it are no faults."""
+        try:
+            program = self.compile(source)
+        except errors.CompileError:
+            self._types[name] = types.DYN
+            raise
+        self._types[name] = program.result_type
+        return program
+
+    def compile(
+        self, source: str, result: tuple[Type, ...] | None = None, *, authorizer: bool = True
+    ) -> Program:
+        """Raises: CompileError."""
+        return self._environment(authorizer).compile(source, result=result)
+
+    def check(self, source: str) -> None:
+        """Only the types. Raises: CompileError."""
+        self._environment(True).check(source)
+
+    def _environment(self, authorizer: bool) -> Environment:
+        found = self._environments(authorizer)
+        if not self._composed and not self._types:
+            return found
+        return found.extend({"variables": types.object_type(VARIABLES_TYPE, self._types)})
+
+
+def compiler(*, params: bool, mutation: bool = False, composed: bool = False) -> Compiler:
+    """Of a policy whose objects can be of any kind."""
+    return Compiler(lambda authorizer: environment(params, authorizer, mutation), composed=composed)
+
+
+def problem(error: errors.CompileError) -> str:
+    """What is said about an expression that does not compile."""
+    return str(error)

@@ -1,0 +1,416 @@
+"""Types for a tree, and overloads for its calls.
+
+Source: cel-go checker/checker.go, checker/errors.go; the literals that must be right are cel/validator.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from control_plane.lib.cel import errors, functions, lexer, limits, syntax, types, unification
+from control_plane.lib.cel.types import Type
+
+#: Finds types of objects that expressions may construct.
+StructTypes = Callable[[str], Type | None]
+_FORMATTED: Final = frozenset(("strings.format", "format"))
+
+
+def check(
+    source: str,
+    root: syntax.Node,
+    registry: functions.Registry,
+    variables: Mapping[str, Type],
+    structs: StructTypes,
+) -> None:
+    """Writes types and overloads into the tree. Raises: CompileError."""
+    checker = _Checker(registry, variables, structs)
+    try:
+        checker.check(root)
+    except RecursionError:
+        checker.fail(-1, f"expression recursion limit exceeded: {limits.RECURSION_LIMIT}")
+    if not checker.problems:
+        checker.settle(root, False)
+    if checker.problems:
+        lines = lexer.Lines(source)
+        issues = [lines.issue(offset, text) for offset, text in checker.problems[: limits.ERROR_LIMIT]]
+        raise errors.compile_error(source, issues, "type")
+
+
+class _Checker:
+    def __init__(
+        self, registry: functions.Registry, variables: Mapping[str, Type], structs: StructTypes
+    ) -> None:
+        self.registry = registry
+        self.variables = variables
+        self.structs = structs
+        self.scopes: list[dict[str, Type]] = []
+        self.mapping: unification.Mapping = {}
+        self.fresh = 0
+        self.checked: set[int] = set()
+        self.settled: set[int] = set()
+        self.problems: list[tuple[int, str]] = []
+
+    def fail(self, offset: int, message: str) -> None:
+        self.problems.append((offset, message))
+
+    def new_parameter(self) -> Type:
+        self.fresh += 1
+        return types.parameter(f"_var{self.fresh - 1}")
+
+    def substituted(self, type_: Type) -> Type:
+        return unification.substitute(self.mapping, type_)
+
+    def assignable(self, first: Type, second: Type) -> bool:
+        mapping = unification.assignable(self.mapping, [first], [second])
+        if mapping is None:
+            return False
+        self.mapping = mapping
+        return True
+
+    def find(self, name: str) -> Type | None:
+        """A variable's type, or type(T) for the name of a type."""
+        if name.startswith("."):
+            name = name[1:]
+        else:
+            for scope in reversed(self.scopes):
+                if name in scope:
+                    return scope[name]
+        found = self.variables.get(name)
+        if found is not None:
+            return found
+        named = self.registry.types.get(name) or self.structs(name)
+        return None if named is None else types.type_of(named)
+
+    # --- nodes ---
+
+    def check(self, node: syntax.Node) -> Type:
+        # Macros use a part more than once, always in the same scope.
+        if id(node) in self.checked:
+            return node.type
+        self.checked.add(id(node))
+        match node:
+            case syntax.Literal():
+                node.type = functions.type_of(node.value)
+            case syntax.Ident():
+                node.type = self.ident(node)
+            case syntax.Select():
+                node.type = self.select(node)
+            case syntax.Call():
+                node.type = self.call(node)
+            case syntax.ListNode():
+                node.type = self.list_node(node)
+            case syntax.MapNode():
+                node.type = self.map_node(node)
+            case syntax.Struct():
+                node.type = self.struct(node)
+            case syntax.Comprehension():
+                node.type = self.comprehension(node)
+        return node.type
+
+    def undeclared(self, offset: int, name: str) -> Type:
+        self.fail(offset, f"undeclared reference to '{name.removeprefix('.')}' (in container '')")
+        return types.ERROR
+
+    def ident(self, node: syntax.Ident) -> Type:
+        return self.find(node.name) or self.undeclared(node.offset, node.name)
+
+    def select(self, node: syntax.Select) -> Type:
+        if not node.test_only:
+            name = syntax.qualified_name(node)
+            found = self.find(name) if name is not None else None
+            if found is not None:
+                node.resolved = name
+                return found
+        result = self.field(node.offset, node.operand, node.field, False)
+        node.key = _key(self.substituted(node.operand.type), node.field)
+        return types.BOOL if node.test_only else self.substituted(result)
+
+    def field(self, offset: int, operand: syntax.Node, field: str, optional: bool) -> Type:
+        target = self.substituted(self.check(operand))
+        is_optional = target.is_optional
+        if is_optional:
+            target = target.parameters[0]
+        result = types.DYN
+        match target.kind:
+            case "map":
+                result = target.parameters[1]
+            case "struct":
+                result = self.field_type(offset, target, field)
+            case "param":
+                self.assignable(types.DYN, target)
+            case "dyn" | "error":
+                pass
+            case _:
+                self.fail(offset, f"type '{target}' does not support field selection")
+        return types.optional_of(result) if is_optional or optional else result
+
+    def field_type(self, offset: int, target: Type, field: str) -> Type:
+        found = None if target.fields is None else target.fields.get(field)
+        if found is None:
+            self.fail(offset, f"undefined field '{field}'")
+            return types.ERROR
+        return found
+
+    def call(self, node: syntax.Call) -> Type:
+        if node.function == "_?._":
+            field = node.args[1]
+            assert isinstance(field, syntax.Literal)
+            result = self.field(node.offset, node.args[0], field.value, True)
+            field.type = types.STRING
+            node.overloads = ["select_optional_field"]
+            return self.substituted(result)
+        for arg in node.args:
+            self.check(arg)
+        if node.target is None:
+            name = node.function.removeprefix(".")
+            overloads = self.registry.functions.get(name)
+            if overloads is None:
+                return self.undeclared(node.offset, name)
+            node.function = name
+            return self.resolve(node, overloads)
+        prefix = syntax.qualified_name(node.target)
+        if prefix is not None:
+            name = f"{prefix}.{node.function}"
+            overloads = self.registry.functions.get(name)
+            if overloads is not None:
+                node.function, node.target = name, None
+                return self.resolve(node, overloads)
+        self.check(node.target)
+        overloads = self.registry.functions.get(node.function)
+        if overloads is None:
+            return self.undeclared(node.offset, node.function)
+        return self.resolve(node, overloads)
+
+    def resolve(self, node: syntax.Call, overloads: list[functions.Overload]) -> Type:
+        """All overloads that fit; the first decides about the type, unless another has another type."""
+        parts = node.args if node.target is None else [node.target, *node.args]
+        given = [part.type for part in parts]
+        if node.function in ("_&&_", "_||_"):
+            return self.logic(node, parts)
+        result: Type | None = None
+        node.overloads = []
+        for overload in overloads:
+            if overload.member != (node.target is not None) or len(overload.args) != len(given):
+                continue
+            args, declared = list(overload.args), overload.result
+            if overload.is_generic:
+                args, declared = self.fresh_types(overload)
+            mapping = unification.assignable(self.mapping, given, args)
+            if mapping is None:
+                continue
+            self.mapping = mapping
+            node.overloads.append(overload.id)
+            declared = self.substituted(declared)
+            if result is None:
+                result = declared
+            elif not result.is_dyn and declared != result:
+                result = types.DYN
+        if result is not None:
+            return result
+        shown = [str(unification.substitute(self.mapping, t, free_to_dyn=True)) for t in given]
+        if node.target is not None:
+            signature = f"{shown[0]}.({', '.join(shown[1:])})"
+        else:
+            signature = f"({', '.join(shown)})"
+        self.fail(node.offset, f"found no matching overload for '{node.function}' applied to '{signature}'")
+        return types.ERROR
+
+    def fresh_types(self, overload: functions.Overload) -> tuple[list[Type], Type]:
+        names: dict[str, Type] = {}
+
+        def collect(type_: Type) -> None:
+            if type_.kind == "param":
+                names.setdefault(type_.name, self.new_parameter())
+            for inner in type_.parameters:
+                collect(inner)
+
+        for arg in (*overload.args, overload.result):
+            collect(arg)
+        args = [unification.instantiate(names, arg) for arg in overload.args]
+        return args, unification.instantiate(names, overload.result)
+
+    def logic(self, node: syntax.Call, parts: list[syntax.Node]) -> Type:
+        node.overloads = ["logical_and" if node.function == "_&&_" else "logical_or"]
+        result = types.BOOL
+        for part in parts:
+            if not self.assignable(part.type, types.BOOL):
+                self.mismatch(part.offset, types.BOOL, part.type)
+                result = types.ERROR
+        return result
+
+    def mismatch(self, offset: int, expected: Type, actual: Type) -> None:
+        self.fail(offset, f"expected type '{expected}' but found '{actual}'")
+
+    def list_node(self, node: syntax.ListNode) -> Type:
+        element: Type | None = None
+        for index, part in enumerate(node.elements):
+            element = self.join(element, self.unwrapped(part, index in node.optionals))
+        return types.list_of(element or self.new_parameter())
+
+    def unwrapped(self, node: syntax.Node, optional: bool) -> Type:
+        """The type of an element; of one that may be absent, what it has when it is there."""
+        type_ = self.check(node)
+        if not optional:
+            return type_
+        if type_.is_optional:
+            return type_.parameters[0]
+        if not type_.is_dyn:
+            self.mismatch(node.offset, types.optional_of(type_), type_)
+        return type_
+
+    def join(self, previous: Type | None, current: Type) -> Type:
+        """What is mixed has any type; where that is a mistake, `homogeneous` finds it."""
+        if previous is None:
+            return current
+        return (
+            unification.most_general(previous, current) if self.assignable(previous, current) else types.DYN
+        )
+
+    def map_node(self, node: syntax.MapNode) -> Type:
+        key: Type | None = None
+        value: Type | None = None
+        for entry in node.entries:
+            key = self.join(key, self.check(entry.key))
+            value = self.join(value, self.unwrapped(entry.value, entry.optional))
+        if key is None or value is None:
+            key, value = self.new_parameter(), self.new_parameter()
+        return types.map_of(key, value)
+
+    def struct(self, node: syntax.Struct) -> Type:
+        name = node.name.removeprefix(".")
+        found = self.find(name)
+        if found is None:
+            return self.undeclared(node.offset, name)
+        if found.kind != "type":
+            self.fail(node.offset, f"'{found}' is not a type")
+            return types.ERROR
+        result = found.parameters[0] if found.parameters else types.DYN
+        if result.kind != "struct":
+            self.fail(node.offset, f"'{result}' is not a message type")
+            result = types.ERROR
+        for field in node.fields:
+            value = self.unwrapped(field.value, field.optional)
+            declared = self.field_type(field.offset, result, field.name)
+            if not self.assignable(declared, value):
+                self.fail(
+                    field.offset,
+                    f"expected type of field '{field.name}' is '{declared}' but provided type is '{value}'",
+                )
+        return result
+
+    def comprehension(self, node: syntax.Comprehension) -> Type:
+        self.check(node.range)
+        accu = self.check(node.accu_init)
+        range_ = self.substituted(node.range.type)
+        first, second = self.loop_types(node, range_)
+        self.scopes.append({node.accu: accu})
+        self.scopes.append({node.var: first, node.var2: second} if node.var2 else {node.var: first})
+        self.check(node.condition)
+        self.expect(node.condition, types.BOOL)
+        self.check(node.step)
+        self.expect(node.step, accu)
+        self.scopes.pop()
+        result = self.check(node.result)
+        self.scopes.pop()
+        return self.substituted(result)
+
+    def loop_types(self, node: syntax.Comprehension, range_: Type) -> tuple[Type, Type]:
+        match range_.kind:
+            case "list":
+                element = range_.parameters[0]
+                return (types.INT, element) if node.var2 else (element, types.ERROR)
+            case "map":
+                return range_.parameters[0], range_.parameters[1]
+            case "dyn" | "error" | "param" if range_ is not types.ATTRIBUTE:
+                self.assignable(types.DYN, range_)
+                return types.DYN, types.DYN
+        self.fail(
+            node.range.offset,
+            f"expression of type '{range_}' cannot be range of a comprehension "
+            "(must be list, map, or dynamic)",
+        )
+        return types.ERROR, types.ERROR
+
+    def expect(self, node: syntax.Node, type_: Type) -> None:
+        if not self.assignable(type_, node.type):
+            self.mismatch(node.offset, type_, node.type)
+
+    # --- afterwards ---
+
+    def settle(self, node: syntax.Node, formatted: bool) -> None:
+        """Final types, and literals that can only be wrong."""
+        if id(node) in self.settled:
+            return
+        self.settled.add(id(node))
+        node.type = unification.substitute(self.mapping, node.type, free_to_dyn=True)
+        formatted = formatted or (isinstance(node, syntax.Call) and node.function in _FORMATTED)
+        for child in syntax.children(node):
+            self.settle(child, formatted)
+        if isinstance(node, syntax.Call) and node.function == "format":
+            self.template(node)
+        elif isinstance(node, syntax.Call) and node.args:
+            argument = node.args[0]
+            if isinstance(argument, syntax.Literal):
+                self.literal_argument(node, argument)
+        elif not formatted:
+            if isinstance(node, syntax.ListNode):
+                self.homogeneous([(p, i in node.optionals) for i, p in enumerate(node.elements)], True)
+            elif isinstance(node, syntax.MapNode):
+                self.homogeneous([(entry.key, False) for entry in node.entries], False)
+                self.homogeneous([(entry.value, entry.optional) for entry in node.entries], False)
+
+    def template(self, node: syntax.Call) -> None:
+        values = node.args[0] if node.args else None
+        if not isinstance(node.target, syntax.Literal) or not isinstance(values, syntax.ListNode):
+            return
+        from control_plane.lib.cel.library import formatting
+
+        types_ = [unification.substitute(self.mapping, e.type, free_to_dyn=True) for e in values.elements]
+        problem = formatting.check_template(node.target.value, types_)
+        if problem is not None:
+            message, index = problem
+            self.fail(node.offset if index is None else values.elements[index].offset, message)
+
+    def literal_argument(self, node: syntax.Call, argument: syntax.Literal) -> None:
+        for overload in self.registry.functions.get(node.function, ()):
+            if node.function in ("timestamp", "duration") and overload.args[0] == argument.type:
+                try:
+                    overload.implementation(argument.value)
+                except errors.EvaluationError:
+                    self.fail(argument.offset, f"invalid {node.function} argument")
+            elif node.function == "matches" and isinstance(argument.value, str):
+                try:
+                    overload.implementation("", argument.value)
+                except errors.EvaluationError:
+                    self.fail(argument.offset, "invalid matches argument")
+                return
+
+    def homogeneous(self, parts: list[tuple[syntax.Node, bool]], first_only: bool) -> None:
+        expected: Type | None = None
+        for node, optional in parts:
+            actual = unification.substitute(self.mapping, node.type, free_to_dyn=True)
+            if optional and actual.parameters:
+                actual = actual.parameters[0]
+            if expected is None:
+                expected = actual
+            elif not _equivalent(expected, actual):
+                self.mismatch(node.offset, expected, actual)
+                if first_only:
+                    return
+
+
+def _equivalent(first: Type, second: Type) -> bool:
+    if first.kind != second.kind:
+        return False
+    if first.kind == "struct":
+        return first.name == second.name
+    if len(first.parameters) != len(second.parameters):
+        return first.kind == "type"
+    return first.name == second.name and all(map(_equivalent, first.parameters, second.parameters))
+
+
+def _key(type_: Type, field: str) -> str:
+    if type_.is_optional:
+        type_ = type_.parameters[0]
+    return type_.names.get(field, field)

@@ -1,0 +1,98 @@
+"""Expressions that select devices for resource claims.
+
+Source: k8s.io/dynamic-resource-allocation/cel/compile.go.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, Final
+
+from control_plane.api import memo
+from control_plane.api import quantity as quantities
+from control_plane.api.meta import Object
+from control_plane.lib.cel import errors, types, values
+from control_plane.lib.cel.environment import Environment, Program
+from control_plane.lib.cel.library import quantity, semver
+from control_plane.lib.cel.types import Type
+
+COST_LIMIT: Final = 1_000_000
+"""Of one selector."""
+_ENTRIES: Final = 32
+"""Attributes, and capacities, that a device has at most."""
+
+
+class TooComplex(Exception):
+    """An expression that could cost more than COST_LIMIT."""
+
+
+def compile_selector(source: str) -> Program:
+    """Raises: errors.CompileError; TooComplex."""
+    program = environment().compile(source)
+    if program.result_type not in (types.BOOL, types.ATTRIBUTE):
+        text = f"must evaluate to bool or the unknown type, not {program.result_type}"
+        raise errors.CompileError(text, (), "result")
+    if program.cost.max > COST_LIMIT:
+        raise TooComplex
+    return program
+
+
+@cache
+def environment() -> Environment:
+    """`cel.bind` is there as well: domains are long, and needed for each attribute."""
+    domain, identifier = (Type("string", max_elements=length) for length in (63, 32))
+
+    def by_domain(value: Type) -> Type:
+        inner = Type("map", "map", (identifier, value), max_elements=_ENTRIES)
+        return Type("map", "map", (domain, inner), max_elements=_ENTRIES)
+
+    device = types.object_type(
+        "kubernetes.DRADevice",
+        {
+            "driver": Type("string", max_elements=63),
+            "allowMultipleAllocations": Type("bool", max_elements=1),
+            "attributes": by_domain(types.ATTRIBUTE),
+            "capacity": by_domain(quantity.QUANTITY),
+        },
+    )
+    return Environment.kubernetes().extend({"device": device}, sized_by=device, bindings=True)
+
+
+@memo.remembered(1000)
+def _compiled(source: str) -> Program:
+    """What was too complex when it was written is none of a reader's business."""
+    return environment().compile(source)
+
+
+def selects(source: str, device: Object) -> bool:
+    """``device``: as ``variable`` makes it. Raises: errors.CompileError; errors.EvaluationError."""
+    result = _compiled(source).evaluate({"device": device})
+    if type(result) is not bool:
+        raise errors.EvaluationError("the selector gave something else than true or false")
+    return result
+
+
+def variable(driver: str, device: Object) -> Object:
+    """A device of a ResourceSlice, as expressions see it. Raises: errors.EvaluationError."""
+    attributes, capacity = values.Domains(), values.Domains()
+    for name, attribute in (device.get("attributes") or {}).items():
+        domain, _, identifier = name.rpartition("/")
+        attributes.setdefault(domain or driver, {})[identifier] = _value(attribute)
+    for name, item in (device.get("capacity") or {}).items():
+        domain, _, identifier = name.rpartition("/")
+        amount = quantity.Quantity(quantities.parse(item["value"]))
+        capacity.setdefault(domain or driver, {})[identifier] = amount
+    shared = bool(device.get("allowMultipleAllocations"))
+    return {
+        "driver": driver,
+        "allowMultipleAllocations": shared,
+        "attributes": attributes,
+        "capacity": capacity,
+    }
+
+
+def _value(attribute: Object) -> Any:
+    if not attribute:
+        raise errors.EvaluationError("unsupported attribute value")
+    ((kind, value),) = attribute.items()
+    return semver.parse(value) if kind == "version" else value

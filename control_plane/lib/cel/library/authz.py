@@ -1,0 +1,204 @@
+"""Questions to the authorizer: `authorizer.group("apps").resource("deployments").check("create").allowed()`.
+
+Expressions run at once and do no I/O, but an authorizer may have to be waited for. So a question that has no
+answer yet stops the expression (`Unanswered`); `answering` gets the answer and runs it again. Expressions
+ask very few questions, because each is reckoned with a third of the cost of one evaluation.
+
+Source: k8s.io/apiserver/pkg/cel/library/authz.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from control_plane.api import validation_names
+from control_plane.lib.cel import functions, values
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.types import BOOL, STRING, Type
+
+T = TypeVar("T")
+_PREFIX: Final = "kubernetes.authorization."
+AUTHORIZER: Final = Type("struct", _PREFIX + "Authorizer")
+PATH_CHECK: Final = Type("struct", _PREFIX + "PathCheck")
+GROUP_CHECK: Final = Type("struct", _PREFIX + "GroupCheck")
+RESOURCE_CHECK: Final = Type("struct", _PREFIX + "ResourceCheck")
+DECISION: Final = Type("struct", _PREFIX + "Decision")
+
+
+class Check(msgspec.Struct, frozen=True):
+    """One question. ``service_account``: (namespace, name) if it is not about the user of the request."""
+
+    verb: str
+    path: str = ""
+    group: str = ""
+    resource: str = ""
+    subresource: str = ""
+    namespace: str = ""
+    name: str = ""
+    field_selector: str = ""
+    label_selector: str = ""
+    service_account: tuple[str, str] | None = None
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """``error`` is empty when the authorizer could decide."""
+
+    allowed: bool
+    reason: str = ""
+    error: str = ""
+
+
+class Unanswered(Exception):
+    """An expression asks something that nobody has answered yet; && and || do not hide it."""
+
+    def __init__(self, check: Check) -> None:
+        super().__init__(check)
+        self.check = check
+
+
+class Answers:
+    """What has been answered during one request."""
+
+    def __init__(self) -> None:
+        self.known: dict[Check, Answer] = {}
+
+    def ask(self, check: Check) -> Answer:
+        answer = self.known.get(check)
+        if answer is None:
+            raise Unanswered(check)
+        return answer
+
+
+async def answering(
+    run: Callable[[], T], answers: Answers, authorize: Callable[[Check], Awaitable[Answer]]
+) -> T:
+    """Runs until every question that `run` asks of `answers` has been answered."""
+    while True:
+        try:
+            return run()
+        except Unanswered as question:
+            answers.known[question.check] = await authorize(question.check)
+
+
+class Authorizer(values.Opaque):
+    """The variable `authorizer`; `ask` answers at once or raises."""
+
+    __slots__ = ("ask", "service_account")
+    cel_type = AUTHORIZER
+
+    def __init__(
+        self, ask: Callable[[Check], Answer], service_account: tuple[str, str] | None = None
+    ) -> None:
+        self.ask = ask
+        self.service_account = service_account
+
+    def request_resource(self, check: Check) -> ResourceCheck:
+        """The variable `authorizer.requestResource`."""
+        return ResourceCheck(self, check)
+
+
+class PathCheck(values.Opaque):
+    __slots__ = ("authorizer", "path")
+    cel_type = PATH_CHECK
+
+    def __init__(self, authorizer: Authorizer, path: str) -> None:
+        self.authorizer = authorizer
+        self.path = path
+
+
+class GroupCheck(values.Opaque):
+    __slots__ = ("authorizer", "group")
+    cel_type = GROUP_CHECK
+
+    def __init__(self, authorizer: Authorizer, group: str) -> None:
+        self.authorizer = authorizer
+        self.group = group
+
+
+class ResourceCheck(values.Opaque):
+    __slots__ = ("authorizer", "check")
+    cel_type = RESOURCE_CHECK
+
+    def __init__(self, authorizer: Authorizer, check: Check) -> None:
+        self.authorizer = authorizer
+        self.check = check
+
+
+class Decision(values.Opaque):
+    __slots__ = ("answer",)
+    cel_type = DECISION
+
+    def __init__(self, answer: Answer) -> None:
+        self.answer = answer
+
+
+def _path(authorizer: Authorizer, path: str) -> PathCheck:
+    if not path.strip():
+        raise EvaluationError("path must not be empty")
+    return PathCheck(authorizer, path)
+
+
+def _service_account(authorizer: Authorizer, namespace: str, name: str) -> Authorizer:
+    if validation_names.is_dns1123_subdomain(name):
+        raise EvaluationError("Invalid service account name")
+    if validation_names.is_dns1123_label(namespace):
+        raise EvaluationError("Invalid service account namespace")
+    return Authorizer(authorizer.ask, (namespace, name))
+
+
+def _resource(group: GroupCheck, resource: str) -> ResourceCheck:
+    if not resource.strip():
+        raise EvaluationError("resource must not be empty")
+    check = Check("", group=group.group, resource=resource, service_account=group.authorizer.service_account)
+    return ResourceCheck(group.authorizer, check)
+
+
+def _with(field: str) -> functions.Implementation:
+    def changed(resource: ResourceCheck, value: str) -> ResourceCheck:
+        return ResourceCheck(resource.authorizer, msgspec.structs.replace(resource.check, **{field: value}))
+
+    return changed
+
+
+def _check_path(path: PathCheck, verb: str) -> Decision:
+    check = Check(verb, path=path.path, service_account=path.authorizer.service_account)
+    return Decision(path.authorizer.ask(check))
+
+
+def _check_resource(resource: ResourceCheck, verb: str) -> Decision:
+    return Decision(resource.authorizer.ask(msgspec.structs.replace(resource.check, verb=verb)))
+
+
+def register(registry: functions.Registry) -> None:
+    python: tuple[type[values.Opaque], ...] = (Authorizer, PathCheck, GroupCheck, ResourceCheck, Decision)
+    for kind in python:
+        functions.PYTHON_TYPES[kind.cel_type.name] = kind
+        registry.types[kind.cel_type.name] = kind.cel_type
+    member = registry.add_member
+    member("path", "authorizer_path", (AUTHORIZER, STRING), PATH_CHECK, _path)
+    member("group", "authorizer_group", (AUTHORIZER, STRING), GROUP_CHECK, GroupCheck)
+    member(
+        "serviceAccount",
+        "authorizer_serviceaccount",
+        (AUTHORIZER, STRING, STRING),
+        AUTHORIZER,
+        _service_account,
+    )
+    member("resource", "groupcheck_resource", (GROUP_CHECK, STRING), RESOURCE_CHECK, _resource)
+    for name, id_, field in (
+        ("subresource", "resourcecheck_subresource", "subresource"),
+        ("namespace", "resourcecheck_namespace", "namespace"),
+        ("name", "resourcecheck_name", "name"),
+        ("fieldSelector", "authorizer_fieldselector", "field_selector"),
+        ("labelSelector", "authorizer_labelselector", "label_selector"),
+    ):
+        member(name, id_, (RESOURCE_CHECK, STRING), RESOURCE_CHECK, _with(field))
+    member("check", "pathcheck_check", (PATH_CHECK, STRING), DECISION, _check_path)
+    member("check", "resourcecheck_check", (RESOURCE_CHECK, STRING), DECISION, _check_resource)
+    member("errored", "decision_errored", (DECISION,), BOOL, lambda decision: bool(decision.answer.error))
+    member("error", "decision_error", (DECISION,), STRING, lambda decision: decision.answer.error)
+    member("allowed", "decision_allowed", (DECISION,), BOOL, lambda decision: decision.answer.allowed)
+    member("reason", "decision_reason", (DECISION,), STRING, lambda decision: decision.answer.reason)

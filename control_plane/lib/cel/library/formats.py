@@ -1,0 +1,119 @@
+"""Formats with names, which texts are validated against.
+
+Source: k8s.io/apiserver/pkg/cel/library/format.go.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import datetime
+import re
+from collections.abc import Callable
+from typing import Final
+
+from control_plane.api import validation_names
+from control_plane.lib.cel import functions, types, values
+from control_plane.lib.cel.library import urls
+from control_plane.lib.cel.types import STRING, list_of, optional_of
+from control_plane.lib.cel.values import NONE, Optional, Timestamp
+
+_FORMAT: Final = types.Type("struct", "kubernetes.NamedFormat")
+_UUID: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}", re.IGNORECASE)
+_Validate = Callable[[str], list[str]]
+
+
+class Format(values.Opaque):
+    """``max_regex_size``: what a validation is reckoned with."""
+
+    __slots__ = ("max_regex_size", "name", "validate")
+    cel_type = _FORMAT
+
+    def __init__(self, name: str, max_regex_size: int, validate: _Validate) -> None:
+        self.name = name
+        self.max_regex_size = max_regex_size
+        self.validate = validate
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Format) and self.name == other.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+
+def _name(validate: Callable[[str, bool], list[str]], prefix: bool = False) -> _Validate:
+    """A prefix is a name that something will be appended to: it may end in a dash."""
+    return lambda text: validate(text, prefix)
+
+
+def _uri(text: str) -> list[str]:
+    try:
+        urls.parse(text)
+    except ValueError as error:
+        return [str(error)]
+    return []
+
+
+def _base64(text: str) -> list[str]:
+    try:
+        valid = bool(text) and bool(base64.b64decode(text, validate=True))
+    except (ValueError, binascii.Error):
+        valid = False
+    return [] if valid else ["invalid base64"]
+
+
+def _date(text: str) -> list[str]:
+    try:
+        datetime.datetime.strptime(text, "%Y-%m-%d")
+    except ValueError:
+        return ["invalid date"]
+    return [] if len(text) == 10 else ["invalid date"]
+
+
+def _datetime(text: str) -> list[str]:
+    try:
+        Timestamp.parse(text.upper())
+    except ValueError:
+        return ["invalid datetime"]
+    return []
+
+
+_label = validation_names.name_is_dns_label
+_subdomain = validation_names.name_is_dns_subdomain
+_label1035 = validation_names.name_is_dns1035_label
+FORMATS: Final = {
+    "dns1123Label": Format("DNS1123Label", 30, _name(_label)),
+    "dns1123Subdomain": Format("DNS1123Subdomain", 60, _name(_subdomain)),
+    "dns1035Label": Format("DNS1035Label", 30, _name(_label1035)),
+    "qualifiedName": Format("QualifiedName", 60, validation_names.is_qualified_name),
+    "dns1123LabelPrefix": Format("DNS1123LabelPrefix", 30, _name(_label, True)),
+    "dns1123SubdomainPrefix": Format("DNS1123SubdomainPrefix", 60, _name(_subdomain, True)),
+    "dns1035LabelPrefix": Format("DNS1035LabelPrefix", 30, _name(_label1035, True)),
+    "labelValue": Format("LabelValue", 40, validation_names.is_label_value),
+    "uri": Format("URI", 1100, _uri),
+    "uuid": Format("uuid", 83, lambda t: [] if _UUID.fullmatch(t) else ["does not match the UUID format"]),
+    "byte": Format("byte", 85, _base64),
+    "date": Format("date", 93, _date),
+    "datetime": Format("datetime", 93, _datetime),
+}
+
+
+def _validate(format_: Format, text: str) -> Optional:
+    problems = format_.validate(text)
+    return Optional(True, problems) if problems else NONE
+
+
+def _named(name: str) -> Optional:
+    found = FORMATS.get(name)
+    return NONE if found is None else Optional(True, found)
+
+
+def register(registry: functions.Registry) -> None:
+    functions.PYTHON_TYPES["kubernetes.NamedFormat"] = Format
+    registry.types["kubernetes.NamedFormat"] = _FORMAT
+    for name, format_ in FORMATS.items():
+        registry.add(f"format.{name}", f"format.{name}", (), _FORMAT, lambda found=format_: found)
+    registry.add("format.named", "format-named", (STRING,), optional_of(_FORMAT), _named)
+    registry.add_member(
+        "validate", "format-validate", (_FORMAT, STRING), optional_of(list_of(STRING)), _validate
+    )

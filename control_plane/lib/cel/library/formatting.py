@@ -1,0 +1,239 @@
+"""`"...".format([...])`: printf's verbs s, d, f, e, b, x, X and o.
+
+Source: cel-go ext/formatting.go.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+from control_plane.lib.cel import functions, limits
+from control_plane.lib.cel.errors import CostLimitExceeded, EvaluationError
+from control_plane.lib.cel.functions import LISTS, MAPS
+from control_plane.lib.cel.library.standard import go_quote, to_text
+from control_plane.lib.cel.types import Type
+from control_plane.lib.cel.values import Duration, Timestamp, Uint
+
+_DEFAULT_PRECISION: Final = 6
+_SPECIAL: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_SUPERSCRIPT: Final = str.maketrans("0123456789", "⁰¹²³⁴⁵⁶⁷⁸⁹")
+
+
+def format_text(template: str, args: list[Any]) -> str:
+    out: list[str] = []
+    position, used, length = 0, 0, len(template)
+    while True:
+        percent = template.find("%", position)
+        if percent < 0:
+            out.append(template[position:])
+            return "".join(out)
+        out.append(template[position:percent])
+        if template[percent + 1 : percent + 2] == "%":
+            out.append("%")
+            position = percent + 2
+            continue
+        if used >= len(args):
+            raise EvaluationError(f"index {used} out of range")
+        if percent + 1 >= len(template):
+            raise EvaluationError("unexpected end of string")
+        verb, precision, position = _clause(template, percent + 1)
+        try:
+            out.append(verb(args[used], precision))
+        except EvaluationError as error:
+            raise EvaluationError(f"error during formatting: {error}") from None
+        length += len(out[-1])
+        if length > limits.MAX_TEXT:
+            raise CostLimitExceeded
+        used += 1
+
+
+_Verb = Callable[[Any, int | None], str]
+
+
+def _clause(template: str, position: int) -> tuple[_Verb, int | None, int]:
+    precision: int | None = None
+    if template[position] == ".":
+        end = position + 1
+        while end < len(template) and template[end] in "0123456789":
+            end += 1
+        digits = template[position + 1 : end]
+        problem = ""
+        if end == len(template):
+            problem = "could not find end of precision specifier"
+        elif not digits:
+            problem = 'error while converting precision to integer: strconv.Atoi: parsing "": invalid syntax'
+        elif len(digits) > 4:
+            problem = f"precision {digits} is too large"
+        if problem:
+            raise EvaluationError(
+                f"could not parse formatting clause: error while parsing precision: {problem}"
+            )
+        precision = int(digits)
+        position = end
+    letter = template[position]
+    verb = _VERBS.get(letter)
+    if verb is None:
+        raise EvaluationError(f'could not parse formatting clause: unrecognized formatting clause "{letter}"')
+    return verb, precision, position + 1
+
+
+def _name(value: Any) -> str:
+    return functions.type_of(value).runtime_name
+
+
+def _string(value: Any, precision: int | None = None) -> str:
+    if type(value) in LISTS:
+        return "[" + ", ".join(map(_literal, value)) + "]"
+    if type(value) in MAPS:
+        return _map(value)
+    if isinstance(value, str | int | float | bytes | Timestamp | Duration | Type | type(None)):
+        return to_text(value)
+    raise EvaluationError(
+        "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, "
+        f"durations, and timestamps, was given {_name(value)}"
+    )
+
+
+def _map(value: dict[Any, Any]) -> str:
+    entries = []
+    for key, item in value.items():
+        if not isinstance(key, str | int):
+            raise EvaluationError(f"no formatting function for map key of type {_name(key)}")
+        entries.append((_literal(key), _literal(item)))
+    return "{" + ", ".join(f"{key}:{item}" for key, item in sorted(entries)) + "}"
+
+
+def _literal(value: Any) -> str:
+    """As the expression that makes it."""
+    kind = type(value)
+    if kind is str:
+        return go_quote(value)
+    if kind is bytes:
+        return "b" + go_quote(to_text(value))
+    if kind is float:
+        if math.isnan(value):
+            return '"NaN"'
+        return f"{value:.6f}" if math.isfinite(value) else go_quote("+Inf" if value > 0 else "-Inf")
+    if kind is Timestamp:
+        return f"timestamp({go_quote(str(value))})"
+    if kind is Duration:
+        return f"duration({go_quote(str(value))})"
+    if kind in LISTS or kind in MAPS or isinstance(value, bool | int | Type | type(None)):
+        return _string(value)
+    raise EvaluationError(f"no formatting function for {_name(value)}")
+
+
+def _decimal(value: Any, precision: int | None) -> str:
+    if type(value) is int or type(value) is Uint:
+        return str(int(value))
+    raise EvaluationError(f"decimal clause can only be used on integers, was given {_name(value)}")
+
+
+def _double(value: Any, clause: str) -> float:
+    if type(value) is str and value in _SPECIAL:
+        return _SPECIAL[value]
+    if type(value) is not float:
+        raise EvaluationError(f"{clause} clause can only be used on doubles, was given {_name(value)}")
+    return value
+
+
+def _not_finite(value: float) -> str:
+    return "NaN" if math.isnan(value) else ("∞" if value > 0 else "-∞")
+
+
+def _fixed(value: Any, precision: int | None) -> str:
+    number = _double(value, "fixed-point")
+    if not math.isfinite(number):
+        return _not_finite(number)
+    return f"{number:,.{_DEFAULT_PRECISION if precision is None else precision}f}"
+
+
+def _scientific(value: Any, precision: int | None) -> str:
+    number = _double(value, "scientific")
+    if not math.isfinite(number):
+        return _not_finite(number)
+    mantissa, _, exponent = f"{number:.{_DEFAULT_PRECISION if precision is None else precision}e}".partition(
+        "e"
+    )
+    sign = "⁻" if exponent[0] == "-" else ""
+    return f"{mantissa}\u202f×\u202f10{sign}{exponent[1:].translate(_SUPERSCRIPT)}"
+
+
+def _binary(value: Any, precision: int | None) -> str:
+    if isinstance(value, int):
+        return f"{int(value):b}"
+    raise EvaluationError(f"only integers and bools can be formatted as binary, was given {_name(value)}")
+
+
+def _hexadecimal(value: Any, precision: int | None) -> str:
+    if type(value) is int or type(value) is Uint:
+        return f"{int(value):x}"
+    if type(value) is str:
+        return value.encode("utf-8", "surrogatepass").hex()
+    if type(value) is bytes:
+        return value.hex()
+    raise EvaluationError(
+        f"only integers, byte buffers, and strings can be formatted as hex, was given {_name(value)}"
+    )
+
+
+def _octal(value: Any, precision: int | None) -> str:
+    if type(value) is int or type(value) is Uint:
+        return f"{int(value):o}"
+    raise EvaluationError(f"octal clause can only be used on integers, was given {_name(value)}")
+
+
+_VERBS: Final[dict[str, _Verb]] = {
+    "s": _string,
+    "d": _decimal,
+    "f": _fixed,
+    "e": _scientific,
+    "b": _binary,
+    "x": _hexadecimal,
+    "X": lambda value, precision: _hexadecimal(value, precision).upper(),
+    "o": _octal,
+}
+
+
+_ACCEPTED: Final[dict[str, tuple[str, ...]]] = {
+    "d": ("int", "uint"),
+    "o": ("int", "uint"),
+    "b": ("int", "uint", "bool"),
+    "x": ("int", "uint", "string", "bytes"),
+    "X": ("int", "uint", "string", "bytes"),
+    "f": ("double", "string"),
+    "e": ("double", "string"),
+}
+_SAMPLES: Final[dict[str, Any]] = {
+    "null": None, "bool": True, "int": 0, "uint": Uint(0), "double": 0.0, "string": "", "bytes": b"",
+    "list": [], "map": {}, "timestamp": Timestamp(0), "duration": Duration(0), "type": Type("type"),
+}  # fmt: skip
+
+
+def check_template(template: str, args: list[Type]) -> tuple[str, int | None] | None:
+    """What is wrong with a format whose arguments have these types, and with which argument (None: the
+    call)."""
+    position, used = 0, 0
+    while (percent := template.find("%", position)) >= 0:
+        if template[percent + 1 : percent + 2] == "%":
+            position = percent + 2
+            continue
+        if used >= len(args):
+            return f"index {used} out of range", None
+        if percent + 1 >= len(template):
+            return "unexpected end of string", None
+        try:
+            verb, precision, position = _clause(template, percent + 1)
+        except EvaluationError as error:
+            return str(error), None
+        accepted = _ACCEPTED.get(template[position - 1])
+        kind = args[used].kind
+        if accepted is not None and kind in _SAMPLES and kind not in accepted:
+            try:
+                verb(_SAMPLES[kind], precision)
+            except EvaluationError as error:
+                return f"error during formatting: {error}", used
+        used += 1
+    return None

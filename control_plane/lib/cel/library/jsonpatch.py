@@ -1,0 +1,78 @@
+"""What mutations construct: `JSONPatch{...}` operations and `Object{...}` configurations.
+
+`Object`, `Object.spec`, `Object.spec.containers` and so on are types named by the path of the field they
+stand for; their fields are dynamic, and `check_names` sees to it that objects stand where their names say.
+
+Source: k8s.io/apiserver/pkg/cel/library/jsonpatch.go, pkg/cel/mutation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from control_plane.api import memo
+from control_plane.lib.cel import functions, values
+from control_plane.lib.cel.types import DYN, STRING, Type
+
+JSON_PATCH: Final = Type(
+    "struct", "JSONPatch", fields={"op": STRING, "path": STRING, "from": STRING, "value": DYN}
+)
+OBJECT_NAME: Final = "Object"
+
+
+class _AnyField(Mapping[str, Type]):
+    """Every field, of any type."""
+
+    def __getitem__(self, name: str) -> Type:
+        return DYN
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(())
+
+    def __len__(self) -> int:
+        return 0
+
+
+@memo.remembered(1024)
+def structs(name: str) -> Type | None:
+    """The types that expressions of mutations may construct."""
+    if name == JSON_PATCH.name:
+        return JSON_PATCH
+    if name == OBJECT_NAME or name.startswith(OBJECT_NAME + "."):
+        return Type("struct", name, fields=_AnyField())
+    return None
+
+
+OBJECT: Final = Type("struct", OBJECT_NAME, fields=_AnyField())
+
+
+def check_names(value: Any, path: str = OBJECT_NAME) -> str | None:
+    """What is wrong with the names of the objects in a configuration, or None."""
+    if isinstance(value, values.ObjectValue) and value.type.name != path:
+        return (
+            f'unexpected type name "{value.type.name}", expected "{path}", '
+            "which matches field name path from root Object type"
+        )
+    if isinstance(value, dict):
+        typed = isinstance(value, values.ObjectValue)
+        for name, item in value.items():
+            problem = check_names(item, f"{path}.{name}" if typed else path)
+            if problem is not None:
+                return problem
+    elif isinstance(value, list):
+        for item in value:
+            problem = check_names(item, path)
+            if problem is not None:
+                return problem
+    return None
+
+
+def register(registry: functions.Registry) -> None:
+    registry.add(
+        "jsonpatch.escapeKey",
+        "string_jsonpatch_escapeKey_string",
+        (STRING,),
+        STRING,
+        lambda key: key.replace("~", "~0").replace("/", "~1"),
+    )

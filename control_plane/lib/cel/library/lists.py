@@ -1,0 +1,161 @@
+"""Lists: Kubernetes' isSorted, sum, min, max, indexOf; cel-go's slice, flatten, distinct, sort, reverse,
+range.
+
+Source: k8s.io/apiserver/pkg/cel/library/lists.go, cel-go ext/lists.go (version 3).
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, Final
+
+from control_plane.lib.cel import functions, operators
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.types import (
+    BOOL,
+    BYTES,
+    DOUBLE,
+    DURATION,
+    DYN,
+    INT,
+    STRING,
+    TIMESTAMP,
+    UINT,
+    list_of,
+    parameter,
+)  # fmt: skip
+from control_plane.lib.cel.values import Duration, Timestamp, Uint
+
+_T: Final = parameter("T")
+_LIST: Final = list_of(_T)
+_SUMMABLE: Final = {
+    "int": (INT, 0),
+    "uint": (UINT, Uint(0)),
+    "double": (DOUBLE, 0.0),
+    "duration": (DURATION, Duration(0)),
+}
+_COMPARABLE: Final = {
+    "int": INT, "uint": UINT, "double": DOUBLE, "bool": BOOL, "duration": DURATION, "timestamp": TIMESTAMP,
+    "string": STRING, "bytes": BYTES,
+}  # fmt: skip
+_MAX_RANGE: Final = 100_000
+
+
+def _is_sorted(items: list[Any]) -> bool:
+    return all(not operators.greater(items[i], items[i + 1]) for i in range(len(items) - 1))
+
+
+def _sum(items: list[Any], zero: Any) -> Any:
+    total = zero
+    for item in items:
+        total = operators.add(total, item)
+    return total
+
+
+def _extreme(name: str, wanted: int) -> functions.Implementation:
+    def extreme(items: list[Any]) -> Any:
+        if not items:
+            raise EvaluationError(f"{name} called on empty list")
+        best = items[0]
+        for item in items[1:]:
+            if operators.compare(item, best) == wanted:
+                best = item
+        return best
+
+    return extreme
+
+
+def _index_of(items: list[Any], wanted: Any) -> int:
+    for index, item in enumerate(items):
+        if operators.equal(item, wanted):
+            return index
+    return -1
+
+
+def _last_index_of(items: list[Any], wanted: Any) -> int:
+    for index in range(len(items) - 1, -1, -1):
+        if operators.equal(items[index], wanted):
+            return index
+    return -1
+
+
+def _slice(items: list[Any], start: int, end: int) -> list[Any]:
+    if start < 0 or end < 0:
+        raise EvaluationError(f"cannot slice({start}, {end}), negative indexes not supported")
+    if start > end:
+        raise EvaluationError(
+            f"cannot slice({start}, {end}), start index must be less than or equal to end index"
+        )
+    if end > len(items):
+        raise EvaluationError(f"cannot slice({start}, {end}), list is length {len(items)}")
+    return items[start:end]
+
+
+def _flatten(items: list[Any], depth: int = 1) -> list[Any]:
+    if depth < 0:
+        raise EvaluationError("level must be non-negative")
+    out: list[Any] = []
+    for item in items:
+        if type(item) in functions.LISTS and depth > 0:
+            out += _flatten(item, depth - 1) if depth > 1 else item
+        else:
+            out.append(item)
+    return out
+
+
+def _distinct(items: list[Any]) -> list[Any]:
+    return list({operators.hashed(item): item for item in reversed(items)}.values())[::-1]
+
+
+def _sort(items: list[Any]) -> list[Any]:
+    return _sort_by(items, items)
+
+
+def _sort_by(items: list[Any], keys: list[Any]) -> list[Any]:
+    if not keys:
+        return []
+    kind = type(keys[0])
+    if functions.type_of(keys[0]).kind not in _COMPARABLE:
+        raise EvaluationError("list elements must be comparable")
+    if any(type(key) is not kind for key in keys):
+        raise EvaluationError("list elements must have the same type")
+
+    if kind in (Timestamp, Duration):
+        keys = [key.nanoseconds for key in keys]
+    elif kind is float and any(key != key for key in keys):
+        raise EvaluationError("NaN values cannot be ordered")
+    order = sorted(range(len(items)), key=keys.__getitem__)
+    return [items[index] for index in order]
+
+
+def _range(count: int) -> list[int]:
+    if count > _MAX_RANGE:
+        raise EvaluationError(f"lists.range() is limited to {_MAX_RANGE} elements")
+    return list(range(count))
+
+
+def register(registry: functions.Registry) -> None:
+    member = registry.add_member
+    for name, type_ in _COMPARABLE.items():
+        member("isSorted", f"list_{name}_is_sorted_bool", (list_of(type_),), BOOL, _is_sorted)
+        member("min", f"list_{name}_min_{name}", (list_of(type_),), type_, _extreme("min", -1))
+        member("max", f"list_{name}_max_{name}", (list_of(type_),), type_, _extreme("max", 1))
+    for name, (type_, zero) in _SUMMABLE.items():
+        member("sum", f"list_{name}_sum_{name}", (list_of(type_),), type_, functools.partial(_sum, zero=zero))
+    member("indexOf", "list_a_index_of_int", (_LIST, _T), INT, _index_of)
+    member("lastIndexOf", "list_a_last_index_of_int", (_LIST, _T), INT, _last_index_of)
+    member("slice", "list_slice", (_LIST, INT, INT), _LIST, _slice)
+    member("flatten", "list_flatten", (list_of(_LIST),), _LIST, _flatten)
+    member("flatten", "list_flatten_int", (list_of(DYN), INT), list_of(DYN), _flatten)
+    for name, type_ in _COMPARABLE.items():
+        member("sort", f"list_{name}_sort", (list_of(type_),), list_of(type_), _sort)
+        member(
+            "@sortByAssociatedKeys",
+            f"list_{name}_sortByAssociatedKeys",
+            (_LIST, list_of(type_)),
+            _LIST,
+            _sort_by,
+        )
+    member("distinct", "list_distinct", (_LIST,), _LIST, _distinct)
+    member("reverse", "list_reverse", (_LIST,), _LIST, lambda items: items[::-1])
+    registry.add("lists.range", "lists_range", (INT,), list_of(INT), _range)

@@ -1,0 +1,197 @@
+"""IP addresses and networks.
+
+Source: k8s.io/apiserver/pkg/cel/library/{ip,cidr}.go, Go's net/netip.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Final
+
+from control_plane.lib.cel import functions, types, values
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.library.standard import go_quote
+from control_plane.lib.cel.types import BOOL, INT, STRING
+
+_IP: Final = types.opaque("net.IP")
+_CIDR: Final = types.opaque("net.CIDR")
+_Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+
+class IP(values.Opaque):
+    __slots__ = ("address",)
+    cel_type = _IP
+
+    def __init__(self, address: _Address) -> None:
+        self.address = address
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, IP) and self.address == other.address
+
+    def __hash__(self) -> int:
+        return hash(self.address)
+
+    def __str__(self) -> str:
+        return str(self.address)
+
+    @property
+    def size(self) -> int:
+        return len(self.address.packed)
+
+
+class CIDR(values.Opaque):
+    """An address and a prefix length; bits behind the prefix may be set."""
+
+    __slots__ = ("address", "bits")
+    cel_type = _CIDR
+
+    def __init__(self, address: _Address, bits: int) -> None:
+        self.address = address
+        self.bits = bits
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, CIDR) and (self.address, self.bits) == (other.address, other.bits)
+
+    def __hash__(self) -> int:
+        return hash((self.address, self.bits))
+
+    def __str__(self) -> str:
+        return f"{self.address}/{self.bits}"
+
+    @property
+    def size(self) -> int:
+        return -(-self.bits // 8)
+
+    @property
+    def network(self) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+        return ipaddress.ip_network(f"{self.address}/{self.bits}", strict=False)
+
+
+def _address(text: str) -> _Address:
+    """Raises: ValueError."""
+    if "%" in text:
+        ipaddress.ip_address(text.partition("%")[0])
+        raise ValueError(f"IP address {go_quote(text)} with zone value is not allowed")
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        raise ValueError(
+            f"IP Address {go_quote(text)} parse error during conversion from string: "
+            f"ParseAddr({go_quote(text)}): unable to parse IP"
+        ) from None
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
+        raise ValueError(f"IPv4-mapped IPv6 address {go_quote(text)} is not allowed")
+    return address
+
+
+def _ip(text: str) -> IP:
+    try:
+        return IP(_address(text))
+    except ValueError as error:
+        raise EvaluationError(str(error)) from None
+
+
+def _is_ip(text: str) -> bool:
+    try:
+        _address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _network(text: str) -> CIDR:
+    """Raises: ValueError."""
+    failed = f"network address parse error during conversion from string: netip.ParsePrefix({go_quote(text)})"
+    address, slash, bits = text.rpartition("/")
+    if not slash:
+        raise ValueError(f"{failed}: no '/'")
+    try:
+        parsed = ipaddress.ip_address(address)
+    except ValueError:
+        raise ValueError(f"{failed}: ParseAddr({go_quote(address)}): unable to parse IP") from None
+    if "%" in address:
+        raise ValueError(f"{failed}: IPv6 zones cannot be present in a prefix")
+    if not bits.isascii() or not bits.isdigit() or (len(bits) > 1 and bits[0] == "0") or len(bits) > 3:
+        raise ValueError(f"{failed}: bad bits after slash: {go_quote(bits)}")
+    if int(bits) > parsed.max_prefixlen:
+        raise ValueError(f"{failed}: prefix length out of range")
+    if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped is not None:
+        raise ValueError(f"IPv4-mapped IPv6 address {go_quote(text)} is not allowed")
+    return CIDR(parsed, int(bits))
+
+
+def _cidr(text: str) -> CIDR:
+    try:
+        return _network(text)
+    except ValueError as error:
+        raise EvaluationError(f"network address parse error during conversion from string: {error}") from None
+
+
+def _is_cidr(text: str) -> bool:
+    try:
+        _network(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _contains(cidr: CIDR, ip: IP) -> bool:
+    return ip.address in cidr.network
+
+
+def _contains_cidr(cidr: CIDR, other: CIDR) -> bool:
+    return (
+        cidr.address.version == other.address.version
+        and cidr.bits <= other.bits
+        and other.address in cidr.network
+    )
+
+
+def _is_link_local_multicast(ip: IP) -> bool:
+    packed = ip.address.packed
+    if ip.address.version == 4:
+        return packed[:3] == bytes((224, 0, 0))
+    return packed[0] == 0xFF and packed[1] & 0x0F == 2
+
+
+def _is_global_unicast(ip: IP) -> bool:
+    address = ip.address
+    if str(address) == "255.255.255.255" or address.is_unspecified or address.is_loopback:
+        return False
+    return not (address.is_multicast or address.is_link_local)
+
+
+def register(registry: functions.Registry) -> None:
+    functions.PYTHON_TYPES["net.IP"] = IP
+    functions.PYTHON_TYPES["net.CIDR"] = CIDR
+    registry.types["net.IP"] = _IP
+    registry.types["net.CIDR"] = _CIDR
+    add, member = registry.add, registry.add_member
+    add("ip", "string_to_ip", (STRING,), _IP, _ip)
+    add("isIP", "is_ip", (STRING,), BOOL, _is_ip)
+    add("ip.isCanonical", "ip_is_canonical", (STRING,), BOOL, lambda text: str(_ip(text)) == text)
+    add("string", "ip_to_string", (_IP,), STRING, str)
+    member("family", "ip_family", (_IP,), INT, lambda ip: ip.address.version)
+    member("isUnspecified", "ip_is_unspecified", (_IP,), BOOL, lambda ip: ip.address.is_unspecified)
+    member("isLoopback", "ip_is_loopback", (_IP,), BOOL, lambda ip: ip.address.is_loopback)
+    member("isLinkLocalMulticast", "ip_is_link_local_multicast", (_IP,), BOOL, _is_link_local_multicast)
+    member(
+        "isLinkLocalUnicast", "ip_is_link_local_unicast", (_IP,), BOOL, lambda ip: ip.address.is_link_local
+    )
+    member("isGlobalUnicast", "ip_is_global_unicast", (_IP,), BOOL, _is_global_unicast)
+    add("cidr", "string_to_cidr", (STRING,), _CIDR, _cidr)
+    add("isCIDR", "is_cidr", (STRING,), BOOL, _is_cidr)
+    add("string", "cidr_to_string", (_CIDR,), STRING, str)
+    member("containsIP", "cidr_contains_ip_string", (_CIDR, STRING), BOOL, lambda c, t: _contains(c, _ip(t)))
+    member("containsIP", "cidr_contains_ip_ip", (_CIDR, _IP), BOOL, _contains)
+    member(
+        "containsCIDR",
+        "cidr_contains_cidr_string",
+        (_CIDR, STRING),
+        BOOL,
+        lambda c, t: _contains_cidr(c, _cidr(t)),
+    )
+    member("containsCIDR", "cidr_contains_cidr", (_CIDR, _CIDR), BOOL, _contains_cidr)
+    member("ip", "cidr_ip", (_CIDR,), _IP, lambda cidr: IP(cidr.address))
+    member("prefixLength", "cidr_prefix_length", (_CIDR,), INT, lambda cidr: cidr.bits)
+    member("masked", "cidr_masked", (_CIDR,), _CIDR, lambda c: CIDR(c.network.network_address, c.bits))

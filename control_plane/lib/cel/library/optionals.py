@@ -1,0 +1,62 @@
+"""Values that may be absent.
+
+Source: cel-go cel/library.go.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from control_plane.lib.cel import functions
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.types import BOOL, DYN, INT, STRING, list_of, map_of, optional_of, parameter
+from control_plane.lib.cel.values import NONE, Duration, Optional, Timestamp
+
+_V: Final = parameter("V")
+_K: Final = parameter("K")
+_OPTIONAL: Final = optional_of(_V)
+_LIST: Final = list_of(_V)
+_MAP: Final = map_of(_K, _V)
+
+
+def _is_zero(value: Any) -> bool:
+    if isinstance(value, Optional):
+        return not value.present
+    if isinstance(value, Duration):
+        return value.nanoseconds == 0
+    if isinstance(value, Timestamp):
+        return value.nanoseconds == -62135596800 * 1_000_000_000
+    return not value and isinstance(value, str | int | float | bytes | list | dict | type(None))
+
+
+def _of_non_zero(value: Any) -> Optional:
+    return NONE if _is_zero(value) else Optional(True, value)
+
+
+def _value(optional: Optional) -> Any:
+    if not optional.present:
+        raise EvaluationError("optional.none() dereference")
+    return optional.value
+
+
+def _never(*args: Any) -> Any:
+    raise EvaluationError("no such overload")
+
+
+def register(registry: functions.Registry) -> None:
+    registry.types["optional_type"] = optional_of(DYN)
+    add, member = registry.add, registry.add_member
+    add("optional.of", "optional_of", (_V,), _OPTIONAL, lambda value: Optional(True, value))
+    add("optional.ofNonZeroValue", "optional_ofNonZeroValue", (_V,), _OPTIONAL, _of_non_zero)
+    add("optional.none", "optional_none", (), _OPTIONAL, lambda: NONE)
+    member("value", "optional_value", (_OPTIONAL,), _V, _value)
+    member("hasValue", "optional_hasValue", (_OPTIONAL,), BOOL, lambda optional: optional.present)
+    member("or", "optional_or_optional", (_OPTIONAL, _OPTIONAL), _OPTIONAL, _never)
+    member("orValue", "optional_orValue_value", (_OPTIONAL, _V), _V, _never)
+    add("_?._", "select_optional_field", (DYN, STRING), _OPTIONAL, _never)
+    add("_[?_]", "list_optindex_optional_int", (_LIST, INT), _OPTIONAL, _never)
+    add("_[?_]", "optional_list_optindex_optional_int", (optional_of(_LIST), INT), _OPTIONAL, _never)
+    add("_[?_]", "map_optindex_optional_value", (_MAP, _K), _OPTIONAL, _never)
+    add("_[?_]", "optional_map_optindex_optional_value", (optional_of(_MAP), _K), _OPTIONAL, _never)
+    add("_[_]", "optional_list_index_int", (optional_of(_LIST), INT), _OPTIONAL, _never)
+    add("_[_]", "optional_map_index_value", (optional_of(_MAP), _K), _OPTIONAL, _never)

@@ -1,0 +1,92 @@
+"""Amounts of resources.
+
+Source: k8s.io/apiserver/pkg/cel/library/quantity.go.
+"""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import Final
+
+from control_plane.api import quantity
+from control_plane.lib.cel import functions, types, values
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.types import BOOL, DOUBLE, INT, STRING
+
+QUANTITY: Final = types.Type("struct", "kubernetes.Quantity")
+
+
+class Quantity(values.Opaque):
+    __slots__ = ("amount",)
+    cel_type = QUANTITY
+
+    def __init__(self, amount: Fraction) -> None:
+        self.amount = amount
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Quantity) and self.amount == other.amount
+
+    def __hash__(self) -> int:
+        return hash(self.amount)
+
+
+def _quantity(text: str) -> Quantity:
+    try:
+        return Quantity(Fraction(quantity.parse(text)))
+    except ValueError as error:
+        raise EvaluationError(str(error)) from None
+
+
+def _is_quantity(text: str) -> bool:
+    try:
+        quantity.parse(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _is_integer(value: Quantity) -> bool:
+    return value.amount.denominator == 1 and -(2**63) <= value.amount < 2**63
+
+
+def _as_integer(value: Quantity) -> int:
+    if not _is_integer(value):
+        raise EvaluationError("cannot convert value to integer")
+    return int(value.amount)
+
+
+def _sign(amount: Fraction) -> int:
+    return (amount > 0) - (amount < 0)
+
+
+def register(registry: functions.Registry) -> None:
+    functions.PYTHON_TYPES["kubernetes.Quantity"] = Quantity
+    registry.types["kubernetes.Quantity"] = QUANTITY
+    add, member = registry.add, registry.add_member
+    add("quantity", "string_to_quantity", (STRING,), QUANTITY, _quantity)
+    add("isQuantity", "is_quantity_string", (STRING,), BOOL, _is_quantity)
+    member("sign", "quantity_sign", (QUANTITY,), INT, lambda a: _sign(a.amount))
+    member(
+        "isGreaterThan",
+        "quantity_is_greater_than",
+        (QUANTITY, QUANTITY),
+        BOOL,
+        lambda a, b: a.amount > b.amount,
+    )
+    member(
+        "isLessThan", "quantity_is_less_than", (QUANTITY, QUANTITY), BOOL, lambda a, b: a.amount < b.amount
+    )
+    member(
+        "compareTo",
+        "quantity_compare_to",
+        (QUANTITY, QUANTITY),
+        INT,
+        lambda a, b: _sign(a.amount - b.amount),
+    )
+    member("asApproximateFloat", "quantity_get_float", (QUANTITY,), DOUBLE, lambda a: float(a.amount))
+    member("asInteger", "quantity_get_int", (QUANTITY,), INT, _as_integer)
+    member("isInteger", "quantity_is_integer", (QUANTITY,), BOOL, _is_integer)
+    member("add", "quantity_add", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount + b.amount))
+    member("add", "quantity_add_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount + b))
+    member("sub", "quantity_sub", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount - b.amount))
+    member("sub", "quantity_sub_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount - b))

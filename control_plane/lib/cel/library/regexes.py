@@ -1,0 +1,40 @@
+"""Parts of texts that match a regular expression.
+
+Source: k8s.io/apiserver/pkg/cel/library/regex.go.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from control_plane.lib.cel import functions, regex
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.types import INT, STRING, list_of
+
+
+def _compiled(pattern: str) -> Any:
+    try:
+        return regex.compiled(pattern)
+    except EvaluationError as error:
+        raise EvaluationError(f"Illegal regex: {error}") from None
+
+
+def _find(text: str, pattern: str) -> str:
+    match = _compiled(pattern).search(text)
+    return "" if match is None else str(match.group())
+
+
+def _find_all(text: str, pattern: str, count: int = -1) -> list[str]:
+    found: list[str] = []
+    for match in _compiled(pattern).finditer(text):
+        if 0 <= count <= len(found):
+            break
+        found.append(str(match.group()))
+    return found
+
+
+def register(registry: functions.Registry) -> None:
+    member = registry.add_member
+    member("find", "string_find_string", (STRING, STRING), STRING, _find)
+    member("findAll", "string_find_all_string", (STRING, STRING), list_of(STRING), _find_all)
+    member("findAll", "string_find_all_string_int", (STRING, STRING, INT), list_of(STRING), _find_all)

@@ -1,0 +1,137 @@
+"""Semantic versions.
+
+Source: k8s.io/apiserver/pkg/cel/library/semverlib.go, github.com/blang/semver/v4, semver.org 2.0.0.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from control_plane.lib.cel import functions, types, values
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.library.standard import go_quote
+from control_plane.lib.cel.types import BOOL, INT, STRING
+
+_SEMVER: Final = types.Type("struct", "kubernetes.Semver")
+_IDENTIFIER: Final = re.compile(r"[0-9A-Za-z-]+", re.ASCII)
+_DIGITS: Final = re.compile(r"[0-9]+", re.ASCII)
+
+
+class Semver(values.Opaque):
+    """``pre``: the identifiers of the pre-release; build metadata does not count in comparisons."""
+
+    __slots__ = ("build", "numbers", "pre")
+    cel_type = _SEMVER
+
+    def __init__(
+        self, numbers: tuple[int, int, int], pre: tuple[int | str, ...], build: tuple[str, ...]
+    ) -> None:
+        self.numbers = numbers
+        self.pre = pre
+        self.build = build
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Semver) and self.ordered(other) == 0
+
+    def __hash__(self) -> int:
+        return hash((self.numbers, self.pre))
+
+    def ordered(self, other: Semver) -> int:
+        if self.numbers != other.numbers:
+            return -1 if self.numbers < other.numbers else 1
+        if bool(self.pre) != bool(other.pre):
+            return -1 if self.pre else 1
+        for mine, its in zip(self.pre, other.pre, strict=False):
+            if mine == its:
+                continue
+            if isinstance(mine, int) != isinstance(its, int):
+                return -1 if isinstance(mine, int) else 1
+            return -1 if mine < its else 1  # type: ignore[operator]
+        return (len(self.pre) > len(other.pre)) - (len(self.pre) < len(other.pre))
+
+
+def _number(text: str, what: str) -> int:
+    if not _DIGITS.fullmatch(text):
+        raise EvaluationError(f"Invalid character(s) found in {what} number {go_quote(text)}")
+    if len(text) > 1 and text[0] == "0":
+        raise EvaluationError(f"{what.capitalize()} number must not contain leading zeroes {go_quote(text)}")
+    if len(text) > 20 or int(text) >= 2**64:
+        raise EvaluationError(f"strconv.ParseUint: parsing {go_quote(text)}: value out of range")
+    return int(text)
+
+
+def parse(text: str) -> Semver:
+    """Raises: EvaluationError."""
+    if not text:
+        raise EvaluationError("Version string empty")
+    parts = text.split(".", 2)
+    if len(parts) != 3:
+        raise EvaluationError("No Major.Minor.Patch elements found")
+    major, minor = _number(parts[0], "major"), _number(parts[1], "minor")
+    patch_text, plus, build_text = parts[2].partition("+")
+    patch_text, dash, pre_text = patch_text.partition("-")
+    patch = _number(patch_text, "patch")
+    pre: list[int | str] = []
+    for part in pre_text.split(".") if dash else ():
+        if not part:
+            raise EvaluationError("Prerelease is empty")
+        if _DIGITS.fullmatch(part):
+            if len(part) > 1 and part[0] == "0":
+                raise EvaluationError(
+                    f"Numeric PreRelease version must not contain leading zeroes {go_quote(part)}"
+                )
+            pre.append(int(part[:30]))
+        elif _IDENTIFIER.fullmatch(part):
+            pre.append(part)
+        else:
+            raise EvaluationError(f"Invalid character(s) found in prerelease {go_quote(part)}")
+    build = build_text.split(".") if plus else []
+    for part in build:
+        if not part:
+            raise EvaluationError("Build meta data is empty")
+        if not _IDENTIFIER.fullmatch(part):
+            raise EvaluationError(f"Invalid character(s) found in build meta data {go_quote(part)}")
+    return Semver((major, minor, patch), tuple(pre), tuple(build))
+
+
+def _normalized(text: str) -> str:
+    """Without a leading v and leading zeros, and with all three numbers."""
+    parts = text.removeprefix("v").split(".", 2)
+    for index, part in enumerate(parts):
+        if len(part) > 1:
+            stripped = part.lstrip("0")
+            parts[index] = stripped if stripped[:1] in tuple("0123456789") else "0" + stripped
+    if len(parts) < 3:
+        if "+" in parts[-1] or "-" in parts[-1]:
+            raise EvaluationError("short version cannot contain PreRelease/Build meta data")
+        parts += ["0"] * (3 - len(parts))
+    return ".".join(parts)
+
+
+def _semver(text: str, normalize: bool = False) -> Semver:
+    return parse(_normalized(text) if normalize else text)
+
+
+def _is_semver(text: str, normalize: bool = False) -> bool:
+    try:
+        _semver(text, normalize)
+    except EvaluationError:
+        return False
+    return True
+
+
+def register(registry: functions.Registry) -> None:
+    functions.PYTHON_TYPES["kubernetes.Semver"] = Semver
+    registry.types["kubernetes.Semver"] = _SEMVER
+    add, member = registry.add, registry.add_member
+    add("semver", "string_to_semver", (STRING,), _SEMVER, _semver)
+    add("semver", "string_bool_to_semver", (STRING, BOOL), _SEMVER, _semver)
+    add("isSemver", "is_semver_string", (STRING,), BOOL, _is_semver)
+    add("isSemver", "is_semver_string_bool", (STRING, BOOL), BOOL, _is_semver)
+    member("isGreaterThan", "semver_is_greater_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.ordered(b) > 0)
+    member("isLessThan", "semver_is_less_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.ordered(b) < 0)
+    member("compareTo", "semver_compare_to", (_SEMVER, _SEMVER), INT, lambda a, b: a.ordered(b))
+    member("major", "semver_major", (_SEMVER,), INT, lambda version: version.numbers[0])
+    member("minor", "semver_minor", (_SEMVER,), INT, lambda version: version.numbers[1])
+    member("patch", "semver_patch", (_SEMVER,), INT, lambda version: version.numbers[2])

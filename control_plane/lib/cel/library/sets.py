@@ -1,0 +1,43 @@
+"""Lists as sets, and maps that comprehensions build.
+
+Source: cel-go ext/sets.go, ext/comprehensions.go.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from control_plane.lib.cel import functions, operators
+from control_plane.lib.cel.types import BOOL, list_of, map_of, parameter
+
+_T: Final = parameter("T")
+_K: Final = parameter("K")
+_V: Final = parameter("V")
+
+
+def _contains(items: list[Any], part: list[Any]) -> bool:
+    known = set(map(operators.hashed, items))
+    return all(operators.hashed(item) in known for item in part)
+
+
+def _equivalent(first: list[Any], second: list[Any]) -> bool:
+    return set(map(operators.hashed, first)) == set(map(operators.hashed, second))
+
+
+def _intersects(first: list[Any], second: list[Any]) -> bool:
+    return not set(map(operators.hashed, first)).isdisjoint(map(operators.hashed, second))
+
+
+def _insert(*args: Any) -> Any:
+    # Comprehensions insert by themselves (planner); the declaration gives the types.
+    raise NotImplementedError
+
+
+def register(registry: functions.Registry) -> None:
+    items = list_of(_T)
+    registry.add("sets.contains", "list_sets_contains_list", (items, items), BOOL, _contains)
+    registry.add("sets.equivalent", "list_sets_equivalent_list", (items, items), BOOL, _equivalent)
+    registry.add("sets.intersects", "list_sets_intersects_list", (items, items), BOOL, _intersects)
+    entries = map_of(_K, _V)
+    registry.add("cel.@mapInsert", "@mapInsert_map_key_value", (entries, _K, _V), entries, _insert)
+    registry.add("cel.@mapInsert", "@mapInsert_map_map", (entries, entries), entries, _insert)

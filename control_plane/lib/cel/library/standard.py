@@ -1,0 +1,411 @@
+"""The language's own functions: conversions, sizes, texts, times.
+
+Source: cel-go common/stdlib/standard.go, cel/library.go (time zones), common/types.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+import zoneinfo
+from collections.abc import Callable
+from typing import Any, Final
+
+from control_plane.lib.cel import functions, operators, regex, values
+from control_plane.lib.cel.errors import EvaluationError, no_such_overload
+from control_plane.lib.cel.types import (
+    BOOL,
+    BYTES,
+    DOUBLE,
+    DURATION,
+    DYN,
+    INT,
+    NULL,
+    STRING,
+    TIMESTAMP,
+    TYPE,
+    UINT,
+    Type,
+    list_of,
+    map_of,
+    parameter,
+    type_of,
+)  # fmt: skip
+from control_plane.lib.cel.values import SECOND, Duration, Timestamp, Uint
+
+_A: Final = parameter("A")
+_B: Final = parameter("B")
+_LIST: Final = list_of(_A)
+_MAP: Final = map_of(_A, _B)
+_INTEGER: Final = re.compile(r"[+-]?[0-9]+", re.ASCII)
+_FLOAT: Final = re.compile(
+    r"[+-]?(?:(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?|inf(?:inity)?|nan)",
+    re.IGNORECASE | re.ASCII,
+)
+_BOOLEANS: Final = {
+    **dict.fromkeys(("1", "t", "T", "true", "TRUE", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "false", "FALSE", "False"), False),
+}
+
+
+def register(registry: functions.Registry) -> None:
+    for name, type_ in (
+        ("bool", BOOL), ("bytes", BYTES), ("double", DOUBLE), ("int", INT), ("list", list_of(DYN)),
+        ("map", map_of(DYN, DYN)), ("null_type", NULL), ("string", STRING), ("type", TYPE), ("uint", UINT),
+        ("dyn", DYN), ("google.protobuf.Timestamp", TIMESTAMP), ("google.protobuf.Duration", DURATION),
+    ):  # fmt: skip
+        registry.types[name] = type_
+    _operators(registry)
+    _conversions(registry)
+    _texts(registry)
+    _times(registry)
+
+
+def _never(*args: Any) -> Any:
+    raise no_such_overload()
+
+
+def _operators(registry: functions.Registry) -> None:
+    add = registry.add
+    add("_?_:_", "conditional", (BOOL, _A, _A), _A, _never)
+    add("_&&_", "logical_and", (BOOL, BOOL), BOOL, _never)
+    add("_||_", "logical_or", (BOOL, BOOL), BOOL, _never)
+    add("!_", "logical_not", (BOOL,), BOOL, operators.logical_not)
+    add("@not_strictly_false", "not_strictly_false", (BOOL,), BOOL, _never)
+    add("_==_", "equals", (_A, _A), BOOL, operators.equal)
+    add("_!=_", "not_equals", (_A, _A), BOOL, operators.not_equal)
+    for name, id_, operands, result in (
+        ("_+_", "add_bytes", (BYTES, BYTES), BYTES),
+        ("_+_", "add_double", (DOUBLE, DOUBLE), DOUBLE),
+        ("_+_", "add_duration_duration", (DURATION, DURATION), DURATION),
+        ("_+_", "add_duration_timestamp", (DURATION, TIMESTAMP), TIMESTAMP),
+        ("_+_", "add_timestamp_duration", (TIMESTAMP, DURATION), TIMESTAMP),
+        ("_+_", "add_int64", (INT, INT), INT),
+        ("_+_", "add_list", (_LIST, _LIST), _LIST),
+        ("_+_", "add_string", (STRING, STRING), STRING),
+        ("_+_", "add_uint64", (UINT, UINT), UINT),
+        ("_/_", "divide_double", (DOUBLE, DOUBLE), DOUBLE),
+        ("_/_", "divide_int64", (INT, INT), INT),
+        ("_/_", "divide_uint64", (UINT, UINT), UINT),
+        ("_%_", "modulo_int64", (INT, INT), INT),
+        ("_%_", "modulo_uint64", (UINT, UINT), UINT),
+        ("_*_", "multiply_double", (DOUBLE, DOUBLE), DOUBLE),
+        ("_*_", "multiply_int64", (INT, INT), INT),
+        ("_*_", "multiply_uint64", (UINT, UINT), UINT),
+        ("-_", "negate_double", (DOUBLE,), DOUBLE),
+        ("-_", "negate_int64", (INT,), INT),
+        ("_-_", "subtract_double", (DOUBLE, DOUBLE), DOUBLE),
+        ("_-_", "subtract_duration_duration", (DURATION, DURATION), DURATION),
+        ("_-_", "subtract_int64", (INT, INT), INT),
+        ("_-_", "subtract_timestamp_duration", (TIMESTAMP, DURATION), TIMESTAMP),
+        ("_-_", "subtract_timestamp_timestamp", (TIMESTAMP, TIMESTAMP), DURATION),
+        ("_-_", "subtract_uint64", (UINT, UINT), UINT),
+    ):
+        add(name, id_, operands, result, operators.OPERATORS[name])
+    pairs = (
+        ("bool", BOOL, BOOL), ("int64", INT, INT), ("int64_double", INT, DOUBLE), ("int64_uint64", INT, UINT),
+        ("uint64", UINT, UINT), ("uint64_double", UINT, DOUBLE), ("uint64_int64", UINT, INT),
+        ("double", DOUBLE, DOUBLE), ("double_int64", DOUBLE, INT), ("double_uint64", DOUBLE, UINT),
+        ("string", STRING, STRING), ("bytes", BYTES, BYTES), ("timestamp", TIMESTAMP, TIMESTAMP),
+        ("duration", DURATION, DURATION),
+    )  # fmt: skip
+    for name, prefix in (
+        ("_<_", "less"), ("_<=_", "less_equals"), ("_>_", "greater"), ("_>=_", "greater_equals")
+    ):  # fmt: skip
+        for suffix, left, right in pairs:
+            add(name, f"{prefix}_{suffix}", (left, right), BOOL, operators.OPERATORS[name])
+    add("_[_]", "index_list", (_LIST, INT), _A, operators.index)
+    add("_[_]", "index_map", (_MAP, _A), _B, operators.index)
+    add("@in", "in_list", (_A, _LIST), BOOL, operators.contains)
+    add("@in", "in_map", (_A, _MAP), BOOL, operators.contains)
+    for id_, type_ in (
+        ("size_bytes", BYTES),
+        ("size_list", _LIST),
+        ("size_map", _MAP),
+        ("size_string", STRING),
+    ):
+        add("size", id_, (type_,), INT, len)
+        registry.add_member("size", f"{id_.removeprefix('size_')}_size", (type_,), INT, len)
+
+
+# --- conversions ---
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _ranged_int(value: int) -> int:
+    if not -(2**63) <= value < 2**63:
+        raise EvaluationError("integer overflow")
+    return value
+
+
+def _ranged_uint(value: int) -> Uint:
+    if not 0 <= value < 2**64:
+        raise EvaluationError("unsigned integer overflow")
+    return Uint(value)
+
+
+def _double_to_int(value: float) -> int:
+    if value != value or not -(2.0**63) < value < 2.0**63:
+        raise EvaluationError("integer overflow")
+    return int(value)
+
+
+def _double_to_uint(value: float) -> Uint:
+    if value != value or not 0 <= value < 2.0**64:
+        raise EvaluationError("unsigned integer overflow")
+    return Uint(int(value))
+
+
+def _unconvertible(target: Type) -> EvaluationError:
+    return EvaluationError(f"type conversion error from 'string' to '{target.runtime_name}'")
+
+
+def go_quote(text: str) -> str:
+    """As Go's %q."""
+    out = []
+    for char in text:
+        code = ord(char)
+        known = _QUOTED.get(char)
+        if known is not None:
+            out.append(known)
+        elif code < 32 or code == 127:
+            out.append(f"\\x{code:02x}")
+        elif char.isprintable() or code < 127:
+            out.append(char)
+        else:
+            out.append(f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}")
+    return '"' + "".join(out) + '"'
+
+
+_QUOTED: Final = {
+    "\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v", "\\": "\\\\",
+    '"': '\\"',
+}  # fmt: skip
+
+
+def _string_to_int(text: str) -> int:
+    if not _INTEGER.fullmatch(text) or len(text) > 30 or not -(2**63) <= int(text) < 2**63:
+        raise _unconvertible(INT)
+    return int(text)
+
+
+def _string_to_uint(text: str) -> Uint:
+    if not text.isascii() or not text.isdigit() or len(text) > 30 or int(text) >= 2**64:
+        raise _unconvertible(UINT)
+    return Uint(int(text))
+
+
+def _string_to_double(text: str) -> float:
+    if not _FLOAT.fullmatch(text):
+        raise _unconvertible(DOUBLE)
+    value = float(text)
+    if value in (float("inf"), float("-inf")) and "inf" not in text.lower():
+        raise _unconvertible(DOUBLE)
+    return value
+
+
+def _string_to_bool(text: str) -> bool:
+    found = _BOOLEANS.get(text)
+    if found is None:
+        raise _unconvertible(BOOL)
+    return found
+
+
+def _bytes_to_string(value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        raise EvaluationError("invalid UTF-8 in bytes, cannot convert to string") from None
+
+
+def _string_to_timestamp(text: str) -> Timestamp:
+    try:
+        return Timestamp.parse(text)
+    except ValueError:
+        raise _unconvertible(TIMESTAMP) from None
+
+
+def _string_to_duration(text: str) -> Duration:
+    try:
+        return Duration.parse(text)
+    except ValueError:
+        raise _unconvertible(DURATION) from None
+
+
+def to_text(value: Any) -> str:
+    """What string(value) is."""
+    if type(value) is bytes:
+        return _bytes_to_string(value)
+    return operators.show(value)
+
+
+def _conversions(registry: functions.Registry) -> None:
+    add = registry.add
+    add("type", "type", (_A,), type_of(_A), functions.type_of)
+    add("dyn", "to_dyn", (_A,), DYN, _same)
+    tables: tuple[tuple[str, Type, tuple[tuple[str, Type, functions.Implementation], ...]], ...] = (
+        ("bool", BOOL, (("bool", BOOL, _same), ("string", STRING, _string_to_bool))),
+        (
+            "bytes",
+            BYTES,
+            (("bytes", BYTES, _same), ("string", STRING, lambda v: v.encode("utf-8", "surrogatepass"))),
+        ),
+        (
+            "double",
+            DOUBLE,
+            (
+                ("double", DOUBLE, _same),
+                ("int64", INT, float),
+                ("string", STRING, _string_to_double),
+                ("uint64", UINT, float),
+            ),
+        ),
+        (
+            "duration",
+            DURATION,
+            (
+                ("duration", DURATION, _same),
+                ("int64", INT, Duration),
+                ("string", STRING, _string_to_duration),
+            ),
+        ),
+        (
+            "int64",
+            INT,
+            (
+                ("int64", INT, _same),
+                ("double", DOUBLE, _double_to_int),
+                ("duration", DURATION, lambda v: v.nanoseconds),
+                ("string", STRING, _string_to_int),
+                ("timestamp", TIMESTAMP, lambda v: v.nanoseconds // SECOND),
+                ("uint64", UINT, lambda v: _ranged_int(int(v))),
+            ),
+        ),
+        (
+            "string",
+            STRING,
+            (
+                ("string", STRING, _same),
+                ("bool", BOOL, to_text),
+                ("bytes", BYTES, _bytes_to_string),
+                ("double", DOUBLE, to_text),
+                ("duration", DURATION, to_text),
+                ("int64", INT, to_text),
+                ("timestamp", TIMESTAMP, to_text),
+                ("uint64", UINT, to_text),
+            ),
+        ),
+        (
+            "timestamp",
+            TIMESTAMP,
+            (
+                ("timestamp", TIMESTAMP, _same),
+                ("int64", INT, lambda v: Timestamp(v * SECOND)),
+                ("string", STRING, _string_to_timestamp),
+            ),
+        ),
+        (
+            "uint64",
+            UINT,
+            (
+                ("uint64", UINT, _same),
+                ("double", DOUBLE, _double_to_uint),
+                ("int64", INT, _ranged_uint),
+                ("string", STRING, _string_to_uint),
+            ),
+        ),
+    )
+    for target, result, sources in tables:
+        name = target.removesuffix("64")
+        for source, argument, implementation in sources:
+            add(name, f"{source}_to_{target}", (argument,), result, implementation)
+
+
+# --- texts ---
+
+
+def _matches(text: str, pattern: str) -> bool:
+    return regex.matches(pattern, text)
+
+
+def _texts(registry: functions.Registry) -> None:
+    member = registry.add_member
+    member("contains", "contains_string", (STRING, STRING), BOOL, lambda text, part: part in text)
+    member("endsWith", "ends_with_string", (STRING, STRING), BOOL, str.endswith)
+    member("startsWith", "starts_with_string", (STRING, STRING), BOOL, str.startswith)
+    registry.add("matches", "matches", (STRING, STRING), BOOL, _matches)
+    member("matches", "matches_string", (STRING, STRING), BOOL, _matches)
+
+
+# --- times ---
+
+
+def _in_zone(moment: Timestamp, zone: str) -> datetime.datetime:
+    utc = moment.datetime
+    if zone in ("UTC", ""):
+        return utc
+    if ":" in zone:
+        match = re.fullmatch(r"([+-]?)(\d+):(\d+)", zone, re.ASCII)
+        if match is None or len(zone) > 12:
+            raise EvaluationError(f"invalid timezone: {zone}")
+        minutes = int(match[2]) * 60 + int(match[3])
+        sign = -1 if match[1] == "-" else 1
+        try:
+            return utc.astimezone(datetime.timezone(sign * datetime.timedelta(minutes=minutes)))
+        except (ValueError, OverflowError):
+            raise EvaluationError(f"invalid timezone: {zone}") from None
+    try:
+        return utc.astimezone(zoneinfo.ZoneInfo(zone))
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        raise EvaluationError(f"unknown time zone {zone}") from None
+    except OverflowError:
+        return utc
+
+
+_FIELDS: Final[dict[str, tuple[str, Callable[[datetime.datetime], int]]]] = {
+    "getFullYear": ("year", lambda t: t.year),
+    "getMonth": ("month", lambda t: t.month - 1),
+    "getDayOfYear": ("day_of_year", lambda t: t.timetuple().tm_yday - 1),
+    "getDayOfMonth": ("day_of_month", lambda t: t.day - 1),
+    "getDate": ("day_of_month_1_based", lambda t: t.day),
+    "getDayOfWeek": ("day_of_week", lambda t: t.isoweekday() % 7),
+    "getHours": ("hours", lambda t: t.hour),
+    "getMinutes": ("minutes", lambda t: t.minute),
+    "getSeconds": ("seconds", lambda t: t.second),
+}
+
+
+def _truncated(divisor: int) -> Callable[[Duration], int]:
+    def part(duration: Duration) -> int:
+        whole = abs(duration.nanoseconds) // divisor
+        return -whole if duration.nanoseconds < 0 else whole
+
+    return part
+
+
+def _milliseconds(moment: Timestamp, zone: str = "UTC") -> int:
+    _in_zone(moment, zone)
+    return moment.nanoseconds % SECOND // 1_000_000
+
+
+def _times(registry: functions.Registry) -> None:
+    member = registry.add_member
+
+    def accessor(read: Callable[[datetime.datetime], int]) -> functions.Implementation:
+        return lambda moment, zone="UTC": read(_in_zone(moment, zone))
+
+    for name, (id_, read) in _FIELDS.items():
+        member(name, f"timestamp_to_{id_}", (TIMESTAMP,), INT, accessor(read))
+        member(name, f"timestamp_to_{id_}_with_tz", (TIMESTAMP, STRING), INT, accessor(read))
+    member("getMilliseconds", "timestamp_to_milliseconds", (TIMESTAMP,), INT, _milliseconds)
+    member("getMilliseconds", "timestamp_to_milliseconds_with_tz", (TIMESTAMP, STRING), INT, _milliseconds)
+    for name, id_, divisor in (
+        ("getHours", "hours", values.HOUR),
+        ("getMinutes", "minutes", values.MINUTE),
+        ("getSeconds", "seconds", SECOND),
+        ("getMilliseconds", "milliseconds", 1_000_000),
+    ):
+        member(name, f"duration_to_{id_}", (DURATION,), INT, _truncated(divisor))

@@ -1,0 +1,154 @@
+"""URLs, read as Go reads the URI of a request: absolute, or a path.
+
+Source: k8s.io/apiserver/pkg/cel/library/urls.go, Go's net/url.
+"""
+
+from __future__ import annotations
+
+import re
+import urllib.parse
+from typing import Final
+
+from control_plane.lib.cel import functions, types, values
+from control_plane.lib.cel.errors import EvaluationError
+from control_plane.lib.cel.library.standard import go_quote
+from control_plane.lib.cel.types import BOOL, STRING, list_of, map_of
+
+_URL: Final = types.Type("struct", "kubernetes.URL")
+_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*):", re.ASCII)
+_BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
+#: What Go leaves as it is in a path.
+_PATH_SAFE: Final = "/:@&=+$,;~-_.!*'()%"
+
+
+class URL(values.Opaque):
+    """``host``: with the port."""
+
+    __slots__ = ("host", "path", "query", "scheme", "text")
+    cel_type = _URL
+
+    def __init__(self, text: str, scheme: str, host: str, path: str, query: str) -> None:
+        self.text = text
+        self.scheme = scheme
+        self.host = host
+        self.path = path
+        self.query = query
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, URL) and self.text == other.text
+
+    def __hash__(self) -> int:
+        return hash(self.text)
+
+    def __str__(self) -> str:
+        return self.text
+
+
+def parse(text: str) -> URL:
+    """Raises: ValueError with Go's wording."""
+    failed = f"parse {go_quote(text)}: "
+    if any(ord(char) < 0x20 or ord(char) == 0x7F for char in text):
+        raise ValueError(f"{failed}net/url: invalid control character in URL")
+    if not text:
+        raise ValueError(f"{failed}empty url")
+    match = _SCHEME.match(text)
+    if match is None and text[0] == ":":
+        raise ValueError(f"{failed}missing protocol scheme")
+    scheme = match[1].lower() if match else ""
+    rest = text[match.end() :] if match else text
+    if not rest.startswith("/") and (not scheme or not rest):
+        raise ValueError(f"{failed}invalid URI for request")
+    rest = rest.partition("#")[0]
+    rest, _, query = rest.partition("?")
+    if not rest.startswith("/"):
+        if not scheme:
+            raise ValueError(f"{failed}invalid URI for request")
+        # An opaque URL, mailto:x for instance, has neither host nor path.
+        return URL(text, scheme, "", "", query)
+    host, path = "", rest
+    if rest.startswith("//") and (scheme or not rest.startswith("///")):
+        host, slash, path = rest[2:].partition("/")
+        path = slash + path
+        host = _host(host, failed)
+    bad = _BAD_ESCAPE.search(path)
+    if bad is not None:
+        raise ValueError(f"{failed}invalid URL escape {go_quote(bad[0])}")
+    return URL(text, scheme, host, path, query)
+
+
+def _host(text: str, failed: str) -> str:
+    host = text.rpartition("@")[2]
+    if host.startswith("["):
+        end = host.rfind("]")
+        if end < 0:
+            raise ValueError(f"{failed}missing ']' in host")
+        port = host[end + 1 :]
+    else:
+        colon = host.find(":")
+        port = host[colon:] if colon >= 0 else ""
+        bad = _BAD_ESCAPE.search(host)
+        if bad is not None:
+            raise ValueError(f"{failed}invalid URL escape {go_quote(bad[0])}")
+        for char in host:
+            if char in ' "<>\\^`{|}':
+                raise ValueError(f"{failed}invalid character {go_quote(char)} in host name")
+    if port and not re.fullmatch(r":[0-9]*", port, re.ASCII):
+        raise ValueError(f"{failed}invalid port {go_quote(port)} after host")
+    return host
+
+
+def _url(text: str) -> URL:
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise EvaluationError(f"URL parse error during conversion from string: {error}") from None
+
+
+def _is_url(text: str) -> bool:
+    try:
+        parse(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _port(url: URL) -> str:
+    match = re.search(r":([0-9]*)$", url.host, re.ASCII)
+    return match[1] if match else ""
+
+
+def _hostname(url: URL) -> str:
+    host = re.sub(r":[0-9]*$", "", url.host) if not url.host.endswith("]") else url.host
+    return host[1:-1] if host.startswith("[") and host.endswith("]") else host
+
+
+def _query(url: URL) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for part in url.query.split("&"):
+        if not part or ";" in part:
+            continue
+        key, _, value = part.partition("=")
+        if _BAD_ESCAPE.search(key) or _BAD_ESCAPE.search(value):
+            continue
+        found.setdefault(urllib.parse.unquote_plus(key), []).append(urllib.parse.unquote_plus(value))
+    return found
+
+
+def register(registry: functions.Registry) -> None:
+    functions.PYTHON_TYPES["kubernetes.URL"] = URL
+    registry.types["kubernetes.URL"] = _URL
+    add, member = registry.add, registry.add_member
+    add("url", "string_to_url", (STRING,), _URL, _url)
+    add("isURL", "is_url_string", (STRING,), BOOL, _is_url)
+    member("getScheme", "url_get_scheme", (_URL,), STRING, lambda url: url.scheme)
+    member("getHost", "url_get_host", (_URL,), STRING, lambda url: url.host)
+    member("getHostname", "url_get_hostname", (_URL,), STRING, _hostname)
+    member("getPort", "url_get_port", (_URL,), STRING, _port)
+    member(
+        "getEscapedPath",
+        "url_get_escaped_path",
+        (_URL,),
+        STRING,
+        lambda url: urllib.parse.quote(url.path, safe=_PATH_SAFE),
+    )
+    member("getQuery", "url_get_query", (_URL,), map_of(STRING, list_of(STRING)), _query)

@@ -1,0 +1,173 @@
+"""Closures for loops. The standard macros run as Python loops and count what their expansion would cost.
+
+Source: cel-go interpreter/interpretable.go (evalFold), parser/macro.go (what the macros expand to).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from control_plane.lib.cel import functions, limits, operators
+from control_plane.lib.cel.errors import EvaluationError, no_such_overload
+from control_plane.lib.cel.functions import LISTS, MAPS
+from control_plane.lib.cel.steps import Cancelled, Frame, Step
+
+
+def make_bind(init: Step, slot: int, result: Step) -> Step:
+    def bind(frame: Frame) -> Any:
+        frame.locals[slot] = init(frame)
+        return result(frame)
+
+    return bind
+
+
+def make_iteration(range_: Step, pairs: bool) -> Step:
+    """The values of one or two loop variables, each round a tuple."""
+
+    def iteration(frame: Frame) -> Iterable[tuple[Any, ...]]:
+        value = range_(frame)
+        kind = type(value)
+        if kind in LISTS:
+            return enumerate(value) if pairs else zip(value, strict=False)
+        if kind in MAPS:
+            return value.items() if pairs else zip(value, strict=False)
+        raise EvaluationError(f"got '{_go_name(value)}', expected iterable type")
+
+    return iteration
+
+
+def _go_name(value: Any) -> str:
+    name = functions.type_of(value).kind
+    return f"types.{name.capitalize()}"
+
+
+def make_quantifier(items: Step, slots: tuple[int, ...], predicate: Step, decides: bool) -> Step:
+    """all() is decided by the first False, exists() by the first True."""
+    test, each = (3, 4) if decides else (2, 3)
+
+    def quantifier(frame: Frame) -> bool:
+        error: EvaluationError | None = None
+        variables = frame.locals
+        rounds = iter(items(frame))
+        for values in rounds:
+            frame.cost += each
+            for slot, value in zip(slots, values, strict=True):
+                variables[slot] = value
+            try:
+                outcome = predicate(frame)
+                if outcome is decides:
+                    frame.cost += 1
+                    if next(rounds, None) is not None:
+                        frame.cost += test
+                    return bool(decides)
+                if not isinstance(outcome, bool):
+                    error = error or no_such_overload()
+            except EvaluationError as failure:
+                error = error or failure
+            if frame.cost > frame.limit:
+                raise Cancelled
+        frame.cost += 1
+        if error is not None:
+            raise error
+        return not decides
+
+    return quantifier
+
+
+def make_exists_one(items: Step, slots: tuple[int, ...], predicate: Step) -> Step:
+    def exists_one(frame: Frame) -> bool:
+        error: EvaluationError | None = None
+        count = 0
+        variables = frame.locals
+        for values in items(frame):
+            for slot, value in zip(slots, values, strict=True):
+                variables[slot] = value
+            try:
+                outcome = predicate(frame)
+            except EvaluationError as failure:
+                error = failure
+                continue
+            if outcome is True:
+                frame.cost += 2
+                count += 1
+            elif outcome is not False:
+                error = no_such_overload()
+            if frame.cost > frame.limit:
+                raise Cancelled
+        frame.cost += 2
+        if error is not None:
+            raise error
+        return count == 1
+
+    return exists_one
+
+
+def make_collect(items: Step, slots: tuple[int, ...], predicate: Step | None, element: Step) -> Step:
+    # The result so far, a list of one, and adding them.
+    cost = 1 + limits.LIST_CREATE_BASE_COST + 1
+
+    def collect(frame: Frame) -> list[Any]:
+        error: EvaluationError | None = None
+        made: list[Any] = []
+        variables = frame.locals
+        for values in items(frame):
+            for slot, value in zip(slots, values, strict=True):
+                variables[slot] = value
+            if predicate is not None:
+                try:
+                    outcome = predicate(frame)
+                except EvaluationError as failure:
+                    error = failure
+                    continue
+                if outcome is not True:
+                    if outcome is not False:
+                        error = no_such_overload()
+                    continue
+            frame.cost += cost
+            try:
+                made.append(element(frame))
+            except EvaluationError as failure:
+                error = error or failure
+            if frame.cost > frame.limit:
+                raise Cancelled
+        frame.cost += 1
+        if error is not None:
+            raise error
+        return made
+
+    return collect
+
+
+def make_insert(items: Step, slots: tuple[int, ...], predicate: Step | None, entry: list[Step]) -> Step:
+    def insert(frame: Frame) -> dict[Any, Any]:
+        error: EvaluationError | None = None
+        made: dict[Any, Any] = {}
+        variables = frame.locals
+        for values in items(frame):
+            for slot, value in zip(slots, values, strict=True):
+                variables[slot] = value
+            try:
+                if predicate is not None:
+                    outcome = predicate(frame)
+                    if outcome is not True:
+                        if outcome is not False:
+                            raise no_such_overload()
+                        continue
+                frame.cost += 2
+                parts = [step(frame) for step in entry]
+                new = {parts[0]: parts[1]} if len(parts) == 2 else parts[0]
+                for key, value in new.items():
+                    if key in made:
+                        raise EvaluationError(f"insert failed: key {operators.show(key)} already exists")
+                    made[key] = value
+            except EvaluationError as failure:
+                error = error or failure
+            if frame.cost > frame.limit:
+                raise Cancelled
+        frame.cost += 1
+        if error is not None:
+            raise error
+        return made
+
+    return insert

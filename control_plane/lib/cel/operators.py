@@ -1,0 +1,355 @@
+"""Arithmetic, order and equality of values whose types are known only now.
+
+Source: cel-go common/types (int.go, uint.go, double.go, ..., overflow.go), cel-spec's langdef.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from control_plane.lib.cel import limits
+from control_plane.lib.cel.errors import CostLimitExceeded, EvaluationError, no_such_overload
+from control_plane.lib.cel.functions import LISTS, MAPS
+from control_plane.lib.cel.types import Type
+from control_plane.lib.cel.values import (
+    Domains,
+    Duration,
+    MapList,
+    ObjectValue,
+    Opaque,
+    Optional,
+    SetList,
+    Timestamp,
+    Uint,
+)
+
+_MIN: Final = -(2**63)
+_MAX: Final = 2**63 - 1
+_MAX_UINT: Final = 2**64 - 1
+_NUMBERS: Final = frozenset((int, float, Uint))
+_PLAIN: Final = frozenset((str, int, bool, float, bytes, Uint, type(None), Timestamp, Duration))
+_ORDERED: Final = frozenset((str, int, bool, bytes, Uint))
+
+
+def _int(value: int) -> int:
+    if not _MIN <= value <= _MAX:
+        raise EvaluationError("integer overflow")
+    return value
+
+
+def _uint(value: int) -> Uint:
+    if not 0 <= value <= _MAX_UINT:
+        raise EvaluationError("unsigned integer overflow")
+    return Uint(value)
+
+
+def add(left: Any, right: Any) -> Any:
+    kind, other = type(left), type(right)
+    if kind is other:
+        if kind is int:
+            return _int(left + right)
+        if kind in (str, float, bytes):
+            return left + right
+        if kind is Uint:
+            return _uint(int(left) + int(right))
+        if kind is Duration:
+            return Duration(_int(left.nanoseconds + right.nanoseconds))
+    if kind in LISTS and other in LISTS:
+        return _add_lists(left, right)
+    if kind is Timestamp and other is Duration:
+        return Timestamp(left.nanoseconds + right.nanoseconds, left.offset)
+    if kind is Duration and other is Timestamp:
+        return Timestamp(left.nanoseconds + right.nanoseconds, right.offset)
+    raise no_such_overload()
+
+
+def _add_lists(left: list[Any], right: list[Any]) -> list[Any]:
+    """Sets keep one of each; lists with keys take the right one's element in the left one's place."""
+    if len(left) + len(right) > limits.MAX_ELEMENTS:
+        raise CostLimitExceeded
+    if type(left) is SetList:
+        known = set(map(hashed, left))
+        return SetList([*left, *(item for item in right if hashed(item) not in known)])
+    if type(left) is MapList:
+        merged = {_keys(item, left.keys): item for item in left}
+        merged.update((_keys(item, left.keys), item) for item in right)
+        result = MapList(merged.values())
+        result.keys = left.keys
+        return result
+    return [*left, *right]
+
+
+def _keys(item: Any, keys: tuple[str, ...]) -> Any:
+    if not isinstance(item, dict):
+        return hashed(item)
+    return tuple(hashed(item.get(key)) for key in keys)
+
+
+def hashed(value: Any) -> Any:
+    """Something hashable that is equal for equal values, and for them only."""
+    kind = type(value)
+    if kind is str:
+        return value
+    if kind is bool or kind is bytes:
+        return (kind, value)
+    if kind in _NUMBERS:
+        # Numbers of all types are equal by value, and not-a-number is equal to nothing.
+        return ("number", int(value) if kind is Uint else value) if value == value else object()
+    if kind in LISTS:
+        items = [hashed(item) for item in value]
+        return ("list", tuple(items) if kind is list else frozenset(Counter(items).items()))
+    if kind in MAPS:
+        return ("map", frozenset((hashed(key), hashed(item)) for key, item in value.items()))
+    if kind is Optional:
+        return ("optional", value.present, hashed(value.value) if value.present else None)
+    if kind is Type:
+        return ("type", value.runtime_name)
+    return (kind, value)
+
+
+def subtract(left: Any, right: Any) -> Any:
+    kind, other = type(left), type(right)
+    if kind is other:
+        if kind is int:
+            return _int(left - right)
+        if kind is float:
+            return left - right
+        if kind is Uint:
+            return _uint(int(left) - int(right))
+        if kind is Duration or kind is Timestamp:
+            return Duration(_int(left.nanoseconds - right.nanoseconds))
+    if kind is Timestamp and other is Duration:
+        return Timestamp(left.nanoseconds - right.nanoseconds, left.offset)
+    raise no_such_overload()
+
+
+def multiply(left: Any, right: Any) -> Any:
+    kind = type(left)
+    if kind is type(right):
+        if kind is int:
+            return _int(left * right)
+        if kind is float:
+            return left * right
+        if kind is Uint:
+            return _uint(int(left) * int(right))
+    raise no_such_overload()
+
+
+def divide(left: Any, right: Any) -> Any:
+    kind = type(left)
+    if kind is type(right):
+        if kind is float:
+            if right == 0:
+                if left == 0 or left != left:
+                    return math.nan
+                return math.copysign(math.inf, left) * math.copysign(1.0, right)
+            return left / right
+        if kind is int or kind is Uint:
+            if right == 0:
+                raise EvaluationError("division by zero")
+            quotient = abs(int(left)) // abs(int(right))
+            if kind is Uint:
+                return Uint(quotient)
+            return _int(-quotient if (left < 0) != (right < 0) else quotient)
+    raise no_such_overload()
+
+
+def modulo(left: Any, right: Any) -> Any:
+    kind = type(left)
+    if kind is type(right) and (kind is int or kind is Uint):
+        if right == 0:
+            raise EvaluationError("modulus by zero")
+        if kind is int and left == _MIN and right == -1:
+            raise EvaluationError("integer overflow")
+        rest = abs(int(left)) % abs(int(right))
+        if kind is Uint:
+            return Uint(rest)
+        return -rest if left < 0 else rest
+    raise no_such_overload()
+
+
+def negate(value: Any) -> Any:
+    if type(value) is int:
+        return _int(-value)
+    if type(value) is float:
+        return -value
+    raise no_such_overload()
+
+
+def logical_not(value: Any) -> Any:
+    if value is True:
+        return False
+    if value is False:
+        return True
+    raise no_such_overload()
+
+
+def compare(left: Any, right: Any) -> int:
+    """-1, 0 or 1."""
+    kind, other = type(left), type(right)
+    if kind is other and kind in _ORDERED:
+        return -1 if left < right else int(left != right)
+    if kind in _NUMBERS and other in _NUMBERS:
+        if left != left or right != right:
+            raise EvaluationError("NaN values cannot be ordered")
+        return -1 if left < right else int(left != right)
+    if kind is other and (kind is Timestamp or kind is Duration):
+        first, second = left.nanoseconds, right.nanoseconds
+        return -1 if first < second else int(first != second)
+    if kind is other and isinstance(left, Opaque) and hasattr(left, "compare"):
+        result: int = left.compare(right)
+        return result
+    raise no_such_overload()
+
+
+def less(left: Any, right: Any) -> bool:
+    if type(left) is type(right) and type(left) in _ORDERED:
+        return bool(left < right)
+    return compare(left, right) < 0
+
+
+def less_equals(left: Any, right: Any) -> bool:
+    if type(left) is type(right) and type(left) in _ORDERED:
+        return bool(left <= right)
+    return compare(left, right) <= 0
+
+
+def greater(left: Any, right: Any) -> bool:
+    if type(left) is type(right) and type(left) in _ORDERED:
+        return bool(left > right)
+    return compare(left, right) > 0
+
+
+def greater_equals(left: Any, right: Any) -> bool:
+    if type(left) is type(right) and type(left) in _ORDERED:
+        return bool(left >= right)
+    return compare(left, right) >= 0
+
+
+def equal(left: Any, right: Any) -> bool:
+    """Numbers of any type are equal by value; values of different types are not."""
+    kind, other = type(left), type(right)
+    if kind is other and kind in _PLAIN:
+        return bool(left == right)
+    if kind in _NUMBERS:
+        return other in _NUMBERS and left == right
+    if kind in LISTS:
+        return other in LISTS and _equal_lists(left, right)
+    if kind in MAPS:
+        return other in MAPS and _equal_maps(left, right)
+    if kind is Optional:
+        if other is not Optional or left.present != right.present:
+            return False
+        return not left.present or equal(left.value, right.value)
+    if kind is other:
+        if kind is Type:
+            return bool(left.runtime_name == right.runtime_name)
+        return isinstance(left, Opaque) and left == right
+    return False
+
+
+def not_equal(left: Any, right: Any) -> bool:
+    return not equal(left, right)
+
+
+def _equal_lists(left: list[Any], right: list[Any]) -> bool:
+    if len(left) != len(right):
+        return False
+    if type(left) is not list or type(right) is not list:
+        return Counter(map(hashed, left)) == Counter(map(hashed, right))
+    return all(map(equal, left, right))
+
+
+def _equal_maps(left: dict[Any, Any], right: dict[Any, Any]) -> bool:
+    if len(left) != len(right):
+        return False
+    if type(left) is ObjectValue and type(right) is ObjectValue and left.type != right.type:
+        return False
+    return all(key in right and equal(value, right[key]) for key, value in left.items())
+
+
+def contains(element: Any, aggregate: Any) -> bool:
+    """`element in aggregate`."""
+    if type(aggregate) in LISTS:
+        if type(element) is str:
+            return element in aggregate
+        return any(equal(element, item) for item in aggregate)
+    if type(aggregate) in MAPS:
+        if type(element) is str:
+            return element in aggregate
+        return any(equal(element, key) for key in aggregate)
+    raise no_such_overload()
+
+
+def index(operand: Any, key: Any) -> Any:
+    """`operand[key]`; operands and keys of the wrong type miss."""
+    found, value = find(operand, key)
+    if found:
+        return value
+    if type(operand) in LISTS:
+        raise EvaluationError(f"index out of bounds: {show(key)}")
+    raise EvaluationError(f"no such key: {show(key)}")
+
+
+def find(operand: Any, key: Any) -> tuple[bool, Any]:
+    """Whether there is an element, and it."""
+    if type(operand) in MAPS:
+        if type(key) is str:
+            return (True, operand[key]) if key in operand else (type(operand) is Domains, {})
+        for known, value in operand.items():
+            if equal(known, key):
+                return True, value
+        return False, None
+    if type(operand) in LISTS:
+        position = _position(key)
+        if 0 <= position < len(operand):
+            return True, operand[position]
+    return False, None
+
+
+def _position(key: Any) -> int:
+    if type(key) is int or type(key) is Uint:
+        return int(key)
+    if type(key) is float and key == key and abs(key) != math.inf:
+        if key == int(key):
+            return int(key)
+        raise EvaluationError(f"unsupported index value {show(key)} in list")
+    from control_plane.lib.cel.functions import type_of
+
+    raise EvaluationError(f"unsupported index type '{type_of(key).runtime_name}' in list")
+
+
+def show(value: Any) -> str:
+    """A value in an error's text."""
+    from control_plane.lib.cel.values import format_double
+
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, float):
+        return format_double(value)
+    if isinstance(value, Uint):
+        return str(int(value))
+    if value is None:
+        return "null"
+    return value.runtime_name if isinstance(value, Type) else str(value)
+
+
+OPERATORS: Final[dict[str, Callable[..., Any]]] = {
+    "_+_": add,
+    "_-_": subtract,
+    "_*_": multiply,
+    "_/_": divide,
+    "_%_": modulo,
+    "-_": negate,
+    "!_": logical_not,
+    "_<_": less,
+    "_<=_": less_equals,
+    "_>_": greater,
+    "_>=_": greater_equals,
+    "_==_": equal,
+    "_!=_": not_equal,
+    "@in": contains,
+}

@@ -1,0 +1,77 @@
+"""Where values lie below the value that rules are written for, and how large the schema lets them be there.
+
+Source: cel-go checker/cost.go (coster's paths), k8s.io/apiextensions-apiserver
+pkg/apiserver/schema/cel/compilation.go (sizeEstimator), k8s.io/dynamic-resource-allocation/cel/compile.go.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from control_plane.lib.cel.ranges import Range
+from control_plane.lib.cel.types import ATTRIBUTE, Type
+
+ITEMS: Final = "@items"
+KEYS: Final = "@keys"
+VALUES: Final = "@values"
+INDICES: Final = "@indices"
+
+
+class Path:
+    """A variable's name, then fields and ITEMS, KEYS or VALUES.
+
+    Upstream's paths are Go slices. Two that are made longer from the same one may share the room behind it:
+    the later step then also replaces the earlier one's, and a size is asked for at the place of another
+    field. Which definitions are accepted depends on it, so the room is kept here in the same way.
+    """
+
+    __slots__ = ("_length", "_room")
+
+    def __init__(self, room: list[str], length: int) -> None:
+        self._room = room
+        self._length = length
+
+    def step(self, name: str) -> Path:
+        room, length = self._room, self._length
+        if length == len(room):
+            room = [*room, *[""] * max(length, 1)]
+        room[length] = name
+        return Path(room, length + 1)
+
+    @property
+    def parts(self) -> list[str]:
+        return self._room[: self._length]
+
+
+NOWHERE: Final = Path([], 0)
+
+
+def of_variable(name: str) -> Path:
+    return Path([name], 1)
+
+
+def size_at(root: Type | None, path: Path) -> Range | None:
+    """None where nothing is declared. The variable's name is not looked at: also names of types, and
+    literals' elements, are as large as the whole. What has no length at all is of size 0."""
+    parts = path.parts
+    if root is None or not parts:
+        return None
+    declared = root
+    for name in parts[1:]:
+        if name in (ITEMS, VALUES):
+            if declared.kind not in ("list", "map"):
+                return None
+            declared = declared.parameters[-1]
+        elif name == KEYS:
+            if declared.kind != "map":
+                return None
+            declared = declared.parameters[0]
+        elif declared.kind == "map" and declared.parameters[1] is ATTRIBUTE:
+            # All are as large, whatever their names.
+            declared = ATTRIBUTE
+        else:
+            field = None if declared.fields is None else declared.fields.get(name)
+            if field is None:
+                return None
+            declared = field
+    return Range(0, declared.max_elements or 0)

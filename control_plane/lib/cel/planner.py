@@ -1,0 +1,292 @@
+"""A checked tree to Python closures.
+
+Source: cel-go interpreter/{planner,interpretable,attributes,decorators,runtimecost}.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.lib.cel import functions, limits, loops, operators, runtime_cost, steps, syntax, types
+from control_plane.lib.cel.errors import EvaluationError, no_such_overload
+from control_plane.lib.cel.steps import Constant, Frame, Step
+from control_plane.lib.cel.values import ObjectValue
+
+_CONVERSIONS: Final = frozenset(
+    ("type", "bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "uint")
+)
+
+
+class Planned:
+    __slots__ = ("slots", "step", "variables")
+
+    def __init__(self, step: Step, slots: int, variables: frozenset[str]) -> None:
+        self.step = step
+        self.slots = slots
+        self.variables = variables
+
+
+StructTypes = Callable[[str], types.Type | None]
+
+
+def plan(
+    root: syntax.Node, registry: functions.Registry, declared: Mapping[str, types.Type], structs: StructTypes
+) -> Planned:
+    planner = _Planner(registry, declared, structs)
+    step = planner.plan(root)
+    return Planned(step, planner.slots, frozenset(planner.variables))
+
+
+class _Planner:
+    def __init__(
+        self, registry: functions.Registry, declared: Mapping[str, types.Type], structs: StructTypes
+    ) -> None:
+        self.registry = registry
+        self.declared = declared
+        self.structs = structs
+        self.scopes: list[dict[str, int]] = []
+        self.slots = 0
+        self.variables: set[str] = set()
+        self.planned: dict[int, Step] = {}
+        #: Steps that follow a path of fields from a variable.
+        self.paths: dict[Step, steps.Path] = {}
+
+    def slot(self) -> int:
+        self.slots += 1
+        return self.slots - 1
+
+    def plan(self, node: syntax.Node) -> Step:
+        # What macros use more than once is planned once; it never runs within itself.
+        step = self.planned.get(id(node))
+        if step is None:
+            step = self.planned[id(node)] = self.made(node)
+        return step
+
+    def made(self, node: syntax.Node) -> Step:
+        match node:
+            case syntax.Literal():
+                return Constant(node.value)
+            case syntax.Ident():
+                return self.ident(node.name)
+            case syntax.Select():
+                return self.select(node)
+            case syntax.Call():
+                return self.call(node)
+            case syntax.ListNode():
+                return self.list_node(node)
+            case syntax.MapNode():
+                return self.map_node(node)
+            case syntax.Struct():
+                return self.struct(node)
+            case syntax.Comprehension():
+                return self.comprehension(node)
+        raise TypeError(type(node).__name__)
+
+    # --- names and fields ---
+
+    def ident(self, name: str) -> Step:
+        if name.startswith("."):
+            name = name[1:]
+        else:
+            for scope in reversed(self.scopes):
+                if name in scope:
+                    return self.path(steps.Path(steps.make_local(scope[name]), scope[name]))
+        if name not in self.declared:
+            return Constant(self.registry.types.get(name) or self.structs(name))
+        self.variables.add(name)
+        return self.path(steps.Path(steps.make_variable(name), name))
+
+    def path(self, path: steps.Path) -> Step:
+        step = steps.make_path(path)
+        self.paths[step] = path
+        return step
+
+    def select(self, node: syntax.Select) -> Step:
+        if node.resolved is not None:
+            return self.ident(node.resolved)
+        operand = self.plan(node.operand)
+        key = node.key
+        extra = 0 if _is_attribute(node.operand) else 1
+        if node.test_only:
+            return steps.make_has(operand, key, extra)
+        path = self.paths.get(operand)
+        if path is not None:
+            slow = steps.make_select(path.slow, key, 1)
+            return self.path(steps.Path(slow, path.root, (*path.keys, key)))
+        return steps.make_select(operand, key, 1 + extra)
+
+    # --- calls ---
+
+    def call(self, node: syntax.Call) -> Step:
+        name = node.function
+        if name in ("_&&_", "_||_"):
+            terms = [self.plan(term) for term in _terms(node, name)]
+            return steps.make_and(terms) if name == "_&&_" else steps.make_or(terms)
+        if name == "_?_:_":
+            condition, truthy, falsy = map(self.plan, node.args)
+            refunds = [1 if _starts_at_variable(arg) else 0 for arg in node.args[1:]]
+            return steps.make_conditional(condition, truthy, falsy, refunds[0], refunds[1])
+        if name in ("_[_]", "_[?_]", "_?._"):
+            return self.index(node)
+        parts = node.args if node.target is None else [node.target, *node.args]
+        args = [self.plan(part) for part in parts]
+        if name in ("or", "orValue") and node.target is not None:
+            return steps.make_optional_or(args[0], args[1], name == "orValue")
+        if name == "@in" and node.overloads == ["in_list"] and isinstance(args[1], Constant):
+            return steps.make_member_of(args[0], args[1].value)
+        cost = runtime_cost.rule(name, node.overloads)
+        operator = operators.OPERATORS.get(name)
+        if operator is not None:
+            if name in ("_==_", "_!=_"):
+                cost = runtime_cost.rule(name, ["equals" if name == "_==_" else "not_equals"])
+            return steps.make_operation(operator, args, cost)
+        implementation = self.dispatcher(node, parts)
+        if name == "matches" and isinstance(args[1], Constant) and isinstance(args[1].value, str):
+            implementation = steps.make_compiled_match(args[1].value)
+        if name in _CONVERSIONS and isinstance(args[0], Constant):
+            # What cannot be converted is told now and not with every evaluation.
+            return Constant(implementation(args[0].value))
+        return steps.make_operation(implementation, args, cost)
+
+    def dispatcher(self, node: syntax.Call, parts: Sequence[syntax.Node]) -> functions.Implementation:
+        """Chooses among the overloads that fit by the Python types of the arguments."""
+        fitting = [o for o in self.registry.functions[node.function] if o.id in node.overloads]
+        candidates = [([functions.python_types(arg) for arg in o.args], o.implementation) for o in fitting]
+        if len(candidates) == 1:
+            accepted, implementation = candidates[0]
+            return steps.make_guarded(accepted, implementation)
+
+        def dispatch(*args: Any) -> Any:
+            for accepted, implementation in candidates:
+                if all(not a or type(v) in a for a, v in zip(accepted, args, strict=True)):
+                    return implementation(*args)
+            raise no_such_overload()
+
+        return dispatch
+
+    def index(self, node: syntax.Call) -> Step:
+        operand, key = self.plan(node.args[0]), self.plan(node.args[1])
+        cost = 1 + (0 if _is_attribute(node.args[0]) else 1)
+        if _starts_at_variable(node.args[1]):
+            cost -= 1
+        if node.function == "_?._":
+            field = node.args[1]
+            assert isinstance(field, syntax.Literal)
+            target = node.args[0].type
+            if target.is_optional:
+                target = target.parameters[0]
+            key = Constant(target.names.get(field.value, field.value))
+        if node.function == "_[_]":
+            return steps.make_index(operand, key, cost)
+        return steps.make_optional_index(operand, key, cost)
+
+    # --- constructors ---
+
+    def list_node(self, node: syntax.ListNode) -> Step:
+        elements = [self.plan(element) for element in node.elements]
+        if not node.optionals:
+            if all(isinstance(step, Constant) for step in elements):
+                return Constant([step.value for step in elements if isinstance(step, Constant)])
+            return steps.make_list(elements)
+        return steps.make_optional_list(
+            [(step, index in node.optionals) for index, step in enumerate(elements)]
+        )
+
+    def map_node(self, node: syntax.MapNode) -> Step:
+        entries = [(self.plan(e.key), self.plan(e.value), e.optional) for e in node.entries]
+        step = steps.make_map(entries)
+        if all(isinstance(k, Constant) and isinstance(v, Constant) and not o for k, v, o in entries):
+            try:
+                return Constant(step(Frame({}, 0, limits.PER_CALL_LIMIT)))
+            except EvaluationError:
+                return step
+        return step
+
+    def struct(self, node: syntax.Struct) -> Step:
+        fields = [(node.type.names.get(f.name, f.name), self.plan(f.value), f.optional) for f in node.fields]
+        type_ = node.type
+
+        def make(frame: Frame) -> Any:
+            made: dict[str, Any] = {}
+            for name, step, optional in fields:
+                value = step(frame)
+                if optional:
+                    value = steps.optional_entry(name, value)
+                    if not value.present:
+                        continue
+                    value = value.value
+                made[name] = value
+            frame.cost += limits.STRUCT_CREATE_BASE_COST
+            return ObjectValue(type_, made)
+
+        return make
+
+    # --- loops ---
+
+    def comprehension(self, node: syntax.Comprehension) -> Step:
+        if node.shape == "bind":
+            init = self.plan(node.accu_init)
+            slot = self.slot()
+            self.scopes.append({node.accu: slot})
+            result = self.plan(node.result)
+            self.scopes.pop()
+            return loops.make_bind(init, slot, result)
+        items = loops.make_iteration(self.plan(node.range), bool(node.var2))
+        slots = (self.slot(), self.slot()) if node.var2 else (self.slot(),)
+        names = (node.var, node.var2) if node.var2 else (node.var,)
+        self.scopes.append(dict(zip(names, slots, strict=True)))
+        try:
+            return self.loop(node, items, slots)
+        finally:
+            self.scopes.pop()
+
+    def loop(self, node: syntax.Comprehension, items: Step, slots: tuple[int, ...]) -> Step:
+        step = node.step
+        assert isinstance(step, syntax.Call)
+        if node.shape in ("all", "exists"):
+            return loops.make_quantifier(items, slots, self.plan(step.args[1]), node.shape == "exists")
+        predicate = None
+        if step.function == "_?_:_":
+            predicate = self.plan(step.args[0])
+            inner = step.args[1]
+            assert isinstance(inner, syntax.Call)
+            step = inner
+        if node.shape == "exists_one":
+            assert predicate is not None
+            return loops.make_exists_one(items, slots, predicate)
+        if node.shape == "collect":
+            element = step.args[1]
+            assert isinstance(element, syntax.ListNode)
+            return loops.make_collect(items, slots, predicate, self.plan(element.elements[0]))
+        entry = [self.plan(part) for part in step.args[1:]]
+        return loops.make_insert(items, slots, predicate, entry)
+
+
+def _terms(node: syntax.Call, name: str) -> Iterable[syntax.Node]:
+    for arg in node.args:
+        if isinstance(arg, syntax.Call) and arg.function == name:
+            yield from _terms(arg, name)
+        else:
+            yield arg
+
+
+def _is_attribute(node: syntax.Node) -> bool:
+    """Whether selections from it continue a path; from other values a new path begins, which costs one."""
+    if isinstance(node, syntax.Call):
+        return node.function in ("_[_]", "_[?_]", "_?._", "_?_:_")
+    return isinstance(node, syntax.Ident | syntax.Select)
+
+
+def _starts_at_variable(node: syntax.Node) -> bool:
+    """Whether a node is a path from a variable. As an index or a branch its variable is not counted."""
+    while True:
+        match node:
+            case syntax.Ident():
+                return True
+            case syntax.Select() if not node.test_only:
+                node = node.operand
+            case syntax.Call(function="_[_]" | "_[?_]" | "_?._"):
+                node = node.args[0]
+            case _:
+                return False

@@ -1,0 +1,143 @@
+"""Expressions ready to run, and what running them may cost.
+
+Source: cel-go cel/program.go, k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (budgets).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from typing import Any, NamedTuple
+
+from control_plane.lib.cel import errors, limits, planner, steps, types, values
+
+Converter = Callable[[Any], Any]
+
+
+class CostEstimate(NamedTuple):
+    """The least and the most that one evaluation can cost; the most is 2**64-1 where nothing bounds it."""
+
+    min: int
+    max: int
+
+
+class Budget:
+    """What several evaluations may cost together."""
+
+    __slots__ = ("limit", "remaining")
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.remaining = limit
+
+
+class QuotaExceeded(Exception):
+    """Evaluations within `quota` cost more than it allows. They can be repeated without it."""
+
+
+_quota: ContextVar[Budget | None] = ContextVar("cel_quota", default=None)
+
+
+@contextlib.contextmanager
+def quota(cost: int) -> Iterator[None]:
+    """Interrupts evaluations within the block with QuotaExceeded once they cost this much together.
+
+    The API server uses it to try expressions on its event loop, and to move expensive ones to a worker.
+    """
+    token = _quota.set(Budget(cost))
+    try:
+        yield
+    finally:
+        _quota.reset(token)
+
+
+class Program:
+    """``source``: the expression's text."""
+
+    __slots__ = ("_converters", "_estimate", "_planned", "cost_", "result_type", "source")
+
+    def __init__(
+        self,
+        source: str,
+        result_type: types.Type,
+        planned: planner.Planned,
+        converters: Mapping[str, Converter],
+        estimate: Callable[[], CostEstimate],
+    ) -> None:
+        self.source = source
+        self.result_type = result_type
+        self._planned = planned
+        self._converters = converters
+        self._estimate: Callable[[], CostEstimate] | None = estimate
+        self.cost_: CostEstimate | None = None
+
+    @property
+    def cost(self) -> CostEstimate:
+        """The static estimate, made when first asked for."""
+        if self.cost_ is None:
+            assert self._estimate is not None
+            self.cost_ = self._estimate()
+            self._estimate = None
+        return self.cost_
+
+    @property
+    def variables(self) -> frozenset[str]:
+        return self._planned.variables
+
+    def uses(self, variable: str) -> bool:
+        return variable in self._planned.variables
+
+    def evaluate(self, bindings: Mapping[str, Any], budget: Budget | None = None) -> Any:
+        """The value. Bindings that the expression does not use need not be there.
+
+        Raises: EvaluationError (CostLimitExceeded for the limit of one call), BudgetExceeded.
+        """
+        result, error, cost = self.run(bindings)
+        if budget is not None:
+            budget.remaining -= cost
+            if budget.remaining < 0:
+                raise errors.BudgetExceeded
+        if error is not None:
+            raise error
+        return result
+
+    def run(
+        self, bindings: Mapping[str, Any], limit: int = limits.PER_CALL_LIMIT
+    ) -> tuple[Any, errors.EvaluationError | None, int]:
+        """Value or error, and what it has cost. Raises: QuotaExceeded."""
+        shared = _quota.get()
+        if shared is None:
+            return self._run(bindings, limit)
+        outcome = self._run(bindings, min(limit, shared.remaining))
+        shared.remaining -= outcome[2]
+        if shared.remaining < 0 or isinstance(outcome[1], errors.CostLimitExceeded):
+            raise QuotaExceeded
+        return outcome
+
+    def _run(self, bindings: Mapping[str, Any], limit: int) -> tuple[Any, errors.EvaluationError | None, int]:
+        if self._converters:
+            bindings = self._converted(bindings)
+        frame = steps.Frame(bindings, self._planned.slots, limit)
+        try:
+            value = self._planned.step(frame)
+        except errors.EvaluationError as error:
+            if frame.cost <= limit:
+                return None, error, frame.cost
+            return None, errors.CostLimitExceeded(), frame.cost
+        except steps.Cancelled:
+            return None, errors.CostLimitExceeded(), frame.cost
+        except RecursionError:
+            text = f"expression recursion limit exceeded: {limits.RECURSION_LIMIT}"
+            return None, errors.EvaluationError(text), frame.cost
+        if frame.cost > limit:
+            return None, errors.CostLimitExceeded(), frame.cost
+        return value, None, frame.cost
+
+    def _converted(self, bindings: Mapping[str, Any]) -> dict[str, Any]:
+        converted = dict(bindings)
+        for name, convert in self._converters.items():
+            if name in converted:
+                value = converted[name]
+                converted[name] = convert(value.get() if type(value) is values.Lazy else value)
+        return converted

@@ -1,0 +1,377 @@
+"""Schemas as types, and JSON as values of these types.
+
+Values need converting only where JSON says less than the schema: times and bytes are texts, whole numbers
+may be doubles, sets and keyed lists are compared in any order. For most schemas there is nothing to do, and
+no converter.
+
+Source: k8s.io/apiserver/pkg/cel/common/{schemas,values}.go, pkg/cel/escaping.go, pkg/cel/types.go.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import datetime
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from control_plane.api import memo
+from control_plane.api import schema as definitions
+from control_plane.lib.cel import limits, types, values
+from control_plane.lib.cel.types import Type
+
+Converter = Callable[[Any], Any]
+_RESERVED: Final = frozenset(
+    (
+        "true",
+        "false",
+        "null",
+        "in",
+        "as",
+        "break",
+        "const",
+        "continue",
+        "else",
+        "for",
+        "function",
+        "if",
+        "import",
+        "let",
+        "loop",
+        "package",
+        "namespace",
+        "return",
+        "var",
+        "void",
+        "while",
+    )
+)
+_ESCAPES: Final = {"__": "__underscores__", ".": "__dot__", "-": "__dash__", "/": "__slash__"}
+_ESCAPED: Final = re.compile(r"__|[.\-/]")
+_NAME: Final = re.compile(r"[A-Za-z_.\-/][A-Za-z0-9_.\-/]*")
+_STRING_SCHEMA: Final[dict[str, Any]] = {"type": "string"}
+#: Of an object's name; of a generated one the end takes at least one more.
+_NAME_MAX_LENGTH: Final = 253
+
+
+@memo.remembered(4096)
+def escape(name: str) -> str | None:
+    """A property's name as an identifier; None if it cannot be one."""
+    if name in _RESERVED:
+        return f"__{name}__"
+    if not _NAME.fullmatch(name):
+        return None
+    return _ESCAPED.sub(lambda match: _ESCAPES[match[0]], name)
+
+
+def object_type(name: str, fields: Mapping[str, Type], *, min_size: int = 2) -> Type:
+    escaped: dict[str, Type] = {}
+    names: dict[str, str] = {}
+    for field, type_ in fields.items():
+        identifier = escape(field)
+        if identifier is not None:
+            escaped[identifier] = type_
+            if identifier != field:
+                names[identifier] = field
+    return Type("struct", name, fields=escaped, names=names, min_size=min_size)
+
+
+def from_schema(
+    schema: Mapping[str, Any], *, is_resource_root: bool = False, name: str = "object"
+) -> Type | None:
+    """The declared type of an OpenAPI v3 or structural schema; None if expressions cannot see such values.
+
+    Roots of resources have apiVersion, kind and metadata.name and .generateName, whatever the schema says.
+    """
+    if schema.get("x-kubernetes-int-or-string"):
+        length = schema.get("maxLength")
+        most = limits.MAX_REQUEST_SIZE_BYTES - 2 if length is None else max(length, 0) * 4
+        return Type("dyn", max_elements=most, min_size=1)
+    kind = schema.get("type")
+    if is_resource_root:
+        schema = _with_meta(schema)
+    match kind:
+        case "array":
+            return _list(schema, name)
+        case "object":
+            return _object(schema, name)
+        case "string":
+            return _string(schema)
+        case "boolean":
+            return Type("bool", min_size=limits.MIN_BOOL_SIZE)
+        case "number":
+            return Type("double", min_size=limits.MIN_NUMBER_SIZE)
+        case "integer":
+            return Type("int", min_size=limits.MIN_NUMBER_SIZE)
+    return None
+
+
+def _with_meta(schema: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Roots of resources have their kind, and of their metadata only the names, whatever the schema says."""
+    properties = schema.get("properties") or {}
+    metadata = properties.get("metadata") or {}
+    names = metadata.get("properties") or {}
+    texts = (
+        properties.get("kind"),
+        properties.get("apiVersion"),
+        names.get("name"),
+        names.get("generateName"),
+    )
+    if metadata.get("type") == "object" and all((text or {}).get("type") == "string" for text in texts):
+        return schema
+    own_names = {
+        "name": _capped(names.get("name"), _NAME_MAX_LENGTH),
+        "generateName": _capped(names.get("generateName"), _NAME_MAX_LENGTH - 1),
+    }
+    return {
+        **schema,
+        "properties": {
+            **properties,
+            "kind": _STRING_SCHEMA,
+            "apiVersion": _STRING_SCHEMA,
+            "metadata": {"type": "object", "properties": own_names},
+        },
+    }
+
+
+def _capped(schema: Any, most: int) -> Mapping[str, Any]:
+    length = (schema or {}).get("maxLength")
+    return {"type": "string", "maxLength": most if length is None else min(length, most)}
+
+
+def _nested(schema: Mapping[str, Any], name: str) -> Type | None:
+    embedded = bool(schema.get("x-kubernetes-embedded-resource"))
+    return from_schema(schema, is_resource_root=embedded, name=name)
+
+
+def _list(schema: Mapping[str, Any], name: str) -> Type | None:
+    items = schema.get("items")
+    element = _nested(items, f"{name}.@idx") if isinstance(items, Mapping) else None
+    if element is None:
+        return None
+    most = schema.get("maxItems")
+    if most is None:
+        most = (limits.MAX_REQUEST_SIZE_BYTES - 2) // (element.min_size + 1)
+    return Type("list", "list", (element,), max_elements=max(most, 0), min_size=2, schema=schema)
+
+
+def _object(schema: Mapping[str, Any], name: str) -> Type | None:
+    additional = schema.get("additionalProperties")
+    if isinstance(additional, Mapping):
+        value = _nested(additional, f"{name}.@elem")
+        if value is None:
+            return None
+        most = schema.get("maxProperties")
+        if most is None:
+            most = (limits.MAX_REQUEST_SIZE_BYTES - 2) // (value.min_size + 6)
+        # Upstream sizes no keys: reading one costs nothing in an estimate.
+        return Type("map", "map", (types.STRING, value), max_elements=max(most, 0), min_size=2)
+    required = set(schema.get("required") or ())
+    fields: dict[str, Type] = {}
+    min_size = 2
+    for field, property_ in (schema.get("properties") or {}).items():
+        type_ = _nested(property_, f"{name}.{escape(field) or field}")
+        if type_ is not None:
+            fields[field] = type_
+            if field in required and property_.get("default") is None:
+                min_size += len(field) + type_.min_size + 4
+    return object_type(name, fields, min_size=min_size)
+
+
+def _string(schema: Mapping[str, Any]) -> Type:
+    length = schema.get("maxLength")
+    most = limits.MAX_REQUEST_SIZE_BYTES - 2
+    match schema.get("format"):
+        case "byte":
+            most = most if length is None else max(length, 0)
+            return Type("bytes", max_elements=most, min_size=limits.MIN_STRING_SIZE)
+        case "duration":
+            return Type(
+                "duration",
+                max_elements=limits.MAX_DURATION_SIZE_JSON,
+                min_size=limits.MIN_DURATION_SIZE_JSON,
+                schema=schema,
+            )
+        case "date":
+            size = limits.JSON_DATE_SIZE
+            return Type("timestamp", max_elements=size, min_size=size, schema=schema)
+        case "date-time":
+            return Type(
+                "timestamp",
+                max_elements=limits.MAX_DATETIME_SIZE_JSON,
+                min_size=limits.MIN_DATETIME_SIZE_JSON,
+                schema=schema,
+            )
+    if length is not None:
+        most = max(length, 0) * 4
+    elif schema.get("enum"):
+        most = max((len(v.encode()) for v in schema["enum"] if isinstance(v, str)), default=0)
+    return Type("string", max_elements=most, min_size=limits.MIN_STRING_SIZE)
+
+
+# --- built-in kinds ---
+
+
+class _Fields(Mapping[str, Type]):
+    """The fields of a definition, each made when it is first asked for; kinds are large."""
+
+    def __init__(self, definition: str) -> None:
+        self._fields = {escape(name) or name: f for name, f in definitions.fields(definition).items()}
+
+    def __getitem__(self, name: str) -> Type:
+        return _from_field(self._fields[name].type)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._fields)
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+
+_FORMS: Final[dict[str, Type]] = {
+    "string": types.STRING,
+    "int32": types.INT,
+    "int64": types.INT,
+    "bool": types.BOOL,
+    "double": types.DOUBLE,
+    "bytes": types.BYTES,
+    "time": types.TIMESTAMP,
+    "micro_time": types.TIMESTAMP,
+    "quantity": types.STRING,
+    "int_or_string": types.DYN,
+    "any": types.DYN,
+}
+
+
+def from_definition(definition: str) -> Type | None:
+    """The declared type of a built-in kind, for instance `io.k8s.api.apps.v1.Deployment`."""
+    if definition not in definitions.definitions():
+        return None
+    return _from_field(definitions.type_of(definition))
+
+
+@cache
+def _definition(definition: str) -> Type:
+    names = {
+        escaped: name for name in definitions.fields(definition) if (escaped := escape(name) or name) != name
+    }
+    return Type("struct", definition, fields=_Fields(definition), names=names)
+
+
+def _from_field(type_: definitions.Type) -> Type:
+    if type_.form == "object":
+        return _definition(type_.definition)
+    if type_.element is not None:
+        element = _from_field(type_.element)
+        if type_.form == "list":
+            return types.list_of(element)
+        return types.map_of(types.STRING, element)
+    return _FORMS[type_.form]
+
+
+# --- JSON to values ---
+
+
+def converter(type_: Type) -> Converter | None:
+    """How JSON becomes a value of a type; None if it is one already."""
+    match type_.kind:
+        case "timestamp":
+            return _date if (type_.schema or {}).get("format") == "date" else _time
+        case "duration":
+            return _duration
+        case "bytes":
+            return _bytes
+        case "double":
+            return lambda value: float(value) if type(value) is int else value
+        case "int":
+            return None
+        case "list":
+            return _list_converter(type_)
+        case "map":
+            inner = converter(type_.parameters[1])
+            return None if inner is None else _map_converter(inner)
+        case "struct" if isinstance(type_.fields, dict):
+            return _object_converter(type_)
+    return None
+
+
+def _list_converter(type_: Type) -> Converter | None:
+    inner = converter(type_.parameters[0])
+    schema = type_.schema or {}
+    kind = schema.get("x-kubernetes-list-type")
+    keys = tuple(schema.get("x-kubernetes-list-map-keys") or ())
+    if inner is None and kind not in ("set", "map"):
+        return None
+
+    def convert(value: Any) -> Any:
+        if not isinstance(value, list):
+            return value
+        items = value if inner is None else [inner(item) for item in value]
+        if kind == "set":
+            return values.SetList(items)
+        if kind == "map":
+            keyed = values.MapList(items)
+            keyed.keys = keys
+            return keyed
+        return items
+
+    return convert
+
+
+def _map_converter(inner: Converter) -> Converter:
+    def convert(value: Any) -> Any:
+        if not isinstance(value, dict):
+            return value
+        return {key: inner(item) for key, item in value.items()}
+
+    return convert
+
+
+def _object_converter(type_: Type) -> Converter | None:
+    assert type_.fields is not None
+    fields = {
+        type_.names.get(name, name): convert
+        for name, field in type_.fields.items()
+        if (convert := converter(field)) is not None
+    }
+    if not fields:
+        return None
+
+    def convert_fields(value: Any) -> Any:
+        if not isinstance(value, dict):
+            return value
+        changed = {name: fields[name](value[name]) for name in fields if name in value}
+        return {**value, **changed} if changed else value
+
+    return convert_fields
+
+
+def _time(value: Any) -> Any:
+    try:
+        return values.Timestamp.parse(value)
+    except (TypeError, ValueError):
+        return value
+
+
+def _date(value: Any) -> Any:
+    try:
+        day = datetime.datetime.strptime(value, "%Y-%m-%d").replace(tzinfo=datetime.UTC)
+    except (TypeError, ValueError):
+        return value
+    return values.Timestamp(int(day.timestamp()) * values.SECOND)
+
+
+def _duration(value: Any) -> Any:
+    try:
+        return values.Duration.parse(value)
+    except (TypeError, ValueError):
+        return value
+
+
+def _bytes(value: Any) -> Any:
+    try:
+        return base64.b64decode(value, validate=True)
+    except (TypeError, ValueError, binascii.Error):
+        return value

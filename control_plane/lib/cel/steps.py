@@ -1,0 +1,416 @@
+"""Closures for names, fields, calls and constructors; loops are in `loops`.
+
+A closure takes a frame (bindings, loop variables, the cost so far) and returns a value or raises. Costs are
+counted as upstream counts them, step by step: one for a variable, one for each selection, what the call's
+rule says for a call.
+
+Source: cel-go interpreter/{interpretable,attributes,decorators,runtimecost}.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from control_plane.lib.cel import functions, limits, operators, regex, runtime_cost
+from control_plane.lib.cel.errors import EvaluationError, no_such_overload
+from control_plane.lib.cel.functions import MAPS
+from control_plane.lib.cel.values import NONE, Lazy, Optional, Uint
+
+
+class Cancelled(Exception):
+    """The limit of one evaluation was reached; nothing in the expression can make up for that."""
+
+
+class Frame:
+    __slots__ = ("bindings", "cost", "limit", "locals")
+
+    def __init__(self, bindings: Mapping[str, Any], slots: int, limit: int) -> None:
+        self.bindings = bindings
+        self.locals: list[Any] = [None] * slots
+        self.cost = 0
+        self.limit = limit
+
+
+Step = Callable[[Frame], Any]
+
+
+class Constant:
+    """A value known before the expression runs; costs nothing."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __call__(self, frame: Frame) -> Any:
+        return self.value
+
+
+# --- names and fields ---
+
+
+class Path(NamedTuple):
+    """Fields from a variable: its name, or the slot of a loop's. `slow` goes step by step."""
+
+    slow: Step
+    root: str | int
+    keys: tuple[str, ...] = ()
+
+
+def make_path(path: Path) -> Step:
+    """Plain objects are followed at once; anything else (absent, lazy, optional) is left to the slow way."""
+    slow, root, keys = path
+    if not keys:
+        return slow
+    cost = 1 + len(keys)
+
+    def follow(frame: Frame) -> Any:
+        try:
+            value = frame.locals[root] if local else frame.bindings[root]  # type: ignore[index]
+            for key in keys:
+                value = value[key]
+        except (KeyError, TypeError):
+            return slow(frame)
+        if type(value) is Lazy:
+            return slow(frame)
+        frame.cost += cost
+        return value
+
+    local = isinstance(root, int)
+    return follow
+
+
+def make_variable(name: str) -> Step:
+    def variable(frame: Frame) -> Any:
+        frame.cost += 1
+        try:
+            value = frame.bindings[name]
+        except KeyError:
+            raise EvaluationError(f"no such attribute(s): {name}") from None
+        return value.get() if type(value) is Lazy else value
+
+    return variable
+
+
+def make_local(slot: int) -> Step:
+    def local(frame: Frame) -> Any:
+        frame.cost += 1
+        return frame.locals[slot]
+
+    return local
+
+
+def make_select(operand: Step, key: str, cost: int) -> Step:
+    def select(frame: Frame) -> Any:
+        value = operand(frame)
+        frame.cost += cost
+        if type(value) is dict:
+            try:
+                value = value[key]
+            except KeyError:
+                raise EvaluationError(f"no such key: {key}") from None
+            return value.get() if type(value) is Lazy else value
+        if type(value) is Optional:
+            frame.cost -= 1
+            return optional_field(value, key, frame)
+        return operators.index(value, key)
+
+    return select
+
+
+def optional_field(value: Optional, key: Any, frame: Frame) -> Optional:
+    """Only what is there costs anything."""
+    if not value.present:
+        return NONE
+    found, inner = operators.find(value.value, key)
+    if not found:
+        return NONE
+    frame.cost += 1
+    return Optional(True, inner.get() if type(inner) is Lazy else inner)
+
+
+def make_has(operand: Step, key: str, cost: int) -> Step:
+    def has(frame: Frame) -> bool:
+        try:
+            value = operand(frame)
+        except EvaluationError:
+            frame.cost -= 1
+            raise
+        frame.cost += cost
+        if type(value) is Optional:
+            if not value.present:
+                frame.cost -= 1
+                return False
+            return operators.find(value.value, key)[0]
+        return key in value if type(value) in MAPS else False
+
+    return has
+
+
+def make_index(operand: Step, key: Step, cost: int) -> Step:
+    def index(frame: Frame) -> Any:
+        value = operand(frame)
+        at = key(frame)
+        frame.cost += cost
+        if type(value) is Optional:
+            frame.cost -= 1
+            return optional_field(value, at, frame)
+        return operators.index(value, at)
+
+    return index
+
+
+def make_optional_index(operand: Step, key: Step, cost: int) -> Step:
+    def index(frame: Frame) -> Optional:
+        value = operand(frame)
+        at = key(frame)
+        optional = value if type(value) is Optional else Optional(True, value)
+        frame.cost += cost - 1
+        return optional_field(optional, at, frame)
+
+    return index
+
+
+# --- calls ---
+
+
+def make_operation(
+    implementation: functions.Implementation, steps: list[Step], cost: runtime_cost.Rule | None
+) -> Step:
+    if len(steps) == 2:
+        return make_binary(implementation, steps[0], steps[1], cost)
+    if len(steps) == 1:
+        return make_unary(implementation, steps[0], cost)
+
+    def operation(frame: Frame) -> Any:
+        args = [step(frame) for step in steps]
+        result = implementation(*args)
+        frame.cost += 1 if cost is None else cost(args, result)
+        if frame.cost > frame.limit:
+            raise Cancelled
+        return result
+
+    return operation
+
+
+def make_unary(implementation: functions.Implementation, step: Step, cost: runtime_cost.Rule | None) -> Step:
+    if cost is None:
+
+        def unary(frame: Frame) -> Any:
+            value = step(frame)
+            frame.cost += 1
+            return implementation(value)
+
+    else:
+
+        def unary(frame: Frame) -> Any:
+            value = step(frame)
+            result = implementation(value)
+            frame.cost += cost((value,), result)
+            if frame.cost > frame.limit:
+                raise Cancelled
+            return result
+
+    return unary
+
+
+def make_binary(
+    implementation: functions.Implementation, left: Step, right: Step, cost: runtime_cost.Rule | None
+) -> Step:
+    if cost is None:
+
+        def binary(frame: Frame) -> Any:
+            first = left(frame)
+            second = right(frame)
+            frame.cost += 1
+            return implementation(first, second)
+
+    else:
+
+        def binary(frame: Frame) -> Any:
+            first = left(frame)
+            second = right(frame)
+            result = implementation(first, second)
+            frame.cost += cost((first, second), result)
+            if frame.cost > frame.limit:
+                raise Cancelled
+            return result
+
+    return binary
+
+
+def make_guarded(
+    accepted: list[frozenset[type]], implementation: functions.Implementation
+) -> functions.Implementation:
+    if len(accepted) == 1:
+        only = accepted[0]
+
+        def guarded_one(value: Any) -> Any:
+            if only and type(value) not in only:
+                raise no_such_overload()
+            return implementation(value)
+
+        return guarded_one
+
+    def guarded(*args: Any) -> Any:
+        for types_, value in zip(accepted, args, strict=True):
+            if types_ and type(value) not in types_:
+                raise no_such_overload()
+        return implementation(*args)
+
+    return guarded
+
+
+def make_compiled_match(pattern: str) -> functions.Implementation:
+    def match(value: Any, _: Any) -> bool:
+        if type(value) is not str:
+            raise no_such_overload()
+        return regex.matches(pattern, value)
+
+    return match
+
+
+def make_member_of(element: Step, members: list[Any]) -> Step:
+    """A constant list is a set, and looking into it costs nothing."""
+    if not members:
+        return Constant(False)
+    texts = frozenset(members) if all(type(m) is str for m in members) else None
+
+    def member_of(frame: Frame) -> bool:
+        value = element(frame)
+        if texts is not None:
+            return type(value) is str and value in texts
+        return operators.contains(value, members)
+
+    return member_of
+
+
+def make_and(terms: list[Step]) -> Step:
+    def conjunction(frame: Frame) -> bool:
+        error: EvaluationError | None = None
+        for term in terms:
+            try:
+                value = term(frame)
+            except EvaluationError as failure:
+                error = error or failure
+                continue
+            if value is False:
+                return False
+            if value is not True:
+                error = error or no_such_overload()
+        if error is not None:
+            raise error
+        return True
+
+    return conjunction
+
+
+def make_or(terms: list[Step]) -> Step:
+    def disjunction(frame: Frame) -> bool:
+        error: EvaluationError | None = None
+        for term in terms:
+            try:
+                value = term(frame)
+            except EvaluationError as failure:
+                error = error or failure
+                continue
+            if value is True:
+                return True
+            if value is not False:
+                error = error or no_such_overload()
+        if error is not None:
+            raise error
+        return False
+
+    return disjunction
+
+
+def make_conditional(condition: Step, truthy: Step, falsy: Step, refund: int, other_refund: int) -> Step:
+    def conditional(frame: Frame) -> Any:
+        value = condition(frame)
+        # Chains of optMap() evaluate their target twice, so that the work may double with each of them.
+        if frame.cost > frame.limit:
+            raise Cancelled
+        if value is True:
+            frame.cost -= refund
+            return truthy(frame)
+        if value is False:
+            frame.cost -= other_refund
+            return falsy(frame)
+        raise no_such_overload()
+
+    return conditional
+
+
+def make_optional_or(left: Step, right: Step, unwrap: bool) -> Step:
+    def optional_or(frame: Frame) -> Any:
+        value = left(frame)
+        if type(value) is not Optional:
+            raise no_such_overload()
+        if value.present:
+            return value.value if unwrap else value
+        return right(frame)
+
+    return optional_or
+
+
+# --- constructors ---
+
+
+def make_list(steps: list[Step]) -> Step:
+    def make(frame: Frame) -> list[Any]:
+        made = [step(frame) for step in steps]
+        frame.cost += limits.LIST_CREATE_BASE_COST
+        return made
+
+    return make
+
+
+def make_optional_list(steps: list[tuple[Step, bool]]) -> Step:
+    def make(frame: Frame) -> list[Any]:
+        made: list[Any] = []
+        for step, optional in steps:
+            value = step(frame)
+            if not optional:
+                made.append(value)
+            elif type(value) is not Optional:
+                raise EvaluationError(
+                    f"cannot initialize optional list element from non-optional value {operators.show(value)}"
+                )
+            elif value.present:
+                made.append(value.value)
+        frame.cost += limits.LIST_CREATE_BASE_COST
+        return made
+
+    return make
+
+
+def optional_entry(name: Any, value: Any) -> Optional:
+    if type(value) is not Optional:
+        raise EvaluationError(
+            f"cannot initialize optional entry '{operators.show(name)}' "
+            f"from non-optional value {operators.show(value)}"
+        )
+    return value
+
+
+def make_map(entries: list[tuple[Step, Step, bool]]) -> Step:
+    def make(frame: Frame) -> dict[Any, Any]:
+        made: dict[Any, Any] = {}
+        for key_step, step, optional in entries:
+            key = key_step(frame)
+            value = step(frame)
+            if type(key) not in (str, int, bool, Uint):
+                raise EvaluationError(f"unsupported key type: {functions.type_of(key).runtime_name}")
+            if optional:
+                value = optional_entry(key, value)
+                if not value.present:
+                    made.pop(key, None)
+                    continue
+                value = value.value
+            made[key] = value
+        frame.cost += limits.MAP_CREATE_BASE_COST
+        return made
+
+    return make

@@ -1,0 +1,173 @@
+"""The tree of an expression. The checker writes each node's type and what its names mean into it.
+
+Source: cel-go common/ast.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from control_plane.lib.cel import types
+
+
+class Node:
+    """``offset``: where the node starts in the text, in code points; calls are where their parenthesis is."""
+
+    __slots__ = ("offset", "type")
+
+    def __init__(self, offset: int) -> None:
+        self.offset = offset
+        self.type: types.Type = types.ERROR
+
+
+class Literal(Node):
+    __slots__ = ("value",)
+
+    def __init__(self, offset: int, value: Any) -> None:
+        super().__init__(offset)
+        self.value = value
+
+
+class Ident(Node):
+    __slots__ = ("name",)
+
+    def __init__(self, offset: int, name: str) -> None:
+        super().__init__(offset)
+        self.name = name
+
+
+class Select(Node):
+    """``operand.field``, or has(operand.field) when ``test_only``. ``resolved`` is a variable or type of that
+    dotted name; ``key`` is the JSON name of the field."""
+
+    __slots__ = ("field", "key", "operand", "resolved", "test_only")
+
+    def __init__(self, offset: int, operand: Node, field: str, test_only: bool = False) -> None:
+        super().__init__(offset)
+        self.operand = operand
+        self.field = field
+        self.key = field
+        self.test_only = test_only
+        self.resolved: str | None = None
+
+
+class Call(Node):
+    """``overloads``: the ids of those that fit, in order of declaration."""
+
+    __slots__ = ("args", "function", "overloads", "target")
+
+    def __init__(self, offset: int, function: str, target: Node | None, args: list[Node]) -> None:
+        super().__init__(offset)
+        self.function = function
+        self.target = target
+        self.args = args
+        self.overloads: list[str] = []
+
+
+class ListNode(Node):
+    __slots__ = ("elements", "optionals")
+
+    def __init__(self, offset: int, elements: list[Node], optionals: frozenset[int] = frozenset()) -> None:
+        super().__init__(offset)
+        self.elements = elements
+        self.optionals = optionals
+
+
+class Entry:
+    __slots__ = ("key", "offset", "optional", "value")
+
+    def __init__(self, offset: int, key: Node, value: Node, optional: bool) -> None:
+        self.offset = offset
+        self.key = key
+        self.value = value
+        self.optional = optional
+
+
+class MapNode(Node):
+    __slots__ = ("entries",)
+
+    def __init__(self, offset: int, entries: list[Entry]) -> None:
+        super().__init__(offset)
+        self.entries = entries
+
+
+class FieldInit:
+    __slots__ = ("name", "offset", "optional", "value")
+
+    def __init__(self, offset: int, name: str, value: Node, optional: bool) -> None:
+        self.offset = offset
+        self.name = name
+        self.value = value
+        self.optional = optional
+
+
+class Struct(Node):
+    __slots__ = ("fields", "name")
+
+    def __init__(self, offset: int, name: str, fields: list[FieldInit]) -> None:
+        super().__init__(offset)
+        self.name = name
+        self.fields = fields
+
+
+class Comprehension(Node):
+    """A loop over ``range``. ``shape`` names the macro that made it, which tells the planner how to run
+    it."""
+
+    __slots__ = ("accu", "accu_init", "condition", "range", "result", "shape", "step", "var", "var2")
+
+    def __init__(
+        self,
+        offset: int,
+        shape: str,
+        range_: Node,
+        var: str,
+        var2: str,
+        accu: str,
+        accu_init: Node,
+        condition: Node,
+        step: Node,
+        result: Node,
+    ) -> None:
+        super().__init__(offset)
+        self.shape = shape
+        self.range = range_
+        self.var = var
+        self.var2 = var2
+        self.accu = accu
+        self.accu_init = accu_init
+        self.condition = condition
+        self.step = step
+        self.result = result
+
+
+ACCUMULATOR = "@result"
+
+
+def children(node: Node) -> list[Node]:
+    """All direct parts, in the order of the text (of a comprehension: of evaluation)."""
+    match node:
+        case Select():
+            return [node.operand]
+        case Call():
+            return [*([node.target] if node.target is not None else []), *node.args]
+        case ListNode():
+            return node.elements
+        case MapNode():
+            return [part for entry in node.entries for part in (entry.key, entry.value)]
+        case Struct():
+            return [field.value for field in node.fields]
+        case Comprehension():
+            return [node.range, node.accu_init, node.condition, node.step, node.result]
+    return []
+
+
+def qualified_name(node: Node) -> str | None:
+    """The dotted name that a node spells, if it is one."""
+    parts: list[str] = []
+    while isinstance(node, Select) and not node.test_only:
+        parts.append(node.field)
+        node = node.operand
+    if not isinstance(node, Ident):
+        return None
+    return ".".join([node.name, *reversed(parts)])

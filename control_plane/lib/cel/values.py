@@ -1,0 +1,281 @@
+"""Values of expressions that JSON does not have, and how values print and become JSON again.
+
+Everything JSON has is itself: dict, list, str, int (a 64-bit one), float, bool and None; bytes are bytes,
+and a type is a `types.Type`.
+
+Source: cel-go common/types (timestamp.go, duration.go, optional.go, ...), Go's time package for the texts.
+"""
+
+from __future__ import annotations
+
+import base64
+import datetime
+import re
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+from control_plane.lib.cel import errors, types
+
+SECOND: Final = 1_000_000_000
+MINUTE: Final = 60 * SECOND
+HOUR: Final = 60 * MINUTE
+_MIN_SECONDS: Final = -62135596800  # 0001-01-01T00:00:00Z
+_MAX_SECONDS: Final = 253402300799  # 9999-12-31T23:59:59Z
+_MAX_INT64: Final = 2**63 - 1
+_EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+_RFC3339: Final = re.compile(
+    r"(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)(?:[.,](\d+))?(Z|[+-]\d\d:\d\d)", re.ASCII
+)
+_DURATION_PART: Final = re.compile(r"(\d*)(?:\.(\d*))?(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
+_UNITS: Final = {
+    "ns": 1, "us": 1000, "µs": 1000, "μs": 1000, "ms": 1_000_000, "s": SECOND, "m": MINUTE, "h": HOUR,
+}  # fmt: skip
+
+
+class Uint(int):
+    """An unsigned 64-bit integer; a plain int is a signed one."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return f"{int(self)}u"
+
+
+class SetList(list[Any]):
+    """A list of a schema with list type "set": equal in any order."""
+
+    __slots__ = ()
+
+
+class MapList(list[Any]):
+    """A list of a schema with list type "map": equal in any order, added up by key."""
+
+    __slots__ = ("keys",)
+    keys: tuple[str, ...]
+
+
+class ObjectValue(dict[str, Any]):
+    """An object that an expression constructed with a type name, for instance `Object.spec{...}`."""
+
+    __slots__ = ("type",)
+
+    def __init__(self, type_: types.Type, fields: dict[str, Any]) -> None:
+        super().__init__(fields)
+        self.type = type_
+
+
+class Domains(dict[str, Any]):
+    """Attributes of a device by domain: one that is not there is empty, though `in` says that it is not."""
+
+    __slots__ = ()
+
+
+class Opaque:
+    """A value of a library's own type. Subclasses define equality and, if it makes sense, size."""
+
+    __slots__ = ()
+    cel_type: ClassVar[types.Type]
+
+
+class Lazy:
+    """A binding that is made when an expression first asks for it; what it raises is raised each time."""
+
+    __slots__ = ("_error", "_make", "_value")
+
+    def __init__(self, make: Callable[[], Any]) -> None:
+        self._make: Callable[[], Any] | None = make
+        self._value: Any = None
+        self._error: errors.EvaluationError | None = None
+
+    def get(self) -> Any:
+        if self._make is not None:
+            try:
+                self._value = self._make()
+            except errors.EvaluationError as error:
+                self._error = error
+            self._make = None
+        if self._error is not None:
+            raise self._error
+        return self._value
+
+
+class Optional:
+    """A value that may be absent."""
+
+    __slots__ = ("present", "value")
+
+    def __init__(self, present: bool, value: Any = None) -> None:
+        self.present = present
+        self.value = value
+
+
+NONE: Final = Optional(False)
+
+
+class Timestamp:
+    """A point in time in nanoseconds since 1970; ``offset`` (seconds east of UTC) is how it was written."""
+
+    __slots__ = ("nanoseconds", "offset")
+
+    def __init__(self, nanoseconds: int, offset: int = 0) -> None:
+        if not _MIN_SECONDS <= nanoseconds // SECOND <= _MAX_SECONDS:
+            raise errors.EvaluationError("timestamp overflow")
+        self.nanoseconds = nanoseconds
+        self.offset = offset
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Timestamp) and self.nanoseconds == other.nanoseconds
+
+    def __hash__(self) -> int:
+        return hash(self.nanoseconds)
+
+    def __str__(self) -> str:
+        seconds, fraction = divmod(self.nanoseconds, SECOND)
+        moment = _EPOCH + datetime.timedelta(seconds=seconds)
+        if self.offset:
+            try:
+                moment += datetime.timedelta(seconds=self.offset)
+                sign = "-" if self.offset < 0 else "+"
+                zone = f"{sign}{abs(self.offset) // 3600:02d}:{abs(self.offset) // 60 % 60:02d}"
+            except OverflowError:
+                zone = "Z"
+        else:
+            zone = "Z"
+        text = f"{moment.year:04d}" + moment.strftime("-%m-%dT%H:%M:%S")
+        if fraction:
+            text += f".{fraction:09d}".rstrip("0")
+        return text + zone
+
+    @property
+    def datetime(self) -> datetime.datetime:
+        """In UTC, whole seconds."""
+        return _EPOCH + datetime.timedelta(seconds=self.nanoseconds // SECOND)
+
+    @classmethod
+    def parse(cls, text: str) -> Timestamp:
+        """RFC 3339. Raises: ValueError."""
+        match = _RFC3339.fullmatch(text)
+        if match is None:
+            raise ValueError(f'parsing time "{text}" as "2006-01-02T15:04:05Z07:00": cannot parse')
+        year, month, day, hour, minute, second = (int(part) for part in match.groups()[:6])
+        zone = match[8]
+        offset = 0
+        if zone != "Z":
+            if int(zone[1:3]) > 24 or int(zone[4:6]) > 60:
+                raise ValueError(f'parsing time "{text}": time zone offset out of range')
+            offset = (int(zone[1:3]) * 60 + int(zone[4:6])) * 60 * (-1 if zone[0] == "-" else 1)
+        try:
+            moment = datetime.datetime(max(year, 1), month, day, hour, minute, second, tzinfo=datetime.UTC)
+        except ValueError as error:
+            raise ValueError(f'parsing time "{text}": {error}') from error
+        if year == 0:
+            raise errors.EvaluationError("timestamp overflow")
+        fraction = int((match[7] or "0")[:9].ljust(9, "0"))
+        seconds = int((moment - _EPOCH) / datetime.timedelta(seconds=1)) - offset
+        return cls(seconds * SECOND + fraction, offset)
+
+
+class Duration:
+    """A span of time in nanoseconds, as many as fit 64 bits."""
+
+    __slots__ = ("nanoseconds",)
+
+    def __init__(self, nanoseconds: int) -> None:
+        if not -(2**63) <= nanoseconds <= _MAX_INT64:
+            raise errors.EvaluationError("duration overflow")
+        self.nanoseconds = nanoseconds
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Duration) and self.nanoseconds == other.nanoseconds
+
+    def __hash__(self) -> int:
+        return hash(self.nanoseconds)
+
+    def __str__(self) -> str:
+        """Seconds, as string(duration) prints: `3600s`, `1.5s`."""
+        sign = "-" if self.nanoseconds < 0 else ""
+        whole, fraction = divmod(abs(self.nanoseconds), SECOND)
+        text = f"{whole}"
+        if fraction:
+            text += f".{fraction:09d}".rstrip("0")
+        return f"{sign}{text}s"
+
+    @classmethod
+    def parse(cls, text: str) -> Duration:
+        """Go's format: `1h30m`, `-1.5s`. Raises: ValueError."""
+        rest = text[1:] if text[:1] in ("-", "+") else text
+        if rest == "0":
+            return cls(0)
+        if not rest:
+            raise ValueError(f'time: invalid duration "{text}"')
+        total, position = 0, 0
+        while position < len(rest):
+            part = _DURATION_PART.match(rest, position)
+            if part is None or not (part[1] or part[2]):
+                raise ValueError(f'time: invalid duration "{text}"')
+            unit = _UNITS[part[3]]
+            total += int(part[1] or "0") * unit
+            if part[2]:
+                total += int(part[2]) * unit // 10 ** len(part[2])
+            position = part.end()
+        if total > 2**63:
+            raise ValueError(f'time: invalid duration "{text}"')
+        return cls(-total if text[0] == "-" else total)
+
+
+def format_double(value: float) -> str:
+    """As Go prints a float64 with %g and the shortest exact digits."""
+    if value != value:
+        return "NaN"
+    if value in (float("inf"), float("-inf")):
+        return "+Inf" if value > 0 else "-Inf"
+    if value == 0:
+        return "-0" if str(value).startswith("-") else "0"
+    digits, _, exponent = f"{value!r}".partition("e")
+    negative = digits.startswith("-")
+    whole, _, fraction = digits.lstrip("-").partition(".")
+    if fraction == "0":
+        fraction = ""
+    power = int(exponent or "0") + len(whole) - 1
+    number = whole + fraction
+    stripped = number.lstrip("0")
+    power -= len(number) - len(stripped)
+    stripped = stripped.rstrip("0") or "0"
+    if power < -4 or power >= 6:
+        mantissa = stripped[0] + ("." + stripped[1:] if len(stripped) > 1 else "")
+        text = f"{mantissa}e{'-' if power < 0 else '+'}{abs(power):02d}"
+    elif power < 0:
+        text = "0." + "0" * (-power - 1) + stripped
+    elif len(stripped) <= power + 1:
+        text = stripped + "0" * (power + 1 - len(stripped))
+    else:
+        text = stripped[: power + 1] + "." + stripped[power + 1 :]
+    return ("-" if negative else "") + text
+
+
+def to_json(value: Any) -> Any:
+    """A value as JSON: bytes in base64, times and durations as texts, unsigned numbers as numbers."""
+    kind = type(value)
+    if kind in (str, bool, int, float) or value is None:
+        return value
+    if isinstance(value, dict):
+        return {
+            (key if isinstance(key, str) else key_text(key)): to_json(item) for key, item in value.items()
+        }
+    if isinstance(value, list):
+        return [to_json(item) for item in value]
+    if kind is Uint:
+        return int(value)
+    if kind is bytes:
+        return base64.b64encode(value).decode()
+    if kind is Optional:
+        return to_json(value.value) if value.present else None
+    if kind is types.Type:
+        return value.runtime_name
+    return str(value)
+
+
+def key_text(key: Any) -> str:
+    if isinstance(key, bool):
+        return "true" if key else "false"
+    return str(int(key)) if isinstance(key, int) else str(key)

@@ -1,0 +1,182 @@
+"""Parses cron schedules for CronJob validation, the CronJob controller and backup schedules.
+
+A schedule has five fields with names, ranges and steps, or is a descriptor such as ``@daily``. It is read on
+the wall clock of its time zone: a time that is skipped in spring does not occur that day, and one that is
+repeated in autumn occurs twice. The error messages appear in API responses, so they are upstream's.
+
+Source: github.com/robfig/cron/v3 (ParseStandard, SpecSchedule.Next).
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta, tzinfo
+
+import msgspec
+
+from control_plane.lib.duration import parse_duration
+
+_MONTH_NAMES = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_MONTHS = {name: number for number, name in enumerate(_MONTH_NAMES, start=1)}
+_DAYS = {name: number for number, name in enumerate(("sun", "mon", "tue", "wed", "thu", "fri", "sat"))}
+_MACROS = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+_MINUTE = timedelta(minutes=1)
+#: A schedule that never comes true (30 February) is given up after this many years.
+_YEARS = 5
+#: The limits of Go's int and time.Duration.
+_LARGEST_NUMBER = (1 << 63) - 1
+_LONGEST_SECONDS = _LARGEST_NUMBER / 1e9
+
+
+class Schedule(msgspec.Struct, frozen=True):
+    """When a job is due. ``every`` (seconds) is set for ``@every`` only; the others are empty then.
+
+    ``zone`` is set by a ``TZ=`` or ``CRON_TZ=`` prefix and overrides the zone that is passed to ``next``.
+    """
+
+    minutes: frozenset[int] = frozenset()
+    hours: frozenset[int] = frozenset()
+    days: frozenset[int] = frozenset()
+    months: frozenset[int] = frozenset()
+    weekdays: frozenset[int] = frozenset()
+    any_day: bool = True
+    any_weekday: bool = True
+    every: float = 0.0
+    zone: tzinfo | None = None
+
+    def next(self, after: datetime, zone: tzinfo = UTC) -> datetime | None:
+        """The first time later than ``after``, in UTC; None if there is none within five years."""
+        if self.every:
+            return after.replace(microsecond=0) + timedelta(seconds=self.every)
+        zone = self.zone or zone
+        moment = after.astimezone(UTC).replace(second=0, microsecond=0) + _MINUTE
+        limit = moment.year + _YEARS
+        while moment.year <= limit:
+            wall = moment.astimezone(zone)
+            if wall.month not in self.months:
+                moment = _at(wall.year + wall.month // 12, wall.month % 12 + 1, 1, zone)
+            elif not self._on_day(wall):
+                tomorrow = wall.date() + timedelta(days=1)
+                moment = _at(tomorrow.year, tomorrow.month, tomorrow.day, zone)
+            elif wall.hour not in self.hours:
+                moment += _MINUTE * (60 - wall.minute)
+            elif wall.minute not in self.minutes:
+                moment += _MINUTE
+            else:
+                return moment
+        return None
+
+    def _on_day(self, wall: datetime) -> bool:
+        """Both day fields must fit if one of them is a star, else either."""
+        in_month = wall.day in self.days
+        in_week = wall.isoweekday() % 7 in self.weekdays
+        if self.any_day or self.any_weekday:
+            return in_month and in_week
+        return in_month or in_week
+
+
+def _at(year: int, month: int, day: int, zone: tzinfo) -> datetime:
+    """A day's first moment; where the clocks skip midnight, the moment they skip to."""
+    return datetime(year, month, day, tzinfo=zone).astimezone(UTC)
+
+
+def parse(text: str, *, last_weekday: int = 6) -> Schedule:
+    """Parses a schedule. With ``last_weekday=7``, 7 also means Sunday, as in crontab(5).
+
+    Raises: ValueError.
+    """
+    if not text:
+        raise ValueError("empty spec string")
+    zone = None
+    if text.startswith(("TZ=", "CRON_TZ=")):
+        name, _, text = text.partition("=")[2].partition(" ")
+        zone, text = _zone(name), text.strip()
+    if text.startswith("@every "):
+        return Schedule(every=_interval(text))
+    if text.startswith("@"):
+        if text not in _MACROS:
+            raise ValueError(f"unrecognized descriptor: {text}")
+        text = _MACROS[text]
+    fields = text.split()
+    if len(fields) != 5:
+        raise ValueError(f"expected exactly 5 fields, found {len(fields)}: [{' '.join(fields)}]")
+    minutes, _ = _field(fields[0], 0, 59, {})
+    hours, _ = _field(fields[1], 0, 23, {})
+    days, any_day = _field(fields[2], 1, 31, {})
+    months, _ = _field(fields[3], 1, 12, _MONTHS)
+    weekdays, any_weekday = _field(fields[4], 0, last_weekday, _DAYS)
+    weekdays = frozenset(day % 7 for day in weekdays)
+    return Schedule(minutes, hours, days, months, weekdays, any_day, any_weekday, zone=zone)
+
+
+def _zone(name: str) -> tzinfo:
+    import zoneinfo  # only when needed, since it takes 0.8 MiB
+
+    try:
+        return zoneinfo.ZoneInfo(name or "UTC")
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        raise ValueError(f"provided bad location {name}: unknown time zone {name}") from None
+
+
+def _interval(text: str) -> float:
+    """The whole seconds of an ``@every`` descriptor, at least one."""
+    duration = text.removeprefix("@every ")
+    try:
+        seconds = parse_duration(duration)
+    except ValueError as error:
+        raise ValueError(f"failed to parse duration {text}: {error}") from None
+    if abs(seconds) > _LONGEST_SECONDS:
+        raise ValueError(f'failed to parse duration {text}: time: invalid duration "{duration}"')
+    return max(1.0, float(int(seconds)))
+
+
+def _field(text: str, low: int, high: int, names: dict[str, int]) -> tuple[frozenset[int], bool]:
+    """The values of one field, and whether it is a star."""
+    values: set[int] = set()
+    star = False
+    for part in dict.fromkeys(filter(None, text.split(","))):
+        span, *steps = part.split("/")
+        start, *ends = span.split("-")
+        if start in ("*", "?"):
+            first, last = low, high
+        else:
+            first = _number(start, names)
+            if len(ends) > 1:
+                raise ValueError(f"too many hyphens: {part}")
+            last = _number(ends[0], names) if ends else (high if steps else first)
+        if len(steps) > 1:
+            raise ValueError(f"too many slashes: {part}")
+        step = _number(steps[0], {}) if steps else 1
+        if first < low:
+            raise ValueError(f"beginning of range ({first}) below minimum ({low}): {part}")
+        if last > high:
+            raise ValueError(f"end of range ({last}) above maximum ({high}): {part}")
+        if first > last:
+            raise ValueError(f"beginning of range ({first}) beyond end of range ({last}): {part}")
+        if step == 0:
+            raise ValueError(f"step of range should be a positive number: {part}")
+        star = star or (start in ("*", "?") and step == 1)
+        values.update(range(first, last + 1, step))
+    return frozenset(values), star
+
+
+def _number(text: str, names: dict[str, int]) -> int:
+    if text.lower() in names:
+        return names[text.lower()]
+    digits = text[1:] if text.startswith(("+", "-")) else text
+    failure = f'failed to parse int from {text}: strconv.Atoi: parsing "{text}"'
+    if not (digits.isascii() and digits.isdigit()):
+        raise ValueError(f"{failure}: invalid syntax")
+    digits = digits.lstrip("0") or "0"
+    if len(digits) > len(str(_LARGEST_NUMBER)) or int(digits) > _LARGEST_NUMBER:
+        raise ValueError(f"{failure}: value out of range")
+    if text.startswith("-") and int(digits):
+        raise ValueError(f"negative number (-{digits}) not allowed: {text}")
+    return int(digits)

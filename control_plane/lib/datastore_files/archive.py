@@ -1,0 +1,151 @@
+"""A backup is one tar file:
+
+* ``manifest.json``: which cluster, when, by which release, and the checksum of what follows;
+* ``data``: the datastore's own file, an etcd snapshot or a copy of the embedded store;
+* ``keys.vault``, where Secrets are encrypted and the operator has a passphrase: the API servers'
+  EncryptionConfiguration, in Ansible's vault format.
+
+Older backups are the datastore's file alone, and are read too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import io
+import os
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO, BinaryIO, Final
+
+import msgspec
+
+from control_plane.lib.datastore_files import entries
+from control_plane.lib.files import atomic_write
+
+FORMAT: Final = 1
+_MANIFEST, _DATA, _KEYS = "manifest.json", "data", "keys.vault"
+_CHUNK: Final = 1 << 20
+_TAR: Final = (slice(257, 262), b"ustar")
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    """``time`` in UTC, RFC 3339; ``store``: etcd or sqlite; ``sha256`` of the data."""
+
+    format: int = FORMAT
+    cluster: str = ""
+    time: str = ""
+    release: str = ""
+    store: str = ""
+    sha256: str = ""
+
+
+class Backup(msgspec.Struct, frozen=True):
+    """``manifest`` is None for the datastore's file alone; ``data`` is that file; ``keys`` are sealed, or
+    empty."""
+
+    manifest: Manifest | None
+    data: Path
+    keys: bytes = b""
+
+
+@contextlib.contextmanager
+def opened(path: Path) -> Iterator[Backup]:
+    """The backup, whose data lies unpacked on the disk meanwhile: it may be larger than the memory.
+
+    Raises: entries.Damaged; OSError.
+    """
+    place, magic = _TAR
+    with path.open("rb") as file:
+        if file.read(tarfile.BLOCKSIZE)[place] != magic:
+            yield Backup(None, path)
+            return
+        file.seek(0)
+        with tempfile.TemporaryDirectory(prefix="backup-", dir=scratch()) as folder:
+            yield _unpack(file, Path(folder, _DATA))
+
+
+def has_keys(path: Path) -> bool:
+    """Whether a file is a backup that contains the encryption keys of its Secrets."""
+    try:
+        with tarfile.open(path, mode="r:") as tar:
+            return _KEYS in tar.getnames()
+    except (OSError, tarfile.TarError):
+        return False
+
+
+def scratch() -> str:
+    """Where large files lie for a while; /tmp may be memory."""
+    return os.environ.get("TMPDIR") or "/var/tmp"
+
+
+def _unpack(file: BinaryIO, data: Path) -> Backup:
+    parts: dict[str, bytes] = {}
+    digest = ""
+    try:
+        with tarfile.open(fileobj=file, mode="r:") as tar:
+            for one in tar:
+                part = tar.extractfile(one)
+                if part is not None and one.name == _DATA:
+                    digest = _copy(part, data)
+                elif part is not None and one.name in (_MANIFEST, _KEYS):
+                    parts[one.name] = part.read()
+        manifest = msgspec.json.decode(parts[_MANIFEST], type=Manifest)
+    except KeyError as error:
+        raise entries.Damaged(f"it has no {error.args[0]}") from error
+    except (tarfile.TarError, msgspec.DecodeError) as error:
+        raise entries.Damaged(str(error)) from error
+    if manifest.format > FORMAT:
+        raise entries.Damaged(
+            f"it was created by a newer release (format {manifest.format}); use that release to read it"
+        )
+    if not digest:
+        raise entries.Damaged(f"it has no {_DATA}")
+    if digest != manifest.sha256:
+        raise entries.Damaged("its checksum does not match")
+    return Backup(manifest, data, parts.get(_KEYS, b""))
+
+
+def _copy(part: IO[bytes], target: Path) -> str:
+    """The checksum of what was copied."""
+    total = hashlib.sha256()
+    with target.open("wb") as out:
+        while chunk := part.read(_CHUNK):
+            total.update(chunk)
+            out.write(chunk)
+    return total.hexdigest()
+
+
+def write(target: Path, manifest: Manifest, data: Path, keys: bytes) -> None:
+    """Make a backup of a datastore's file. It has its name when it is whole, and only its owner reads it."""
+    total = hashlib.sha256()
+    with data.open("rb") as file:
+        while chunk := file.read(_CHUNK):
+            total.update(chunk)
+    manifest = msgspec.structs.replace(manifest, store=entries.kind(data), sha256=total.hexdigest())
+    partial = target.with_name(f".{target.name}.partial")
+    try:
+        partial.unlink(missing_ok=True)
+        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as out, tarfile.open(fileobj=out, mode="w") as tar:
+            _add(tar, _MANIFEST, msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
+            entry = _entry(_DATA, data.stat().st_size)
+            with data.open("rb") as file:
+                tar.addfile(entry, file)
+            if keys:
+                _add(tar, _KEYS, keys)
+        atomic_write.replace(partial, target)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+def _entry(name: str, size: int) -> tarfile.TarInfo:
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.mode = size, 0o600
+    return entry
+
+
+def _add(tar: tarfile.TarFile, name: str, content: bytes) -> None:
+    tar.addfile(_entry(name, len(content)), io.BytesIO(content))

@@ -1,0 +1,1 @@
+"""Durable writes and safe removal of files."""

@@ -1,0 +1,333 @@
+"""Calls to one gRPC server, over one connection that is made when it is needed.
+
+A call fails with UNAVAILABLE when the server cannot be reached; it is not tried again here. Cancelling the
+future of a call tells the server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import math
+import socket
+import ssl
+from collections import deque
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from control_plane.lib import sockets
+from control_plane.lib.grpc import hpack
+from control_plane.lib.grpc.connection import WINDOW, Call, Connection
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.lib.tls import openssl as tls_openssl
+from control_plane.lib.tls import trust as tls_trust
+
+CONNECT_TIMEOUT = 5.0
+#: A peer that says nothing to what is sent is given up by TCP after this time.
+_DEAD_PEER_MS = 15_000
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+def client_context(ca: bytes | None, certificate_file: str = "", key_file: str = "") -> ssl.SSLContext:
+    """TLS as gRPC wants it. ``ca`` is PEM, None for the system's authorities. Raises OSError."""
+    context = tls_trust.context(cadata=ca.decode() if ca else None)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    tls_openssl.speed_up_handshakes(context)
+    context.set_alpn_protocols(["h2"])
+    if certificate_file:
+        context.load_cert_chain(certificate_file, key_file or None)
+    return context
+
+
+class _Unary(Call):
+    __slots__ = ("answer", "deadline", "future", "timeout")
+
+    def __init__(self, future: asyncio.Future[bytes], timeout: float, deadline: float) -> None:
+        super().__init__()
+        self.future, self.timeout, self.deadline = future, timeout, deadline
+        self.answer: bytes | None = None
+
+    def message(self, data: bytes) -> None:
+        self.answer = data
+
+    def ended(self, error: RpcError | None) -> None:
+        if self.future.done():
+            return
+        if error is None and self.answer is None:
+            error = RpcError(Code.INTERNAL, "the response has no message")
+        if error is not None:
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(self.answer or b"")
+
+
+class Stream(Call):
+    """A call with messages both ways."""
+
+    __slots__ = ("_channel", "_error", "_messages", "_over", "_size", "_waiter")
+
+    def __init__(self, channel: Channel) -> None:
+        super().__init__()
+        self._channel = channel
+        self._messages: deque[bytes] = deque()
+        self._size = 0
+        self._over = False
+        self._error: RpcError | None = None
+        self._waiter: asyncio.Future[None] | None = None
+
+    @property
+    def full(self) -> bool:
+        return self._size > WINDOW
+
+    def message(self, data: bytes) -> None:
+        self._messages.append(data)
+        self._size += len(data)
+        self._wake()
+
+    def ended(self, error: RpcError | None) -> None:
+        self._over, self._error = True, error
+        self._wake()
+
+    def _wake(self) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
+
+    def send(self, message: bytes) -> None:
+        if self.connection is not None:
+            self.connection.send(self, message)
+
+    async def read(self) -> bytes | None:
+        """The next message; None at the end. Raises RpcError (CANCELLED after ``cancel``)."""
+        while not self._messages:
+            if self._error is not None:
+                raise self._error
+            if self._over:
+                return None
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        data = self._messages.popleft()
+        self._size -= len(data)
+        if self.connection is not None:
+            self.connection.taken(self)
+        return data
+
+    def cancel(self) -> None:
+        """Ends the call; a reader that waits gets CANCELLED."""
+        if not self._over:
+            self._channel.forget(self)
+            self.ended(RpcError(Code.CANCELLED, "the call was cancelled"))
+
+
+class _LimitedConnection(Connection):
+    """Fails its calls once the server has sent more than ``limit`` bytes, in frames of whatever kind."""
+
+    def __init__(self, gone: Callable[[Connection], None], limit: int) -> None:
+        super().__init__(gone)
+        self._limit, self._total = limit, 0
+
+    def data_received(self, data: bytes) -> None:
+        self._total += len(data)
+        if self._total > self._limit:
+            self._fail(f"the response is larger than {self._limit} bytes")
+        else:
+            super().data_received(data)
+
+
+class Channel:
+    """``target`` is ``http://host:port``, ``https://host:port`` (with ``tls``), ``unix:///path`` or
+    ``unix:///@name`` for an abstract socket. ``receive_limit``: how many bytes an untrusted server may send
+    on one connection; 0 for no limit.
+
+    Raises:
+        ValueError: another form of target.
+    """
+
+    def __init__(
+        self,
+        target: str,
+        tls: ssl.SSLContext | None = None,
+        *,
+        user_agent: str = "kubeforge",
+        receive_limit: int = 0,
+    ) -> None:
+        parts = urlsplit(target)
+        path = parts.path if parts.scheme == "unix" else ""
+        self._path = f"\0{path[2:]}" if path.startswith("/@") else path
+        try:
+            self._host, self._port = parts.hostname or "", parts.port or 0
+        except ValueError:
+            self._host = ""
+        if not (self._path or (self._host and self._port and parts.scheme in ("http", "https"))):
+            raise ValueError(f"{target!r} is not of the form https://host:port or http://host:port")
+        self._user_agent = user_agent
+        self._receive_limit = receive_limit
+        self._tls = tls if parts.scheme == "https" else None
+        self._scheme = "https" if parts.scheme == "https" else "http"
+        self._authority = "localhost" if self._path else parts.netloc
+        self._blocks: dict[tuple[str, Metadata], bytes] = {}
+        self._connection: Connection | None = None
+        #: With those that finish what they carry, but take nothing new.
+        self._open_connections: set[Connection] = set()
+        self._connecting: asyncio.Task[None] | None = None
+        self._waiting: list[tuple[bytes, bytes, bool, Call]] = []
+        self._unanswered: dict[asyncio.Future[bytes], _Unary] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._next_look = math.inf
+        self._closed = False
+
+    def unary(
+        self, method: str, message: bytes, timeout: float, metadata: Metadata = (), *, max_size: int = 0
+    ) -> asyncio.Future[bytes]:
+        """Calls ``method`` (``/package.Service/Method``) with ``metadata`` for this call only.
+
+        The future raises RpcError, or MessageTooLarge for a response over ``max_size`` bytes (0: no limit).
+        """
+        loop = self._loop
+        future: asyncio.Future[bytes] = loop.create_future()
+        deadline = loop.time() + timeout
+        call = self._unanswered[future] = _Unary(future, timeout, deadline)
+        if max_size:
+            call.max_size = max_size
+        future.add_done_callback(self._over)
+        if deadline < self._next_look:
+            self._look_at(deadline)
+        self._begin(method, message, (), True, call, hpack.encode(metadata) if metadata else b"")
+        return future
+
+    @functools.cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
+
+    def _over(self, future: asyncio.Future[bytes]) -> None:
+        call = self._unanswered.pop(future)
+        if future.cancelled():
+            self.forget(call)
+
+    def _look_at(self, moment: float) -> None:
+        """One timer for all calls: nearly none is late, and one for each costs as much as sending it."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._next_look = moment
+        self._timer = self._loop.call_at(moment, self._end_late) if moment < math.inf else None
+
+    def _end_late(self) -> None:
+        now, first = max(self._loop.time(), self._next_look), math.inf
+        for call in self._unanswered.values():
+            if call.deadline > now:
+                first = min(first, call.deadline)
+            elif not call.future.done():
+                self.forget(call)
+                call.ended(RpcError(Code.DEADLINE_EXCEEDED, f"no response within {call.timeout:g} s"))
+        self._look_at(first)
+
+    def stream(self, method: str, message: bytes, metadata: Metadata = (), *, end: bool = False) -> Stream:
+        """Begins a call with its first message; ``end``: it is the only one."""
+        stream = Stream(self)
+        self._begin(method, message, metadata, end, stream)
+        return stream
+
+    def _begin(
+        self, method: str, message: bytes, metadata: Metadata, end: bool, call: Call, more: bytes = b""
+    ) -> None:
+        """``more``: further headers, encoded; those of method and metadata are kept for the next call."""
+        block = self._blocks.get((method, metadata))
+        if block is None:
+            block = self._blocks[method, metadata] = self._headers(method, metadata)
+        block += more
+        connection = self._connection
+        if connection is not None and connection.usable:
+            connection.begin(block, message, end, call)
+            return
+        if self._closed:
+            call.ended(RpcError(Code.CANCELLED, "the channel is closed"))
+            return
+        self._waiting.append((block, message, end, call))
+        if self._connecting is None:
+            self._connecting = asyncio.get_running_loop().create_task(self._connect(), name="rpc-connect")
+
+    def _headers(self, method: str, metadata: Metadata) -> bytes:
+        return hpack.encode(
+            (
+                (":method", "POST"),
+                (":scheme", self._scheme),
+                (":path", method),
+                (":authority", self._authority),
+                ("te", "trailers"),
+                ("content-type", "application/grpc"),
+                ("user-agent", self._user_agent),
+                *metadata,
+            )
+        )
+
+    async def _connect(self) -> None:
+        error = RpcError(Code.CANCELLED, "the channel is closed")
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                self._connection = await self._open()
+                self._open_connections.add(self._connection)
+        except (OSError, ssl.SSLError) as problem:
+            reason = str(problem) or type(problem).__name__
+            error = RpcError(Code.UNAVAILABLE, f"cannot connect to {self._authority}: {reason}")
+        finally:
+            self._connecting = None
+            waiting, self._waiting = self._waiting, []
+            for entry in waiting:
+                if self._connection is not None and self._connection.usable:
+                    self._connection.begin(*entry)
+                else:
+                    entry[3].ended(error)
+
+    async def _open(self) -> Connection:
+        loop = asyncio.get_running_loop()
+        make: Callable[[], Connection] = lambda: Connection(self._gone)  # noqa: E731 - typed
+        if self._receive_limit:
+            make = functools.partial(_LimitedConnection, self._gone, self._receive_limit)
+        if self._path:
+            _, connection = await loop.create_unix_connection(make, self._path)
+            return connection
+        problem = OSError(f"no address for {self._host}")
+        found = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        for family, _, _, _, address in found:
+            raw = socket.socket(family, socket.SOCK_STREAM)
+            try:
+                raw.setblocking(False)
+                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if hasattr(socket, "TCP_USER_TIMEOUT"):
+                    raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _DEAD_PEER_MS)
+                await loop.sock_connect(raw, address)
+                name = self._host if self._tls is not None else None
+                connection = await sockets.connect(make, sock=raw, ssl=self._tls, server_hostname=name)
+            except OSError as error:
+                raw.close()
+                problem = error
+                continue
+            except BaseException:
+                raw.close()
+                raise
+            return connection
+        raise problem
+
+    def _gone(self, connection: Connection) -> None:
+        self._open_connections.discard(connection)
+        if self._connection is connection:
+            self._connection = None
+
+    def forget(self, call: Call) -> None:
+        """The call is given up, wherever it is."""
+        if call.connection is not None:
+            call.connection.cancel(call)
+        else:
+            self._waiting = [entry for entry in self._waiting if entry[3] is not call]
+
+    async def close(self) -> None:
+        self._closed = True
+        if not self._unanswered:
+            self._look_at(math.inf)
+        connecting = self._connecting
+        if connecting is not None:
+            connecting.cancel()
+            await asyncio.gather(connecting, return_exceptions=True)
+        for connection in list(self._open_connections):
+            connection.abort()

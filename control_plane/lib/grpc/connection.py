@@ -1,0 +1,459 @@
+"""One HTTP/2 connection that carries gRPC calls.
+
+What many calls want to send in one turn of the loop goes out in one write: on TLS the write is the dearer
+part. Flow control holds in both directions: requests wait for the server's windows, and a stream's window is
+opened again as its reader takes messages, so that a slow reader holds up the server and not our memory.
+
+Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections import deque
+from collections.abc import Callable
+from typing import cast
+from urllib.parse import unquote
+
+from control_plane.lib.grpc import frames, hpack
+from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError, of_http, of_number, of_reset
+
+#: How often a call that the server refused unseen is sent again.
+_REFUSALS = 10
+#: Seconds before the first of these; doubled with each.
+_PAUSE = 0.001
+#: Seconds until a ping is answered.
+_PING_PAUSE = 0.1
+#: What we let a server send ahead of us: on one stream, and on the connection.
+WINDOW = 1 << 24
+_CONNECTION_WINDOW = (1 << 31) - 1
+#: Frames that we take.
+FRAME_LIMIT = 1 << 20
+_HEADER_BLOCK_LIMIT = 1 << 16
+_ANY_SIZE = 1 << 32
+_LAST_STREAM = (1 << 31) - 1
+
+
+class Call:
+    """What a connection tells of one stream; ``number`` is 0 until the stream has begun."""
+
+    __slots__ = ("connection", "max_size", "number", "refusals")
+
+    def __init__(self) -> None:
+        self.connection: Connection | None = None
+        self.number = 0
+        self.refusals = 0
+        #: A larger message ends the call with ``MessageTooLarge`` before it is read.
+        self.max_size = _ANY_SIZE
+
+    @property
+    def full(self) -> bool:
+        """Whether the server must wait until the reader has taken something."""
+        return False
+
+    def message(self, data: bytes) -> None:
+        raise NotImplementedError
+
+    def ended(self, error: RpcError | None) -> None:
+        """Called once. None: the server said OK."""
+        raise NotImplementedError
+
+
+class Stream:
+    __slots__ = ("buffer", "call", "headers", "needed", "owed", "request", "sending", "window")
+
+    def __init__(self, call: Call, window: int, request: tuple[bytes, bytes, bool]) -> None:
+        self.call = call
+        #: Header block, first message and whether it is the only one; None once there were more.
+        self.request: tuple[bytes, bytes, bool] | None = request
+        self.window = window
+        self.owed = 0
+        #: The start of an incomplete message, and the size that it must reach before it is parsed again.
+        self.buffer = bytearray()
+        self.needed = 0
+        self.headers: hpack.Headers = ()
+        #: What waits for the server's window, and whether the stream ends with it.
+        self.sending: tuple[bytes | memoryview, bool] = (b"", False)
+
+
+_GREETING = (
+    frames.PREFACE
+    + frames.settings(
+        (frames.HEADER_TABLE_SIZE, 0),
+        (frames.ENABLE_PUSH, 0),
+        (frames.INITIAL_WINDOW_SIZE, WINDOW),
+        (frames.MAX_FRAME_SIZE, FRAME_LIMIT),
+    )
+    + frames.frame(frames.WINDOW_UPDATE, 0, 0, frames.U32.pack(_CONNECTION_WINDOW - frames.DEFAULT_WINDOW))
+)
+
+
+Gone = Callable[["Connection"], None]
+
+
+class Connection(asyncio.Protocol):
+    """``usable`` turns False when no call can begin here any more; ``gone`` is called when it has closed."""
+
+    def __init__(self, gone: Gone) -> None:
+        self.usable = True
+        self._gone = gone
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._streams: dict[int, Stream] = {}
+        self._waiting: deque[tuple[bytes, bytes, bool, Call]] = deque()
+        self._next_id = 1
+        self._out: list[bytes] = []
+        #: The start of an incomplete frame, and the size that it must reach before it is parsed again.
+        self._received = bytearray()
+        self._needed = 0
+        self._block: tuple[int, int, bytes] | None = None
+        self._window = frames.DEFAULT_WINDOW
+        self._owed = 0
+        self._peer_window = frames.DEFAULT_WINDOW
+        self._peer_frame = 16_384
+        self._peer_streams = 1 << 31
+        self._blocked: dict[int, Stream] = {}
+        #: The server refused a stream: nothing begins for a moment.
+        self._paused = False
+
+    # -- transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's TLS transport has the methods, but is no subclass.
+        self._transport = cast(asyncio.Transport, transport)
+        self._transport.write(_GREETING)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.usable = False
+        self._gone(self)
+        error = RpcError(Code.UNAVAILABLE, str(exc) if exc else "the server closed the connection")
+        streams, self._streams = self._streams, {}
+        waiting, self._waiting = self._waiting, deque()
+        self._blocked.clear()
+        for stream in streams.values():
+            stream.call.ended(error)
+        for entry in waiting:
+            entry[3].ended(error)
+
+    def abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+    def _write(self, data: bytes) -> None:
+        if not self._out:
+            self._loop.call_soon(self._flush)
+        self._out.append(data)
+
+    def _answer_ping(self, payload: bytes) -> None:
+        """After a pause: Go's servers measure the line with a ping whenever the last one is answered and a
+        request comes, so that a busy connection would write twice as often."""
+        self._loop.call_later(_PING_PAUSE, self._write, frames.frame(frames.PING, frames.ACK, 0, payload))
+
+    def _flush(self) -> None:
+        out, self._out = self._out, []
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(out[0] if len(out) == 1 else b"".join(out))
+
+    # -- calls
+
+    def begin(self, headers: bytes, message: bytes, end: bool, call: Call) -> None:
+        """Sends a request with its first message, at once or when the server takes another stream."""
+        call.connection = self
+        if self._paused or len(self._streams) >= self._peer_streams:
+            self._waiting.append((headers, message, end, call))
+            return
+        number = call.number = self._next_id
+        self._next_id += 2
+        if self._next_id > _LAST_STREAM:
+            self.usable = False
+        stream = self._streams[number] = Stream(call, self._peer_window, (headers, message, end))
+        self._ask(number, stream, headers, message, end)
+
+    def _ask(self, number: int, stream: Stream, headers: bytes, message: bytes, end: bool) -> None:
+        self._write(frames.frame(frames.HEADERS, frames.END_HEADERS, number, headers))
+        self._send(number, stream, _prefixed(message), end)
+
+    def send(self, call: Call, message: bytes) -> None:
+        """One more message on a stream that has begun."""
+        stream = self._streams.get(call.number)
+        if stream is not None:
+            stream.request = None
+            self._send(call.number, stream, _prefixed(message), False)
+
+    def cancel(self, call: Call) -> None:
+        """The call is given up: the server is told, nothing more is heard of it."""
+        if not call.number:
+            self._waiting = deque(entry for entry in self._waiting if entry[3] is not call)
+        elif self._streams.pop(call.number, None) is not None:
+            self._blocked.pop(call.number, None)
+            self._write(frames.frame(frames.RST_STREAM, 0, call.number, frames.U32.pack(frames.CANCEL)))
+            self._admit()
+
+    def taken(self, call: Call) -> None:
+        """The call's reader has taken something: the server may send on."""
+        stream = self._streams.get(call.number)
+        if stream is not None:
+            self._open_window(call.number, stream)
+
+    def _send(self, number: int, stream: Stream, data: bytes, end: bool) -> None:
+        waiting = stream.sending[0]
+        if not waiting and len(data) <= min(self._peer_frame, self._window, stream.window):
+            self._window -= len(data)
+            stream.window -= len(data)
+            self._write(frames.frame(frames.DATA, frames.END_STREAM if end else 0, number, data))
+            return
+        stream.sending = (memoryview(bytes(waiting) + data), end)
+        self._blocked[number] = stream
+        self._pump()
+
+    def _pump(self) -> None:
+        """Sends what the windows allow."""
+        for number, stream in list(self._blocked.items()):
+            data, end = stream.sending
+            sent = 0
+            while sent < len(data):
+                size = min(self._peer_frame, self._window, stream.window, len(data) - sent)
+                if size <= 0:
+                    break
+                last = end and sent + size == len(data)
+                self._write(
+                    frames.frame(
+                        frames.DATA, frames.END_STREAM if last else 0, number, bytes(data[sent : sent + size])
+                    )
+                )
+                sent += size
+                self._window -= size
+                stream.window -= size
+            stream.sending = (data[sent:], end)
+            if sent == len(data):
+                del self._blocked[number]
+
+    def _admit(self) -> None:
+        while self._waiting and not self._paused and len(self._streams) < self._peer_streams:
+            self.begin(*self._waiting.popleft())
+
+    def _open_window(self, number: int, stream: Stream) -> None:
+        if stream.owed >= WINDOW // 2 and not stream.call.full:
+            self._write(frames.frame(frames.WINDOW_UPDATE, 0, number, frames.U32.pack(stream.owed)))
+            stream.owed = 0
+
+    # -- frames
+
+    def data_received(self, data: bytes) -> None:
+        if self._received:
+            self._received += data
+            if len(self._received) < self._needed:
+                return
+            data = bytes(self._received)
+            self._received.clear()
+        at, size, self._needed = 0, len(data), 0
+        try:
+            while size - at >= 9:
+                high, low, kind, flags, number = frames.HEAD.unpack_from(data, at)
+                length = high << 8 | low
+                if length > FRAME_LIMIT:
+                    raise hpack.DecodeError("a frame is too large")
+                if size - at - 9 < length:
+                    self._needed = 9 + length
+                    break
+                self._frame(kind, flags, number & _LAST_STREAM, data[at + 9 : at + 9 + length])
+                at += 9 + length
+        except (hpack.DecodeError, struct.error, IndexError) as error:
+            self._fail(f"malformed HTTP/2: {error}")
+            return
+        if at < size:
+            self._received += data[at:]
+
+    def _frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
+        if self._block is not None and kind != frames.CONTINUATION:
+            raise hpack.DecodeError("a header block was interrupted")
+        if kind == frames.DATA:
+            self._on_data(flags, number, payload)
+        elif kind == frames.HEADERS:
+            self._on_headers(flags, number, payload)
+        elif kind == frames.WINDOW_UPDATE:
+            self._on_window(number, frames.U32.unpack(payload)[0] & _LAST_STREAM)
+        elif kind == frames.SETTINGS:
+            if not flags & frames.ACK:
+                self._on_settings(payload)
+        elif kind == frames.PING:
+            if not flags & frames.ACK:
+                self._answer_ping(payload)
+        elif kind == frames.RST_STREAM:
+            self._on_reset(number, frames.U32.unpack(payload)[0])
+        elif kind == frames.GOAWAY:
+            self._on_goaway(payload)
+        elif kind == frames.CONTINUATION:
+            self._on_continuation(flags, number, payload)
+
+    def _on_data(self, flags: int, number: int, payload: bytes) -> None:
+        self._owed += len(payload)
+        if self._owed >= _CONNECTION_WINDOW // 2:
+            self._write(frames.frame(frames.WINDOW_UPDATE, 0, 0, frames.U32.pack(self._owed)))
+            self._owed = 0
+        stream = self._streams.get(number)
+        if stream is None:
+            return
+        stream.owed += len(payload)
+        if flags & frames.PADDED:
+            payload = payload[1 : len(payload) - payload[0]]
+        self._read(stream, payload)
+        self._open_window(number, stream)
+        if flags & frames.END_STREAM:
+            self._end(number, self._ended_with_data())
+
+    def _read(self, stream: Stream, payload: bytes) -> None:
+        data = payload
+        if stream.buffer:
+            stream.buffer += payload
+            if len(stream.buffer) < stream.needed:
+                return
+            data = bytes(stream.buffer)
+            stream.buffer.clear()
+        at, size, call, stream.needed = 0, len(data), stream.call, 0
+        while size - at >= 5:
+            length = frames.U32.unpack_from(data, at + 1)[0]
+            if data[at] or length > call.max_size:
+                self.cancel(call)
+                compressed = RpcError(
+                    Code.INTERNAL, "the message is compressed, but compression was not requested"
+                )
+                call.ended(compressed if data[at] else MessageTooLarge(length, call.max_size))
+                return
+            end = at + 5 + length
+            if end > size:
+                stream.needed = 5 + length
+                break
+            call.message(data[at + 5 : end])
+            at = end
+        if at < size:
+            stream.buffer += data[at:]
+
+    def _ended_with_data(self) -> RpcError | None:
+        """gRPC tells the outcome in trailers."""
+        return RpcError(Code.INTERNAL, "the response has no status")
+
+    def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
+        if flags & frames.PADDED:
+            payload = payload[1 : len(payload) - payload[0]]
+        if flags & frames.PRIORITY:
+            payload = payload[5:]
+        if flags & frames.END_HEADERS:
+            self._on_block(number, flags, payload)
+        else:
+            self._block = (number, flags, payload)
+
+    def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
+        if self._block is None or self._block[0] != number:
+            raise hpack.DecodeError("unexpected CONTINUATION frame")
+        _, first, begun = self._block
+        self._block = (number, first, begun + payload)
+        if len(self._block[2]) > _HEADER_BLOCK_LIMIT:
+            raise hpack.DecodeError("a header block is too large")
+        if flags & frames.END_HEADERS:
+            block, self._block = self._block[2], None
+            self._on_block(number, first, block)
+
+    def _on_block(self, number: int, flags: int, block: bytes) -> None:
+        headers = hpack.decode(block)
+        stream = self._streams.get(number)
+        if stream is None:
+            return
+        if not flags & frames.END_STREAM:
+            stream.headers = headers
+            return
+        fields = dict(stream.headers + headers)
+        if "grpc-status" not in fields:
+            status = fields.get(":status", "")
+            code = of_http(int(status)) if status.isdigit() else Code.UNKNOWN
+            self._end(number, RpcError(code, f"the response is not gRPC (HTTP status {status})"))
+            return
+        code = of_number(fields["grpc-status"])
+        details = unquote(fields.get("grpc-message", ""))
+        self._end(number, None if code is Code.OK else RpcError(code, details))
+
+    def _on_reset(self, number: int, error: int) -> None:
+        """A refused call was not begun and goes out again: a server at its limit of streams may count one
+        for a moment longer than we do (RFC 9113, 8.7)."""
+        stream = self._streams.get(number)
+        if stream is None:
+            return
+        call = stream.call
+        if error == frames.REFUSED_STREAM and stream.request and self.usable and call.refusals < _REFUSALS:
+            del self._streams[number]
+            self._blocked.pop(number, None)
+            call.number = 0
+            self._waiting.appendleft((*stream.request, call))
+            if not self._paused:
+                self._paused = True
+                self._loop.call_later(_PAUSE * 2**call.refusals, self._resume)
+            call.refusals += 1
+            return
+        self._end(number, RpcError(of_reset(error), f"the server reset the stream (error {error})"))
+
+    def _resume(self) -> None:
+        self._paused = False
+        self._admit()
+
+    def _on_window(self, number: int, size: int) -> None:
+        if number == 0:
+            self._window += size
+        else:
+            stream = self._streams.get(number)
+            if stream is None:
+                return
+            stream.window += size
+        if self._blocked:
+            self._pump()
+
+    def _on_settings(self, payload: bytes) -> None:
+        for key, value in struct.iter_unpack(">HL", payload):
+            if key == frames.INITIAL_WINDOW_SIZE:
+                for stream in self._streams.values():
+                    stream.window += value - self._peer_window
+                self._peer_window = value
+            elif key == frames.MAX_FRAME_SIZE:
+                self._peer_frame = value
+            elif key == frames.MAX_CONCURRENT_STREAMS:
+                self._peer_streams = value
+        self._write(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
+        if self._blocked:
+            self._pump()
+        self._admit()
+
+    def _on_goaway(self, payload: bytes) -> None:
+        """What the server has not begun may be tried elsewhere; what it has, it finishes."""
+        self.usable = False
+        last = frames.U32.unpack_from(payload)[0] & _LAST_STREAM
+        error = RpcError(Code.UNAVAILABLE, "the server is going away")
+        for number in [number for number in self._streams if number > last]:
+            self._end(number, error)
+        waiting, self._waiting = self._waiting, deque()
+        for entry in waiting:
+            entry[3].ended(error)
+        if not self._streams:
+            self.abort()
+
+    def _end(self, number: int, error: RpcError | None) -> None:
+        stream = self._streams.pop(number, None)
+        if stream is None:
+            return
+        self._blocked.pop(number, None)
+        stream.call.ended(error)
+        if self._waiting:
+            self._admit()
+        elif not self.usable and not self._streams:
+            self.abort()
+
+    def _fail(self, reason: str) -> None:
+        streams, self._streams = self._streams, {}
+        self.usable = False
+        self._blocked.clear()
+        for stream in streams.values():
+            stream.call.ended(RpcError(Code.INTERNAL, reason))
+        self.abort()
+
+
+def _prefixed(message: bytes) -> bytes:
+    return b"\0" + frames.U32.pack(len(message)) + message

@@ -1,0 +1,23 @@
+"""Messages of Protocol Buffers as peers send them. Apart from the rest, which does without that library.
+
+Source: github.com/grpc/grpc-go rpc_util.go (recv).
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from control_plane.lib.grpc.status import Code, RpcError
+
+_Message = TypeVar("_Message", bound=Message)
+
+
+def decode(kind: type[_Message], data: bytes) -> _Message:
+    """Raises RpcError: the call has failed if its answer is none."""
+    try:
+        return kind.FromString(data)
+    except DecodeError as error:
+        text = f"grpc: failed to unmarshal the received message: {error}"
+        raise RpcError(Code.INTERNAL, text) from error

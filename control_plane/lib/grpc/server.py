@@ -1,0 +1,262 @@
+"""A gRPC server on a unix socket, for calls with one message, and one or a stream of them in answer.
+
+Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import struct
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from typing import Final, cast
+from urllib.parse import quote
+
+from control_plane.lib.grpc import frames, hpack
+from control_plane.lib.grpc.status import Code, RpcError
+
+log = logging.getLogger(__name__)
+
+Method = Callable[[bytes], Awaitable[bytes]]
+"""From the request's message to the answer's. Raises RpcError; anything else is told as UNKNOWN."""
+Stream = Callable[[bytes], AsyncGenerator[bytes]]
+"""The same with many messages in answer; closed when the client goes."""
+_MESSAGE_LIMIT: Final = 4 << 20
+_BLOCK_LIMIT: Final = 1 << 16
+_STREAMS: Final = 100
+_PREFIX: Final = 5
+_HEADERS: Final = hpack.encode(((":status", "200"), ("content-type", "application/grpc")))
+
+
+class Server:
+    """``methods`` and ``streams`` by their paths, as ``/package.Service/Method``."""
+
+    def __init__(self, methods: Mapping[str, Method], streams: Mapping[str, Stream] | None = None) -> None:
+        self.methods = methods
+        self.streams = streams or {}
+        self.connections: set[_Connection] = set()
+        self._server: asyncio.Server | None = None
+
+    async def start(self, path: str) -> None:
+        """What lies at ``path`` is replaced. Raises: OSError."""
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        self._server = await asyncio.get_running_loop().create_unix_server(lambda: _Connection(self), path)
+
+    async def stop(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        for connection in tuple(self.connections):
+            connection.abort()
+
+    async def answer(self, path: str, body: bytes) -> AsyncGenerator[bytes]:
+        """Raises: RpcError."""
+        method, stream = self.methods.get(path), self.streams.get(path)
+        if method is None and stream is None:
+            raise RpcError(Code.UNIMPLEMENTED, f"unknown method {path}")
+        if len(body) < _PREFIX or frames.U32.unpack_from(body, 1)[0] != len(body) - _PREFIX:
+            raise RpcError(Code.INTERNAL, "the request is not exactly one complete message")
+        if body[0]:
+            raise RpcError(Code.UNIMPLEMENTED, "compressed messages are not supported")
+        try:
+            if method is not None:
+                yield await method(body[_PREFIX:])
+            if stream is not None:
+                async with contextlib.aclosing(stream(body[_PREFIX:])) as messages:
+                    async for message in messages:
+                        yield message
+        except RpcError:
+            raise
+        except Exception as error:
+            log.exception("%s failed", path)
+            raise RpcError(Code.UNKNOWN, str(error)) from error
+
+
+class _Call:
+    __slots__ = ("body", "path", "task", "window")
+
+    def __init__(self, path: str, window: int) -> None:
+        self.path, self.window = path, window
+        self.body = bytearray()
+        self.task: asyncio.Task[None] | None = None
+
+
+class _Connection(asyncio.Protocol):
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._transport: asyncio.Transport
+        self._received = b""
+        self._greeted = False
+        self._decoder = hpack.Decoder(limit=_BLOCK_LIMIT)
+        self._block: tuple[int, int, bytes] | None = None
+        self._calls: dict[int, _Call] = {}
+        self._window = self._peer_window = frames.DEFAULT_WINDOW
+        self._peer_frame = frames.DEFAULT_FRAME_SIZE
+        self._opened = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._server.connections.add(self)
+        self._transport.write(frames.settings((frames.MAX_CONCURRENT_STREAMS, _STREAMS)))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._server.connections.discard(self)
+        for call in self._calls.values():
+            if call.task is not None:
+                call.task.cancel()
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    # -- frames
+
+    def data_received(self, data: bytes) -> None:
+        data = self._received + data
+        if not self._greeted:
+            if not frames.PREFACE.startswith(data[: len(frames.PREFACE)]):
+                self.abort()
+                return
+            if len(data) < len(frames.PREFACE):
+                self._received = data
+                return
+            self._greeted, data = True, data[len(frames.PREFACE) :]
+        at = 0
+        try:
+            while len(data) - at >= frames.HEAD.size:
+                high, low, kind, flags, number = frames.HEAD.unpack_from(data, at)
+                begin = at + frames.HEAD.size
+                length = high << 8 | low
+                if length > frames.DEFAULT_FRAME_SIZE:
+                    raise ValueError("a frame is too large")
+                if len(data) - begin < length:
+                    break
+                self._frame(kind, flags, number & frames.MAX_WINDOW, data[begin : begin + length])
+                at = begin + length
+        except (ValueError, IndexError, struct.error) as error:
+            log.info("a client of the socket does not use HTTP/2: %s", error)
+            self.abort()
+            return
+        self._received = data[at:]
+
+    def _frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
+        """Raises: ValueError, IndexError, struct.error."""
+        if self._block is not None and kind != frames.CONTINUATION:
+            raise ValueError("a header block was interrupted")
+        if kind == frames.HEADERS:
+            payload = frames.unpadded(flags, payload)
+            self._on_block(number, flags, payload[5:] if flags & frames.PRIORITY else payload, flags)
+        elif kind == frames.CONTINUATION:
+            if self._block is None or self._block[0] != number:
+                raise ValueError("unexpected CONTINUATION frame")
+            _, first, begun = self._block
+            self._on_block(number, first, begun + payload, flags)
+        elif kind == frames.DATA:
+            self._on_data(number, flags, payload)
+        elif kind == frames.WINDOW_UPDATE:
+            self._on_window(number, frames.U32.unpack(payload)[0] & frames.MAX_WINDOW)
+        elif kind == frames.SETTINGS and not flags & frames.ACK:
+            self._on_settings(payload)
+        elif kind == frames.PING and not flags & frames.ACK:
+            self._transport.write(frames.frame(frames.PING, frames.ACK, 0, payload))
+        elif kind == frames.RST_STREAM:
+            call = self._calls.pop(number, None)
+            if call is not None and call.task is not None:
+                call.task.cancel()
+
+    def _on_block(self, number: int, first: int, block: bytes, flags: int) -> None:
+        if len(block) > _BLOCK_LIMIT:
+            raise ValueError("a header block is too large")
+        if not flags & frames.END_HEADERS:
+            self._block = (number, first, block)
+            return
+        self._block = None
+        headers = dict(self._decoder.decode(block))
+        if number in self._calls:  # a client's trailers say nothing new
+            self._complete(number, first)
+        elif len(self._calls) >= _STREAMS:
+            refused = frames.U32.pack(frames.REFUSED_STREAM)
+            self._transport.write(frames.frame(frames.RST_STREAM, 0, number, refused))
+        else:
+            self._calls[number] = _Call(headers.get(":path", ""), self._peer_window)
+            self._complete(number, first)
+
+    def _on_data(self, number: int, flags: int, payload: bytes) -> None:
+        taken = frames.U32.pack(len(payload))
+        if payload:
+            self._transport.write(frames.frame(frames.WINDOW_UPDATE, 0, 0, taken))
+        call = self._calls.get(number)
+        if call is None or call.task is not None:
+            return
+        call.body += frames.unpadded(flags, payload)
+        if len(call.body) > _MESSAGE_LIMIT:
+            error = RpcError(Code.RESOURCE_EXHAUSTED, f"a message must not exceed {_MESSAGE_LIMIT} bytes")
+            self._end(number, error)
+            return
+        if payload and not flags & frames.END_STREAM:
+            self._transport.write(frames.frame(frames.WINDOW_UPDATE, 0, number, taken))
+        self._complete(number, flags)
+
+    def _complete(self, number: int, flags: int) -> None:
+        """Begins to answer when the request is whole."""
+        call = self._calls[number]
+        if flags & frames.END_STREAM and call.task is None:
+            call.task = asyncio.get_running_loop().create_task(self._run(number, call), name=call.path)
+
+    def _on_window(self, number: int, size: int) -> None:
+        if number == 0:
+            self._window += size
+        elif number in self._calls:
+            self._calls[number].window += size
+        self._opened.set()
+
+    def _on_settings(self, payload: bytes) -> None:
+        for key, value in struct.iter_unpack(">HL", payload):
+            if key == frames.INITIAL_WINDOW_SIZE:
+                for call in self._calls.values():
+                    call.window += value - self._peer_window
+                self._peer_window = value
+            elif key == frames.MAX_FRAME_SIZE:
+                self._peer_frame = value
+        self._transport.write(frames.frame(frames.SETTINGS, frames.ACK, 0))
+        self._opened.set()
+
+    # -- answers
+
+    async def _run(self, number: int, call: _Call) -> None:
+        begun, problem = False, None
+        try:
+            async with contextlib.aclosing(self._server.answer(call.path, bytes(call.body))) as messages:
+                async for message in messages:
+                    if not begun:
+                        head = frames.frame(frames.HEADERS, frames.END_HEADERS, number, _HEADERS)
+                        self._transport.write(head)
+                        begun = True
+                    await self._send(number, call, b"\0" + frames.U32.pack(len(message)) + message)
+        except RpcError as error:
+            problem = error
+        self._end(number, problem, begun=begun)
+
+    async def _send(self, number: int, call: _Call, data: bytes) -> None:
+        """As fast as the client takes it."""
+        while data:
+            size = min(self._window, call.window, self._peer_frame, len(data))
+            if size <= 0:
+                self._opened.clear()
+                await self._opened.wait()
+                continue
+            self._window -= size
+            call.window -= size
+            self._transport.write(frames.frame(frames.DATA, 0, number, data[:size]))
+            data = data[size:]
+
+    def _end(self, number: int, error: RpcError | None, *, begun: bool = False) -> None:
+        """The call's last frame; unless the answer has ``begun`` it is the first one too."""
+        fields = [] if begun else [(":status", "200"), ("content-type", "application/grpc")]
+        fields.append(("grpc-status", str(int(error.code if error else Code.OK))))
+        if error is not None:
+            fields.append(("grpc-message", quote(error.details, safe=" !#$&'()*+,/:;=?@[]~")))
+        flags = frames.END_HEADERS | frames.END_STREAM
+        self._transport.write(frames.frame(frames.HEADERS, flags, number, hpack.encode(fields)))
+        self._calls.pop(number, None)

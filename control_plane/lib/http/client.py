@@ -1,0 +1,406 @@
+"""A pool of HTTP/1.1 connections to one server.
+
+A connection serves one exchange at a time. One that is given up (cancelled, not read to its end) is cut at
+once: waiting for a dead server to say goodbye on TLS would hold it for half a minute. Dead peers are noticed
+within seconds (TCP keep-alive and user timeout), since a component's fail-over time is the time it takes to
+notice.
+
+Source: RFC 9112.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from typing import TypeVar, cast
+
+import httptools
+from multidict import CIMultiDict
+
+from control_plane.api import memo
+from control_plane.lib import sockets
+
+CONNECT_TIMEOUT = 5.0
+#: A handshake has as long, and after each that was not answered twice that, up to this. Who gives up on a
+#: server that thousands have come to at once begins again at the end of its queue, and so do all others.
+LONGEST_HANDSHAKE = 30.0
+#: Idle connections are not used again after this time (seconds): shorter than servers keep them.
+KEEP_ALIVE = 60.0
+HEAD_LIMIT = 1 << 18
+_READ_AHEAD = 1 << 20
+#: TLS handshakes at the same time. A component opens dozens of connections when it starts: on a busy
+#: machine all of them together would miss the deadline that a few at a time keep.
+_HANDSHAKES = 4
+#: While that many connections are being opened, a request waits this many seconds for a free connection
+#: before it opens another. A handshake costs both sides as much as several requests.
+_REUSE_WAIT = 0.1
+_DEAD_PEER_MS = 15_000
+_IDEMPOTENT = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS"))
+
+Headers = CIMultiDict[str]
+#: Raises: OSError.
+Dial = Callable[[asyncio.Protocol], None]
+Made = TypeVar("Made", bound=sockets.Abortable)
+
+
+class ConnectionBroken(ConnectionError):
+    """The connection ended in the middle of an exchange, or what came was no HTTP."""
+
+
+class _Stale(ConnectionBroken):
+    """A connection that had been idle turned out to be closed: nothing of an answer came."""
+
+
+class Connection(asyncio.Protocol):
+    """One connection; httptools calls the ``on_*`` methods while it parses an answer."""
+
+    def __init__(self) -> None:
+        self.transport: asyncio.Transport | None = None
+        self.lost = False
+        self.reusable = False
+        self.used = False
+        self.idle_since = 0.0
+        self.status = 0
+        self.headers: Headers = CIMultiDict()
+        self._parser = httptools.HttpResponseParser(self)
+        # Small servers, such as CGI scripts, end lines without a carriage return: Go's client takes that too.
+        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)
+        self._chunks: deque[bytes] = deque()
+        self._buffered = 0
+        self._head_size = 0
+        #: Bytes since the last of the body. The parser buffers a header or trailer until it is complete.
+        self._framing = 0
+        self._paused = False
+        self._head_read = False
+        self._complete = True
+        self._any_byte = False
+        self._without_body = False
+        self._error: Exception | None = None
+        self._waiter: asyncio.Future[None] | None = None
+
+    # -- transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's TLS transport has the methods, but is no subclass.
+        self.transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._complete:
+            self.abort()  # Nobody asked: whatever this is, the next answer must not be taken for it.
+            return
+        self._any_byte = True
+        self._framing += len(data)
+        try:
+            self._parser.feed_data(data)
+            if self._framing > HEAD_LIMIT:
+                raise ValueError("the response headers are too large")
+        except (httptools.HttpParserError, ValueError) as error:
+            self._fail(ConnectionBroken(f"malformed HTTP response: {error}"))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.lost = True
+        self.reusable = False
+        if exc is None and self._error is None and self._head_read and self._to_the_end():
+            self._complete = True
+        elif not self._complete:
+            kind = ConnectionBroken if self._any_byte or not self.used else _Stale
+            self._error = self._error or kind(str(exc) if exc else "the server closed the connection")
+        self._wake()
+
+    def _to_the_end(self) -> bool:
+        """Whether the body ends where the connection does (RFC 9112 section 6.3)."""
+        return "Content-Length" not in self.headers and "Transfer-Encoding" not in self.headers
+
+    # -- parser callbacks
+
+    def on_status(self, status: bytes) -> None:
+        self._count(len(status))
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._count(len(name) + len(value) + 32)  # as HTTP/2 counts: empty headers are not free
+        self.headers.add(name.decode("latin-1"), value.decode("latin-1"))
+
+    def _count(self, size: int) -> None:
+        self._head_size += size
+        if self._head_size > HEAD_LIMIT:
+            raise ValueError("the response headers are too large")
+
+    def on_headers_complete(self) -> None:
+        self.status = self._parser.get_status_code()
+        if self.status < 200 and self.status != 101:
+            return
+        self._head_read = True
+        self.reusable = self._parser.should_keep_alive()
+        if self._without_body:
+            self._complete, self.reusable = True, False
+        self._wake()
+
+    def on_body(self, body: bytes) -> None:
+        self._framing = 0
+        self._chunks.append(body)
+        self._buffered += len(body)
+        if self._buffered > _READ_AHEAD and not self._paused and self.transport is not None:
+            self._paused = True
+            sockets.pause_reading(self.transport)
+        self._wake()
+
+    def on_message_complete(self) -> None:
+        if not self._head_read:  # 100 Continue and the like: the answer proper follows
+            self.headers = CIMultiDict()
+            return
+        self._complete = True
+        self._wake()
+
+    # -- one exchange
+
+    def send(self, method: str, head: bytes, body: bytes | None) -> None:
+        """Begins an exchange."""
+        self.headers = CIMultiDict()
+        self._head_size = self._framing = 0
+        self._head_read = self._complete = self._any_byte = False
+        self._without_body = method == "HEAD"
+        self._error = _Stale("the server closed the connection") if self.lost else None
+        assert self.transport is not None
+        self.transport.write(head + body if body else head)
+
+    @property
+    def retry_after(self) -> str:
+        return self.headers.get("Retry-After", "")
+
+    async def wait_head(self) -> None:
+        while not self._head_read:
+            await self._event()
+
+    async def chunks(self) -> AsyncGenerator[bytes, None]:
+        """The body as it comes."""
+        while True:
+            while self._chunks:
+                chunk = self._chunks.popleft()
+                self._buffered -= len(chunk)
+                yield chunk
+            # Also after the last piece: the next answer comes on the same connection.
+            if self._paused and self.transport is not None:
+                self._paused = False
+                self.transport.resume_reading()
+            if self._complete:
+                return
+            await self._event()
+
+    async def body(self) -> bytes:
+        parts = [chunk async for chunk in self.chunks()]
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    @property
+    def finished(self) -> bool:
+        """Whether the exchange was read to its end and the connection can serve another."""
+        return self._complete and not self._chunks and self.reusable and not self.lost
+
+    def abort(self) -> None:
+        self.reusable = False
+        if self.transport is not None:
+            self.transport.abort()
+
+    async def _event(self) -> None:
+        if self._error is not None:
+            raise self._error
+        self._waiter = asyncio.get_running_loop().create_future()
+        await self._waiter
+        if self._error is not None and not self._chunks:
+            raise self._error
+
+    def _fail(self, error: Exception) -> None:
+        self._error = self._error or error
+        self.abort()
+        self._wake()
+
+    def _wake(self) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
+
+
+class Pool:
+    """Connections to ``host``:``port``; ``tls`` None is plain HTTP. ``close`` cuts them all.
+
+    ``dial`` connects a protocol in another way than over the network."""
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None,
+        server_name: str = "",
+        dial: Dial | None = None,
+    ) -> None:
+        self._dial = dial
+        self._host = host
+        self._port = port
+        self._tls = tls
+        self._server_name = server_name or host
+        shown = f"[{host}]" if ":" in host else host
+        self.authority = shown if port == (443 if tls else 80) else f"{shown}:{port}"
+        self._idle: list[Connection] = []
+        self._open: set[Connection] = set()
+        self._connecting = 0
+        self._waiting: dict[asyncio.Event, None] = {}
+        self._handshakes = asyncio.Semaphore(_HANDSHAKES)
+        self._patience = CONNECT_TIMEOUT
+        self._closed = False
+        memo.register(self)
+
+    def cache_clear(self) -> None:
+        """Frees the buffers of idle connections that the server has closed."""
+        self._open.difference_update(connection for connection in self._idle if connection.lost)
+        self._idle = [connection for connection in self._idle if connection in self._open]
+
+    def close(self) -> None:
+        self._closed = True
+        self._idle.clear()
+        for connection in list(self._open):
+            connection.abort()
+        self._open.clear()
+
+    @contextlib.asynccontextmanager
+    async def exchange(
+        self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None = None
+    ) -> AsyncIterator[Connection]:
+        """Sends a request; the connection once the answer's head is there. ``target``: path and query,
+        encoded.
+
+        A request that may be repeated is, when an idle connection turns out to be closed. Raises OSError, of
+        which ``ConnectionBroken`` and ssl.SSLError are kinds.
+        """
+        head = self._head(method, target, headers, body)
+        connection = await self._begin(method, head, body)
+        try:
+            yield connection
+        finally:
+            if connection.finished and not self._closed:
+                connection.idle_since = asyncio.get_running_loop().time()
+                connection.used = True
+                self._idle.append(connection)
+                if self._waiting:
+                    del self._waiting[first := next(iter(self._waiting))]
+                    first.set()
+            else:
+                self._open.discard(connection)
+                connection.abort()
+
+    async def _begin(self, method: str, head: bytes, body: bytes | None) -> Connection:
+        while True:
+            connection = self._take()
+            if connection is None and self._connecting >= _HANDSHAKES:
+                connection = await self._wait_for_idle()
+            fresh = connection is None
+            if connection is None:
+                self._connecting += 1
+                try:
+                    connection = await self._connect()
+                finally:
+                    self._connecting -= 1
+                self._open.add(connection)
+            try:
+                connection.send(method, head, body)
+                await connection.wait_head()
+            except BaseException as error:
+                self._open.discard(connection)
+                connection.abort()
+                if isinstance(error, _Stale) and not fresh and method in _IDEMPOTENT:
+                    continue
+                raise
+            return connection
+
+    def _head(
+        self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None
+    ) -> bytes:
+        fields = [(name, value) for name, value in headers]
+        if not any(name.lower() == "host" for name, _ in fields):
+            fields.insert(0, ("Host", self.authority))
+        lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
+        if body is not None or method in ("POST", "PUT", "PATCH"):
+            lines.append(f"Content-Length: {len(body or b'')}")
+        text = "\r\n".join(lines)
+        if text.count("\n") != len(lines) - 1:
+            raise ValueError("a header or the request target contains a line break")
+        return text.encode("latin-1") + b"\r\n\r\n"
+
+    def _take(self) -> Connection | None:
+        now = asyncio.get_running_loop().time()
+        # After a burst, the oldest connections would never be used again, and each holds large buffers.
+        while self._idle and now - self._idle[0].idle_since >= KEEP_ALIVE:
+            self._open.discard(self._idle[0])
+            self._idle.pop(0).abort()
+        while self._idle:
+            connection = self._idle.pop()
+            if not connection.lost:
+                return connection
+            self._open.discard(connection)
+            connection.abort()
+        return None
+
+    async def _wait_for_idle(self) -> Connection | None:
+        """Returns None after ``_REUSE_WAIT``, so that slow requests cannot hold up the others."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_REUSE_WAIT):
+                while not self._idle:
+                    self._waiting[released := asyncio.Event()] = None
+                    try:
+                        await released.wait()
+                    finally:
+                        self._waiting.pop(released, None)
+        if self._closed:
+            raise ConnectionBroken("the client was closed")
+        return self._take()
+
+    async def _connect(self) -> Connection:
+        if self._dial is not None:
+            connection = Connection()
+            self._dial(connection)
+            return connection
+        return await self.connect(Connection, self._tls)
+
+    async def connect(self, make: Callable[[], Made], tls: ssl.SSLContext | None) -> Made:
+        """A connection of any protocol to the same server, which the caller closes. Raises: OSError."""
+        loop = asyncio.get_running_loop()
+        found = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        problem: OSError = OSError(f"no address for {self._host}")
+        for family, _, _, _, address in found:
+            raw = socket.socket(family, socket.SOCK_STREAM)
+            try:
+                _tune(raw)
+                async with asyncio.timeout(CONNECT_TIMEOUT):
+                    await loop.sock_connect(raw, address)
+                async with self._handshakes:
+                    connection = await self._shake_hands(make, raw, tls)
+            except OSError as error:
+                raw.close()
+                problem = error
+                continue
+            except BaseException:
+                raw.close()
+                raise
+            return connection
+        raise problem
+
+    async def _shake_hands(
+        self, make: Callable[[], Made], raw: socket.socket, tls: ssl.SSLContext | None
+    ) -> Made:
+        name, patience = self._server_name if tls is not None else None, self._patience
+        try:
+            async with asyncio.timeout(patience):
+                connection = await sockets.connect(make, sock=raw, ssl=tls, server_hostname=name)
+        except TimeoutError:
+            self._patience = min(patience * 2, LONGEST_HANDSHAKE)
+            raise
+        self._patience = CONNECT_TIMEOUT
+        return connection
+
+
+def _tune(raw: socket.socket) -> None:
+    raw.setblocking(False)
+    raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sockets.keep_alive(raw, idle=5, interval=3, count=3, unread_ms=_DEAD_PEER_MS)

@@ -1,0 +1,68 @@
+"""Credentials that nobody wrote down: of the environment, or of the role that an AWS machine has.
+
+Source: docs.aws.amazon.com/AWSEC2/latest/UserGuide/instance-metadata-security-credentials.html (IMDSv2).
+"""
+
+from __future__ import annotations
+
+import http.client
+import os
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from control_plane.lib.s3.signature import Credentials
+
+ENDPOINT: Final = "AWS_EC2_METADATA_SERVICE_ENDPOINT"
+"""Names another place for the metadata service, as with AWS' own libraries."""
+DISABLED: Final = "AWS_EC2_METADATA_DISABLED"
+"""``true``: nobody asks that service."""
+_DEFAULT: Final = "http://169.254.169.254"
+_ROLES: Final = "/latest/meta-data/iam/security-credentials/"
+_TIMEOUT: Final = 5.0
+
+
+class NoCredentials(Exception):
+    """The machine has no role, or is none of AWS."""
+
+
+class _Answer(msgspec.Struct, frozen=True, rename="pascal"):
+    access_key_id: str
+    secret_access_key: str
+    token: str
+
+
+def of_environment(environment: Mapping[str, str] = os.environ) -> Credentials:
+    """As AWS' own tools take them; empty where there are none."""
+    return Credentials(
+        access_key=environment.get("AWS_ACCESS_KEY_ID", ""),
+        secret_key=environment.get("AWS_SECRET_ACCESS_KEY", ""),
+        token=environment.get("AWS_SESSION_TOKEN", ""),
+    )
+
+
+def of_machine(environment: Mapping[str, str] = os.environ) -> Credentials:
+    """Raises: NoCredentials."""
+    if environment.get(DISABLED, "").lower() == "true":
+        raise NoCredentials(f"there are no credentials, and {DISABLED} prevents using the machine's IAM role")
+    place = urlsplit(environment.get(ENDPOINT) or _DEFAULT).netloc
+    try:
+        life = {"X-aws-ec2-metadata-token-ttl-seconds": "60"}
+        headers = {"X-aws-ec2-metadata-token": _ask(place, "PUT", "/latest/api/token", life).decode()}
+        role = _ask(place, "GET", _ROLES, headers).decode().split()[0]
+        found = msgspec.json.decode(_ask(place, "GET", f"{_ROLES}{role}", headers), type=_Answer)
+    except (OSError, http.client.HTTPException, msgspec.DecodeError, IndexError) as error:
+        raise NoCredentials(f"this machine has no IAM role: {error}") from error
+    return Credentials(access_key=found.access_key_id, secret_key=found.secret_access_key, token=found.token)
+
+
+def _ask(place: str, method: str, path: str, headers: Mapping[str, str]) -> bytes:
+    with closing(http.client.HTTPConnection(place, timeout=_TIMEOUT)) as connection:
+        connection.request(method, path, headers=dict(headers))
+        answer = connection.getresponse()
+        if answer.status != http.HTTPStatus.OK:
+            raise http.client.HTTPException(f"{answer.status} {answer.reason}")
+        return answer.read()

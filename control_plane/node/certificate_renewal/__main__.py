@@ -1,0 +1,128 @@
+"""Entry point: ``python -m control_plane.node.certificate_renewal --renew-before=2592000``."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import datetime
+import logging
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from control_plane import GIT_VERSION
+from control_plane.api.errors import StatusError
+from control_plane.api.resources import NAMESPACES
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.leaderelection import LeaderElectionConfig, LeaderElector, LostLeadership
+from control_plane.client.rest import Client, Unavailable
+from control_plane.component_base import logs
+from control_plane.lib.tls import certificates
+from control_plane.node.certificate_renewal import renew, units
+from control_plane.node.kubelet.certificates import requests
+
+log = logging.getLogger("control_plane.node.certificate_renewal")
+
+_ANSWER = 120.0
+"""Seconds for the control plane to sign; the timer comes again."""
+_LEASE = LeaderElectionConfig(
+    name="kubeforge-renewal",
+    identity=socket.gethostname(),
+    # The API may be away while this machine's own server, or the only one, starts anew.
+    lease_duration=300.0,
+    renew_deadline=240.0,
+)
+_TURN = 900.0
+"""Seconds to wait for the other machines; then something is wrong with them, and certificates do not wait."""
+_SILENCE = 30.0
+"""Seconds after which an API that does not answer has nothing to lose by a restart."""
+
+
+async def _ask(tree: Path, subject: certificates.Subject, key: certificates.PrivateKey) -> bytes:
+    config = load_kubeconfig(str(tree / "kubelet.conf"))
+    document = certificates.signing_request(subject, key).decode()
+    async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
+        return (await requests.obtain(client, requests.API_CLIENT_SIGNER, document)).encode()
+
+
+async def _take_up(tree: Path) -> None:
+    """Restart what has to be; of control-plane machines, one after another."""
+
+    async def restart() -> None:
+        for unit in outdated:
+            log.info("restarting %s to load the renewed files", unit)
+            await asyncio.to_thread(units.restart, unit)
+
+    outdated = units.outdated(tree, {unit: units.began(unit) for unit in units.READS})
+    if "kube-apiserver" not in outdated:
+        await restart()
+        return
+    async with Client(
+        load_kubeconfig(str(tree / "admin.conf")), f"kubeforge-renewal/{GIT_VERSION}"
+    ) as client:
+        try:
+            async with asyncio.timeout(_SILENCE):
+                await _answers(client)
+            async with asyncio.timeout(_TURN):
+                await LeaderElector(client, _LEASE).run(restart)
+        except (TimeoutError, LostLeadership) as error:
+            log.warning("restarting without the lease: %s", error or "timed out waiting for it")
+            await restart()
+
+
+async def _answers(client: Client) -> None:
+    while True:
+        try:
+            await client.get(NAMESPACES, "kube-system")
+        except (StatusError, Unavailable):
+            await asyncio.sleep(1.0)
+        else:
+            return
+
+
+async def _run(tree: Path, renew_before: datetime.timedelta) -> None:
+    now = datetime.datetime.now(datetime.UTC)
+    try:
+        for path in await renew.renew(tree, now, renew_before, lambda who, key: _ask(tree, who, key)):
+            log.info("renewed %s", path)
+    finally:
+        # Also where another one could not be renewed.
+        await _take_up(tree)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        prog="kubeforge-renewal", description="renew this machine's certificates"
+    )
+    parser.add_argument(
+        "--tree", type=Path, default=Path("/etc/kubernetes"), help="directory of the certificates"
+    )
+    parser.add_argument(
+        "--renew-before",
+        type=float,
+        required=True,
+        help="renew certificates that have fewer than this many seconds left",
+    )
+    arguments = parser.parse_args()
+    logs.configure(2)
+    try:
+        asyncio.run(_run(arguments.tree, datetime.timedelta(seconds=arguments.renew_before)))
+    except (
+        renew.NoAuthority,
+        requests.RequestRefused,
+        ConfigError,
+        StatusError,
+        Unavailable,
+        TimeoutError,
+        OSError,
+        ValueError,
+        subprocess.CalledProcessError,
+    ) as error:
+        print(f"Error: {str(error) or 'the control plane did not sign the request in time'}", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

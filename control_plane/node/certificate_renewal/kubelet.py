@@ -1,0 +1,55 @@
+"""Has a kubelet's certificates signed anew, long before they end: their authority is replaced.
+
+Entry point: ``python -m control_plane.node.certificate_renewal.kubelet``. The kubelet takes them up when it is started again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from pathlib import Path
+
+from cryptography import x509
+
+from control_plane import GIT_VERSION
+from control_plane.api.errors import StatusError
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.rest import Client, Unavailable
+from control_plane.lib.tls import certificates
+from control_plane.node.kubelet.certificates import manager, requests, store
+
+KUBECONFIG = "/etc/kubernetes/kubelet.conf"
+_ANSWER = 60.0
+"""Seconds for the control plane to sign."""
+
+
+async def renew(kubeconfig: str) -> None:
+    """Raises: ConfigError, RequestRefused, StatusError, Unavailable, TimeoutError, OSError."""
+    config = load_kubeconfig(kubeconfig)
+    folder = str(Path(config.certificate_file).parent)
+    async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
+        await _renew(client, manager.client_store(folder), requests.CLIENT_SIGNER)
+        await _renew(client, manager.server_store(folder), requests.SERVING_SIGNER)
+
+
+async def _renew(client: Client, held: store.CertificateStore, signer: str) -> None:
+    """A kubelet with a serving certificate from elsewhere has none here."""
+    if not Path(held.current).exists():
+        return
+    old = x509.load_pem_x509_certificate(Path(held.current).read_bytes())
+    key = certificates.make_key(certificates.algorithm_of(old.public_key()))
+    request = certificates.signing_request(certificates.subject_of(old), key).decode()
+    held.save(await requests.obtain(client, signer, request), certificates.key_pem(key).decode())
+
+
+def main() -> int:
+    try:
+        asyncio.run(renew(KUBECONFIG))
+    except (requests.RequestRefused, ConfigError, StatusError, Unavailable, TimeoutError, OSError) as error:
+        print(f"Error: {str(error) or 'the control plane did not sign the request in time'}", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

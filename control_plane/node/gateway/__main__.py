@@ -1,0 +1,135 @@
+"""Entry point of gateway: configures the node's HAProxy by the API's Ingresses."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from pathlib import Path
+
+from control_plane import GIT_VERSION
+from control_plane.api import name_servers
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs, subprocesses
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.node.gateway import binding, haproxy_config, limits
+from control_plane.node.gateway.agent import Agent
+from control_plane.node.gateway.haproxy_process import Process
+
+_AUTHORITIES = Path("/etc/ssl/certs/ca-certificates.crt")
+"""Those that the machine trusts."""
+FLAG_SET = FlagSet(
+    "gateway",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig"),
+        Flag(
+            "http-bind-address",
+            "string",
+            "*:80",
+            "address on which HAProxy listens for HTTP; * means all addresses",
+        ),
+        Flag(
+            "https-bind-address",
+            "string",
+            "*:443",
+            "address on which HAProxy listens for HTTPS; * means all addresses",
+        ),
+        Flag(
+            "metrics-bind-address", "string", "127.0.0.1:10264", "address on which HAProxy serves its metrics"
+        ),
+        Flag("max-connections", "int", 8000, "maximum number of concurrent HAProxy connections"),
+        Flag("timeout", "duration", 60.0, "how long a pod or a client may be idle during a request"),
+        Flag(
+            "max-header-kib", "int", limits.HEADER_BYTES >> 10, "maximum size of a message's headers, in KiB"
+        ),
+        Flag("name-servers", "strings", (), "name servers for auth-url (default: those of /etc/resolv.conf)"),
+        Flag("access-log", "bool", True, "make HAProxy log each request"),
+        Flag("state-dir", "string", "/var/lib/gateway", "directory for HAProxy's files"),
+        Flag("run-dir", "string", "/run/gateway-haproxy", "directory for HAProxy's sockets"),
+        Flag("healthz-bind-address", "string", "127.0.0.1:10265", "address for health checks and metrics"),
+    ),
+)
+
+
+def settings_of(values: Values) -> haproxy_config.Settings:
+    """Raises ``UsageError``."""
+    addresses = {name: values.string(f"{name}-bind-address") for name in ("http", "https", "metrics")}
+    for name, text in addresses.items():
+        host, _, port = text.rpartition(":")
+        if not host or any(sign.isspace() for sign in text) or not port.isdigit() or int(port) > 65535:
+            raise UsageError(f"--{name}-bind-address: {text!r} is not an address and a port")
+    if values.integer("max-connections") < 1 or values.seconds("timeout") < 1:
+        raise UsageError("--max-connections must be at least 1, and --timeout at least 1s")
+    if not 16 <= values.integer("max-header-kib") <= 256:
+        raise UsageError("--max-header-kib must be between 16 and 256")
+    try:
+        servers = [name_servers.server(text) for text in values.strings("name-servers")]
+    except ValueError as error:
+        raise UsageError(f"--name-servers: {error}") from error
+    return haproxy_config.Settings(
+        **addresses,
+        header_bytes=values.integer("max-header-kib") << 10,
+        name_servers=tuple(f"{address}:{number}" for address, number in servers),
+        password_socket=str(Path(values.string("state-dir")).absolute() / "passwords.sock"),
+        socket=str(Path(values.string("run-dir")) / "admin.sock"),
+        max_connections=values.integer("max-connections"),
+        timeout=int(values.seconds("timeout")),
+        access_log=values.boolean("access-log"),
+        ipv6=binding.has_ipv6(),
+        authorities=str(_AUTHORITIES) if _AUTHORITIES.exists() else "",
+    )
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    """Until ``stop``. Raises: UsageError."""
+    settings = settings_of(values)
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(f"--kubeconfig: {error}") from error
+    host, _, port = values.string("healthz-bind-address").rpartition(":")
+    clock = RealClock()
+    sockets = Path(values.string("run-dir"))
+    process = Process(
+        Path(values.string("state-dir")), sockets / "admin.sock", sockets / "master.sock", clock
+    )
+    async with Client(config, f"gateway/{GIT_VERSION}") as client:
+        informers = SharedInformerFactory(client, clock)
+        recorder = EventRecorder(client, "gateway", host=socket.gethostname(), clock=clock)
+        agent = Agent(client, informers, process, settings, clock, recorder)
+        try:
+            await agent.prepare()
+        except (subprocesses.CommandError, OSError) as error:
+            raise UsageError(f"HAProxy cannot be configured: {error}") from error
+        health = HealthServer(checks={"haproxy": lambda: agent.problem}, name="gateway", flags=values)
+        await health.start(host, int(port), None)
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(
+                stop,
+                ("informers", informers.run),
+                ("secrets", agent.secrets.run),
+                ("config-maps", agent.config_maps.run),
+                ("passwords", agent.passwords.run),
+                ("gateway", agent.run),
+                ("events", recorder.run),
+                ("kinds", agent.kinds.run),
+            )
+        finally:
+            await health.stop()
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, settings_of)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

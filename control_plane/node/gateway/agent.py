@@ -1,0 +1,354 @@
+"""Keeps a node's HAProxy as the API says: any change leads to one look at everything."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from control_plane.api.meta import Object, annotations_of, key_of, labels_of, namespace_of, uid_of
+from control_plane.api.resources import (
+    CONFIG_MAPS,
+    ENDPOINT_SLICES,
+    INGRESS_CLASSES,
+    INGRESSES,
+    NAMESPACES,
+    SECRETS,
+    SERVICES,
+    GroupVersionResource,
+)
+from control_plane.client.controller import Controller
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.gateway import (
+    gateway_api,
+    haproxy_config,
+    ingress,
+    limits,
+    rejected_objects,
+    used_ports,
+)
+from control_plane.node.gateway.certificate_watches import Named
+from control_plane.node.gateway.haproxy_process import HAProxyError, Process, Refused
+from control_plane.node.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES, Kinds
+from control_plane.node.gateway.model import Plan, digest, merged
+from control_plane.node.gateway.nginx.password_server import PasswordServer
+from control_plane.node.gateway.route_conditions import sort_key
+
+log = logging.getLogger(__name__)
+
+SERVICE_NAME = "kubernetes.io/service-name"
+_RESYNC = 30.0
+_AGAIN = 1.0
+_BETWEEN_RELOADS = 1.0
+_FIRST_CERTIFICATES = 5.0
+
+_Item = tuple[GroupVersionResource, Object]
+
+
+def index_slices(item: Object) -> list[str]:
+    """By Service."""
+    name = labels_of(item).get(SERVICE_NAME)
+    return [f"{namespace_of(item)}/{name}"] if name else []
+
+
+def labels_alone(item: Object) -> Object:
+    """Of a namespace."""
+    meta = item["metadata"]
+    return {
+        "metadata": {
+            name: meta[name] for name in ("name", "uid", "resourceVersion", "labels") if name in meta
+        }
+    }
+
+
+def slim_slice(item: Object) -> Object:
+    """What tells where pods listen: there are many of these."""
+    meta = item.get("metadata") or {}
+    kept = ("name", "namespace", "uid", "resourceVersion", "labels")
+    endpoints = [
+        {"addresses": one.get("addresses"), "conditions": one.get("conditions")}
+        for one in item.get("endpoints") or ()
+    ]
+    return {
+        "metadata": {name: meta[name] for name in kept if name in meta},
+        "addressType": item.get("addressType"),
+        "endpoints": endpoints,
+        "ports": item.get("ports"),
+    }
+
+
+class Agent:
+    """``problem`` says why HAProxy is not as it should be."""
+
+    def __init__(
+        self,
+        client: Client,
+        informers: SharedInformerFactory,
+        process: Process,
+        settings: haproxy_config.Settings,
+        clock: Clock,
+        recorder: EventRecorder,
+    ) -> None:
+        self._recorder = recorder
+        self._process = process
+        self._settings = settings
+        self._clock = clock
+        self._controller: Controller[str] = Controller("gateway", self.reconcile, workers=1, clock=clock)
+        self._ingresses = informers.informer(INGRESSES)
+        self._classes = informers.informer(INGRESS_CLASSES)
+        self._services = informers.informer(SERVICES)
+        self._slices = informers.informer(ENDPOINT_SLICES, transform=slim_slice)
+        self._slices.add_index("service", index_slices)
+        self._namespaces = informers.informer(NAMESPACES, transform=labels_alone)
+        self.kinds = Kinds(client, informers, clock, self._trigger)
+        self.passwords = PasswordServer(settings.password_socket)
+        self.secrets = Named(client, SECRETS, clock, self._on_certificates)
+        self.config_maps = Named(client, CONFIG_MAPS, clock, self._on_certificates)
+        for informer in (self._ingresses, self._classes, self._services):
+            informer.on_change(self._trigger)
+        self._slices.on_change(self._on_slice)
+        self._namespaces.add_handler(on_add=self._trigger, on_update=self._on_namespace)
+        self._left_out: dict[str, str] = {}
+        """Generations of objects with which HAProxy takes no configuration, by their uids."""
+        self._accepted: set[tuple[str, str]] = set()
+        """Uids and generations of the objects in the last configuration that HAProxy accepted."""
+        self._occupied: set[int] = set()
+        self._used: frozenset[str] = frozenset()
+        self._slots: haproxy_config.Slots = {}
+        self._told: haproxy_config.Slots | None = None
+        self._reloaded = -_BETWEEN_RELOADS
+        self._default = b""
+        self._generation = ""
+        self.problem = "not synced yet"
+
+    def _trigger(self, _: Object) -> None:
+        self._controller.enqueue("sync")
+
+    def _on_certificates(self, item: Object) -> None:
+        """What was left out may have been so for these."""
+        self._left_out.clear()
+        self._trigger(item)
+
+    def _on_slice(self, item: Object) -> None:
+        if self._used.intersection(index_slices(item)):
+            self._controller.enqueue("sync")
+
+    def _on_namespace(self, old: Object, new: Object) -> None:
+        if labels_of(old) != labels_of(new):
+            self._trigger(new)
+
+    async def prepare(self) -> None:
+        """HAProxy starts beside this process and needs something to start with.
+
+        Raises: CommandError, OSError.
+        """
+        self._default = self._process.installed(haproxy_config.DEFAULT_CERTIFICATE) or await subprocesses.run(
+            sys.executable, "-I", "-m", "control_plane.node.gateway.default_certificate"
+        )
+        if self._process.installed(haproxy_config.CONFIG) is None:
+            await self._process.install(haproxy_config.render(Plan(), {}, self._settings, self._default))
+
+    async def run(self) -> None:
+        for informer in (self._ingresses, self._classes, self._services, self._slices, self._namespaces):
+            await informer.wait_for_sync()
+        await self.kinds.wait_for_sync()
+        self._watch_certificates()
+        # Else HAProxy, which runs on with what it has, would be without its certificates for a moment.
+        await self.secrets.wait(_FIRST_CERTIFICATES)
+        await self.config_maps.wait(_FIRST_CERTIFICATES)
+        self._controller.enqueue("sync")
+        await self._controller.run()
+
+    def _watch_certificates(self) -> None:
+        mine = ingress.ours(self._ingresses.lister.list(), self._classes.lister.list())
+        named = {key for one in mine for key in ingress.secrets_of(one)}
+        objects = self.kinds.objects()
+        self.secrets.watch(named | gateway_api.secrets_of(objects))
+        self.config_maps.watch(gateway_api.config_maps_of(objects))
+
+    def _is_in(self, item: Object) -> bool:
+        return uid_of(item) not in self._left_out or self._left_out[uid_of(item)] != _generation(item)
+
+    def _plan(self, items: Iterable[_Item]) -> Plan:
+        """Of these Ingresses, Gateways, ListenerSets and routes."""
+        by_kind: dict[GroupVersionResource, list[Object]] = {
+            kind: [] for kind in (INGRESSES, GATEWAYS, LISTENER_SETS, *ROUTES)
+        }
+        for kind, one in items:
+            by_kind[kind].append(one)
+        services = {key_of(one): one for one in self._services.lister.list()}
+        secrets = self.secrets.found()
+
+        def slices_of(namespace: str, name: str) -> list[Object]:
+            return self._slices.lister.by_index("service", f"{namespace}/{name}")
+
+        ingresses = ingress.plan(
+            ingress.Cluster(
+                tuple(by_kind[INGRESSES]),
+                tuple(self._classes.lister.list()),
+                services,
+                secrets,
+                slices_of,
+            )
+        )
+        gateways = gateway_api.plan(
+            gateway_api.Cluster(
+                objects={kind: by_kind.get(kind, every) for kind, every in self.kinds.objects().items()},
+                namespaces=self._namespaces.lister.list(),
+                services=services,
+                secrets=secrets,
+                config_maps=self.config_maps.found(),
+                slices_of=slices_of,
+                port_of=gateway_api.ports_of(services) if gateway_api.is_balanced(services) else None,
+            )
+        )
+        return merged(ingresses, gateways.plan)
+
+    def _wanted(self, items: Iterable[_Item]) -> haproxy_config.Files:
+        """Raises: Refused, for any error that an object may have caused; OSError."""
+        with _as_refusal():
+            plan = self._plan(items)
+        plan = self._without_occupied(plan)
+        self.passwords.passwords = plan.passwords
+        self._used = frozenset(_service_of(one.name) for one in plan.backends)
+        self._slots = haproxy_config.placed(self._slots, plan.backends)
+        with _as_refusal():
+            return haproxy_config.render(plan, self._slots, self._settings, self._default)
+
+    async def reconcile(self, _: str) -> float | None:
+        self._watch_certificates()
+        # One snapshot for the search and the retry, or a namespace that keeps changing its objects could
+        # make every attempt fail.
+        items = self._items()
+        try:
+            try:
+                return await self._sync(items)
+            except Refused:
+                passed = await self._leave_out(items)
+                if len(passed) == len(items):
+                    raise
+                # Soon again, for the objects that were postponed.
+                return min(await self._sync(passed), _AGAIN)
+        except (HAProxyError, subprocesses.CommandError, OSError) as error:
+            self._told = None
+            if self.problem != str(error):
+                log.warning("%s; trying again", error)
+            self.problem = str(error)
+            return _AGAIN
+
+    async def _sync(self, items: Sequence[_Item]) -> float:
+        delay = await self._apply(self._wanted(items))
+        if delay == _RESYNC:
+            self._accepted = {_version(one) for _, one in items}
+        return delay
+
+    def _items(self) -> list[_Item]:
+        """The objects that are not left out. A route does no harm without its Gateway, so it comes later."""
+        objects = self.kinds.objects()
+        classes = self._classes.lister.list()
+        items = [
+            *((GATEWAYS, one) for one in gateway_api.ours(objects)),
+            *((LISTENER_SETS, one) for one in sorted(objects.get(LISTENER_SETS, ()), key=sort_key)),
+            *((INGRESSES, one) for one in ingress.ours(self._ingresses.lister.list(), classes)),
+            *((kind, one) for kind in ROUTES for one in sorted(objects.get(kind, ()), key=sort_key)),
+        ]
+        return [(kind, one) for kind, one in items if self._is_in(one)]
+
+    async def _leave_out(self, items: Sequence[_Item]) -> list[_Item]:
+        """Finds the objects that make the configuration invalid, leaves them out and records Events.
+
+        Returns the objects that passed. Raises: CommandError, OSError.
+        """
+        rejections: Counter[str] = Counter()
+        skipped: set[str] = set()
+
+        async def fault(kept: Sequence[_Item]) -> str:
+            try:
+                with _as_refusal():
+                    plan = self._plan(kept)
+                    slots = haproxy_config.placed({}, plan.backends)
+                    wanted = haproxy_config.render(plan, slots, self._settings, self._default)
+            except Refused as error:
+                return str(error)
+            return await self._process.fault(wanted)
+
+        def postponed(culprit: _Item, unchecked: Sequence[_Item]) -> list[_Item]:
+            namespace = namespace_of(culprit[1])
+            rejections[namespace] += 1
+            if rejections[namespace] < limits.REJECTIONS_PER_SYNC:
+                return []
+            # Accepted objects can be culprits too: routes are compiled only once their Gateway exists.
+            spared = self._accepted if rejections[namespace] < 2 * limits.REJECTIONS_PER_SYNC else set()
+            later = [
+                item
+                for item in unchecked
+                if namespace_of(item[1]) == namespace and _version(item[1]) not in spared
+            ]
+            skipped.update(uid_of(one) for _, one in later)
+            return later
+
+        found = await rejected_objects.found(items, fault, postponed)
+        for (kind, one), problem in found:
+            self._left_out[uid_of(one)] = _generation(one)
+            skipped.add(uid_of(one))
+            log.warning("%s %s is not served: %s", kind.kind, "/".join(key_of(one)), problem)
+            about = {**one, "apiVersion": kind.api_version, "kind": kind.kind}
+            self._recorder.event(about, "Warning", "Refused", f"not served, HAProxy rejects it: {problem}")
+        return [item for item in items if uid_of(item[1]) not in skipped]
+
+    def _without_occupied(self, plan: Plan) -> Plan:
+        """HAProxy would not start with a port that another program has."""
+        theirs = used_ports.by_others({one.port for one in plan.frontends})
+        for port in theirs - self._occupied:
+            log.warning(
+                "port %d of a Gateway is not served on this node, because another program is using it", port
+            )
+        self._occupied = theirs
+        kept = tuple(one for one in plan.frontends if one.port not in theirs)
+        return msgspec.structs.replace(plan, frontends=kept)
+
+    async def _apply(self, wanted: haproxy_config.Files) -> float:
+        """Files first: an HAProxy that is away may be so for what the old ones say."""
+        rest = self._reloaded + _BETWEEN_RELOADS - self._clock.monotonic()
+        if rest > 0 and wanted.generation != self._generation:
+            return rest
+        await self._process.install(wanted)
+        if await self._process.generation() != wanted.generation:
+            await self._process.reload(wanted.generation)
+            self._reloaded = self._clock.monotonic()
+            log.info("HAProxy loaded a new configuration, %s", wanted.generation)
+        elif self._told != self._slots:
+            await self._process.tell(haproxy_config.commands(self._told, self._slots))
+        self._generation, self._told, self.problem = wanted.generation, self._slots, ""
+        return _RESYNC
+
+
+@contextlib.contextmanager
+def _as_refusal() -> Iterator[None]:
+    """Treats any error in compiling objects like a rejection by HAProxy, so that its cause is left out."""
+    try:
+        yield
+    except Exception as error:
+        raise Refused(f"the configuration cannot be written: {error!r}") from error
+
+
+def _generation(item: Object) -> str:
+    """Annotations configure an Ingress, but changing them does not increase its generation."""
+    return digest((item["metadata"].get("generation", 0), annotations_of(item)))
+
+
+def _version(item: Object) -> tuple[str, str]:
+    return uid_of(item), _generation(item)
+
+
+def _service_of(backend: str) -> str:
+    namespace, _, rest = backend.partition("_")
+    return f"{namespace}/{rest.partition('_')[0]}"

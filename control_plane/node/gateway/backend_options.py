@@ -1,0 +1,71 @@
+"""How a rule has its requests handled → lines of HAProxy's backends: timeouts, retries, sessions.
+
+Retries and sessions are in the experimental channel of Gateway API's definitions alone.
+
+Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and shared_types.go; GEP-1731, GEP-1619.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from control_plane.api.meta import Object, key_of, uid_of
+from control_plane.node.gateway.filters import name_of
+from control_plane.node.gateway.model import digest
+from control_plane.node.gateway.references import Problem
+
+_UNIT = {"h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
+_ENDLESS = 86_400_000
+_CODES = {404, 408, 425, 500, 501, 502, 503, 504}
+"""Those that HAProxy can ask another pod for."""
+
+
+def lines(route: Object, number: int) -> list[str]:
+    """Of the rule with this number. Raises: Problem."""
+    rule = route["spec"]["rules"][number]
+    found = [*_timeouts(rule.get("timeouts") or {}), *_retries(rule.get("retry") or {})]
+    session = rule.get("sessionPersistence")
+    if session is None:
+        return found
+    if sum(one.get("weight", 1) > 0 for one in rule.get("backendRefs") or ()) > 1:
+        raise Problem("UnsupportedValue", "sessionPersistence with several backendRefs is not supported")
+    # Told apart by their names: one host has the cookies of all its rules.
+    return [*found, *_session(session, f"session-{digest((key_of(route), number))}", digest(uid_of(route)))]
+
+
+def _timeouts(timeouts: Object) -> Iterator[str]:
+    """HAProxy measures from the last that it heard of the pod. 0, for none, is the longest there is."""
+    if given := [_milliseconds(value) or _ENDLESS for value in timeouts.values() if value]:
+        yield f"timeout server {min(*given, _ENDLESS)}ms"
+
+
+def _milliseconds(duration: str) -> int:
+    return sum(int(number) * _UNIT[unit] for number, unit in re.findall(r"(\d{1,20})(ms|h|m|s)", duration))
+
+
+def _retries(retry: Object) -> Iterator[str]:
+    """Raises: Problem."""
+    if retry.get("backoff"):
+        raise Problem("UnsupportedValue", "retry.backoff is not supported")
+    codes = sorted(retry.get("codes") or ())
+    if unknown := [str(one) for one in codes if one not in _CODES]:
+        raise Problem("UnsupportedValue", f"retry.codes {', '.join(unknown)} is not supported")
+    if codes:
+        yield f"retry-on conn-failure empty-response {' '.join(map(str, codes))}"
+    if retry.get("attempts"):
+        yield f"retries {int(retry['attempts'])}"
+
+
+def _session(session: Object, name: str, key: str) -> Iterator[str]:
+    """The cookie names a pod by its address and ``key``, on all nodes the same way. Raises: Problem."""
+    if session.get("type", "Cookie") != "Cookie":
+        raise Problem("UnsupportedValue", f"sessionPersistence of type {session['type']} is not supported")
+    cookie = f"cookie {name_of(session.get('sessionName') or name)} insert indirect nocache httponly dynamic"
+    if session.get("absoluteTimeout"):
+        seconds = max(_milliseconds(session["absoluteTimeout"]) // 1000, 1)
+        cookie += f" maxlife {seconds}s"
+        if (session.get("cookieConfig") or {}).get("lifetimeType") == "Permanent":
+            cookie += f" attr Max-Age={seconds}"
+    yield f"dynamic-cookie-key {key}"
+    yield cookie

@@ -1,0 +1,181 @@
+"""BackendTLSPolicies: which pods are spoken to by TLS, and how they prove who they are.
+
+A Service whose policy is refused is not served: requests for it are answered with an error, never passed on
+in plain text. Ingresses and TCPRoutes are not concerned.
+
+Source: sigs.k8s.io/gateway-api, apis/v1/backendtlspolicy_types.go and policy_types.go.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from control_plane.api.meta import Object, ObjectKey, key_of, namespace_of
+from control_plane.node.gateway import keys
+from control_plane.node.gateway.model import Authorities, Tls, authorities
+from control_plane.node.gateway.route_conditions import State, States, sort_key
+
+_HOST = re.compile(r"[a-z0-9.-]+")
+
+
+class PolicyVerdict(msgspec.Struct, frozen=True):
+    policy: Object
+    gateways: tuple[tuple[ObjectKey, States], ...]
+    """Those with routes to its Services."""
+
+
+class _Read(msgspec.Struct, frozen=True):
+    """``tls`` is None for a policy that is refused."""
+
+    tls: Tls | None
+    states: States
+
+
+def config_maps_of(policies: Iterable[Object]) -> set[ObjectKey]:
+    """Those with the authorities' certificates."""
+    return {
+        ObjectKey(namespace_of(one), wanted["name"])
+        for one in policies
+        for wanted in one["spec"]["validation"].get("caCertificateRefs") or ()
+        if _is_config_map(wanted)
+    }
+
+
+def _is_config_map(wanted: Object) -> bool:
+    return not wanted.get("group") and wanted["kind"] == "ConfigMap"
+
+
+class Policies:
+    """``authorities`` has the certificates that are used."""
+
+    def __init__(
+        self,
+        policies: Iterable[Object],
+        config_maps: Mapping[ObjectKey, Object],
+        services: Mapping[ObjectKey, Object],
+    ) -> None:
+        self.authorities: dict[str, Authorities] = {}
+        self._config_maps = config_maps
+        self._services = services
+        self._read: dict[ObjectKey, _Read] = {}
+        self._by_target: dict[tuple[ObjectKey, str], Object] = {}
+        """By Service and the name of its port, which may be empty: the oldest one has it."""
+        self._policies = sorted(policies, key=sort_key)
+        self._gateways: dict[ObjectKey, set[ObjectKey]] = {}
+        for one in self._policies:
+            self._read[key_of(one)] = self._checked(one)
+            for target in _targets(one):
+                self._by_target.setdefault(target, one)
+
+    def covers(self, service: ObjectKey, port: Object) -> bool:
+        """Whether a policy is for this port."""
+        return self._of(service, port) is not None
+
+    def tls(self, service: ObjectKey, port: Object) -> Tls | None:
+        """None for a port that must not be reached, as its policy is refused."""
+        policy = self._of(service, port)
+        return self._read[key_of(policy)].tls if policy else None
+
+    def _of(self, service: ObjectKey, port: Object) -> Object | None:
+        """What is said of a port comes before what is said of its Service."""
+        own = self._by_target.get((service, str(port.get("name") or "")))
+        return own or self._by_target.get((service, ""))
+
+    def use(self, gateway: ObjectKey, services: Iterable[ObjectKey]) -> None:
+        """Routes of a Gateway lead to these."""
+        for one in services:
+            self._gateways.setdefault(one, set()).add(gateway)
+
+    def verdicts(self) -> list[PolicyVerdict]:
+        return [PolicyVerdict(one, tuple(self._told(one))) for one in self._policies]
+
+    def _told(self, policy: Object) -> Iterable[tuple[ObjectKey, States]]:
+        targets = _targets(policy)
+        found = {gateway for service, _ in targets for gateway in self._gateways.get(service, ())}
+        for gateway in sorted(found):
+            here = [one for one in targets if gateway in self._gateways.get(one[0], ())]
+            states = self._read[key_of(policy)].states
+            if problem := self._unattached(policy, here):
+                states = {**states, "Accepted": problem}
+            yield gateway, states
+
+    def _unattached(self, policy: Object, targets: list[tuple[ObjectKey, str]]) -> State | None:
+        for service, section in targets:
+            other = self._by_target[service, section]
+            if other is not policy:
+                told = (
+                    f"the older BackendTLSPolicy {other['metadata']['name']} already targets Service "
+                    f"{service.name}"
+                )
+                return State(False, "Conflicted", told)
+            ports = (self._services.get(service) or {"spec": {}})["spec"].get("ports") or ()
+            if section and section not in {one.get("name") for one in ports}:
+                return State(False, "TargetNotFound", f"Service {service.name} has no port {section}")
+        return None
+
+    def _checked(self, policy: Object) -> _Read:
+        validation = policy["spec"]["validation"]
+        problem = _unsupported(policy)
+        if problem:
+            return _Read(None, _states(State(False, "Invalid", problem)))
+        name = str(validation["hostname"])
+        if validation.get("wellKnownCACertificates"):
+            return _Read(Tls(name), _states(State(True, "Accepted")))
+        pems, faults = [], []
+        for wanted in validation["caCertificateRefs"]:
+            try:
+                pems.append(self._pem(policy, wanted))
+            except keys.Unusable as error:
+                reason = "InvalidCACertificateRef" if _is_config_map(wanted) else "InvalidKind"
+                faults.append(State(False, reason, str(error)))
+        resolved = faults[0] if faults else State(True, "ResolvedRefs")
+        if not pems:
+            return _Read(None, _states(State(False, "NoValidCACertificate", resolved.message), resolved))
+        made = authorities(pems)
+        self.authorities[made.name] = made
+        return _Read(Tls(name, made.name), _states(State(True, "Accepted"), resolved))
+
+    def _pem(self, policy: Object, wanted: Object) -> bytes:
+        """Raises: Unusable."""
+        if not _is_config_map(wanted):
+            raise keys.Unusable(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")
+        config_map = self._config_maps.get(ObjectKey(namespace_of(policy), wanted["name"]))
+        if config_map is None:
+            raise keys.Unusable(f"ConfigMap {wanted['name']} does not exist")
+        try:
+            return keys.authorities_of(config_map)
+        except keys.Unusable as error:
+            raise keys.Unusable(f"ConfigMap {wanted['name']}: {error}") from error
+
+
+def _targets(policy: Object) -> list[tuple[ObjectKey, str]]:
+    """Services, with a port's name or nothing."""
+    return [
+        (ObjectKey(namespace_of(policy), one["name"]), str(one.get("sectionName") or ""))
+        for one in policy["spec"]["targetRefs"]
+        if not one.get("group") and one["kind"] == "Service"
+    ]
+
+
+def _states(accepted: State, resolved: State | None = None) -> States:
+    return {"Accepted": accepted, "ResolvedRefs": resolved or State(True, "ResolvedRefs")}
+
+
+def _unsupported(policy: Object) -> str:
+    """What would be less safe if it were passed over."""
+    validation = policy["spec"]["validation"]
+    known = validation.get("wellKnownCACertificates")
+    if known not in (None, "", "System"):
+        return f"wellKnownCACertificates {known} is not supported; use System"
+    if policy["spec"].get("options"):
+        return "options are not supported"
+    name = validation["hostname"]
+    if any(one.get("hostname") != name for one in validation.get("subjectAltNames") or ()):
+        return (
+            f"subjectAltNames can only be {name}, because HAProxy verifies certificates against the "
+            "name that it requests"
+        )
+    return "" if _HOST.fullmatch(name) else f"{name!r} is not a valid hostname"

@@ -1,0 +1,85 @@
+"""Certificates of clients: whom the ports of a Gateway that end TLS let in.
+
+It is said of ports, not of hosts: a client may use one connection for all hosts of a port. A port whose
+authorities cannot be had is not served.
+
+Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go (FrontendTLSConfig); GEP-91.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.api.meta import Object, ObjectKey, key_of
+from control_plane.node.gateway.model import Authorities, Clients, authorities
+from control_plane.node.gateway.references import Grants, Problem, References, config_map_key
+
+_INSECURE = "AllowInsecureFallback"
+
+
+class Asked(msgspec.Struct, frozen=True):
+    """``clients``: None for a port that asks for nothing. ``unresolved``: a reference that leads nowhere;
+    ``refused``: why the port is not served, as none leads anywhere."""
+
+    clients: Clients | None = None
+    unresolved: Problem | None = None
+    refused: Problem | None = None
+
+
+class Validations:
+    """``authorities`` has the certificates that are used."""
+
+    def __init__(self, references: References) -> None:
+        self.authorities: dict[str, Authorities] = {}
+        self._references = references
+
+    def asked(self, gateway: Object, port: int) -> Asked:
+        validation = _validation(gateway, port)
+        if not validation:
+            return Asked()
+        pems, faults = [], []
+        for wanted in validation["caCertificateRefs"]:
+            try:
+                pems.append(self._references.authorities(key_of(gateway), wanted))
+            except Problem as problem:
+                faults.append(problem)
+        unresolved = faults[0] if faults else None
+        if not pems:
+            told = "; ".join(one.message for one in faults)
+            return Asked(None, unresolved, Problem("NoValidCACertificate", told))
+        made = authorities(pems)
+        self.authorities[made.name] = made
+        return Asked(Clients(made.name, validation.get("mode") != _INSECURE), unresolved)
+
+
+def _frontend(gateway: Object) -> Object:
+    return (gateway["spec"].get("tls") or {}).get("frontend") or {}
+
+
+def _validation(gateway: Object, port: int) -> Object:
+    """What is said of a port comes before what is said of all."""
+    frontend = _frontend(gateway)
+    own = [one["tls"] for one in frontend.get("perPort") or () if one["port"] == port]
+    return [*own, frontend.get("default") or {}][0].get("validation") or {}
+
+
+def _validations(gateway: Object) -> list[Object]:
+    frontend = _frontend(gateway)
+    said = [frontend.get("default") or {}, *(one["tls"] for one in frontend.get("perPort") or ())]
+    return [one["validation"] for one in said if one.get("validation")]
+
+
+def is_insecure(gateway: Object) -> bool:
+    """Whether a port lets clients in whatever they show."""
+    return any(one.get("mode") == _INSECURE for one in _validations(gateway))
+
+
+def config_maps_of(gateway: Object, grants: Grants) -> set[ObjectKey]:
+    """Those with the authorities, as far as it may refer to them."""
+    namespace = key_of(gateway).namespace
+    return {
+        key
+        for one in _validations(gateway)
+        for wanted in one["caCertificateRefs"]
+        if (key := config_map_key(namespace, wanted)) and grants.allow("Gateway", namespace, "ConfigMap", key)
+    }

@@ -1,0 +1,16 @@
+"""What people write, in HAProxy's configuration: letters, digits and ``%`` alone."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from control_plane.node.gateway import limits
+from control_plane.node.gateway.references import Problem
+
+
+def text(value: str) -> str:
+    """In a log format. Raises: Problem."""
+    encoded = quote(value, safe="").replace("~", "%7E")
+    if len(encoded) > limits.FILTER_TEXT_BYTES:
+        raise Problem("UnsupportedValue", f"a value of {len(value)} characters is too long")
+    return f"%[str({encoded}),url_dec]" if encoded else ""

@@ -1,0 +1,108 @@
+"""Filters of routes → what HAProxy does with a request on its way."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from urllib.parse import quote
+
+import msgspec
+
+from control_plane.api.meta import Object
+from control_plane.node.gateway import cors
+from control_plane.node.gateway.escaping import text
+from control_plane.node.gateway.references import Problem
+
+_NAME = re.compile(r"[A-Za-z0-9_.-]+")
+_HOST = re.compile(r"[a-z0-9.-]+")
+_PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
+_WELL_KNOWN = {"http": 80, "https": 443}
+
+
+def name_of(name: str) -> str:
+    """Of a header or parameter. Raises: Problem."""
+    if _NAME.fullmatch(name):
+        return name
+    raise Problem("UnsupportedValue", f"the name {name!r} is not supported")
+
+
+class Prefix(msgspec.Struct, frozen=True):
+    """The path that a rule matches, for filters that put another one into its place."""
+
+    path: str
+
+
+def lines(
+    filters: list[Object], prefix: Prefix | None, mirrored: Callable[[Object], Iterable[str]]
+) -> list[str]:
+    """In order; a redirect comes last, because it is the answer. ``mirrored`` makes those of a mirror.
+
+    Raises: Problem.
+    """
+    found: list[str] = []
+    answer: list[str] = []
+    for one in filters:
+        match one["type"]:
+            case "RequestHeaderModifier":
+                found += _headers("request", one["requestHeaderModifier"])
+            case "ResponseHeaderModifier":
+                found += _headers("response", one["responseHeaderModifier"])
+            case "URLRewrite":
+                rewrite = one["urlRewrite"]
+                found += _path(rewrite.get("path"), prefix)
+                if rewrite.get("hostname"):
+                    found.append(f"http-request set-header Host {_host(rewrite['hostname'])}")
+            case "RequestRedirect":
+                redirect = one["requestRedirect"]
+                answer = [*_path(redirect.get("path"), prefix), *_redirect(redirect)]
+            case "RequestMirror":
+                found += mirrored(one["requestMirror"])
+            case "CORS":
+                found += cors.lines(one["cors"])
+            case other:
+                raise Problem("UnsupportedValue", f"filter {other} is not supported")
+    return found + answer
+
+
+def _host(name: str) -> str:
+    if _HOST.fullmatch(name):
+        return name
+    raise Problem("UnsupportedValue", f"{name!r} is not a valid hostname")
+
+
+def _headers(direction: str, modifier: Object) -> Iterator[str]:
+    for verb in ("set", "add"):
+        for one in modifier.get(verb) or ():
+            yield f"http-{direction} {verb}-header {name_of(one['name'])} {text(one['value'])}"
+    for name in modifier.get("remove") or ():
+        yield f"http-{direction} del-header {name_of(name)}"
+
+
+def _path(change: Object | None, prefix: Prefix | None) -> Iterator[str]:
+    if change is None:
+        return
+    if change["type"] == "ReplaceFullPath":
+        yield f"http-request set-path {text(quote(change['replaceFullPath'], safe=_PRINTABLE) or '/')}"
+        return
+    if prefix is None:
+        raise Problem("UnsupportedValue", "replacePrefixMatch needs exactly one match, a PathPrefix")
+    new = quote(change["replacePrefixMatch"], safe=_PRINTABLE).rstrip("/")
+    yield f"http-request set-var(txn.rest) path,bytes({len(prefix.path.rstrip('/'))})"
+    if not new:
+        yield "http-request set-var(txn.rest) str(/) if { var(txn.rest) -m len 0 }"
+    yield f"http-request set-path {text(new)}%[var(txn.rest)]"
+
+
+def _redirect(redirect: Object) -> Iterator[str]:
+    """Its port is the given one, else that of the given scheme, else the listener's; known ones go unsaid."""
+    scheme, port = redirect.get("scheme"), redirect.get("port")
+    host = _host(redirect["hostname"]) if redirect.get("hostname") else "%[var(txn.host)]"
+    code = int(redirect.get("statusCode") or 302)
+    for one, known in _WELL_KNOWN.items():
+        if scheme in (None, one):
+            if port is None:
+                told = "" if scheme else "%[var(txn.port)]"
+            else:
+                told = "" if port == known else f":{port}"
+            only = "" if scheme else f" if {{ var(txn.scheme) -m str {one} }}"
+            yield f"http-request redirect prefix {one}://{host}{told} code {code}{only}"

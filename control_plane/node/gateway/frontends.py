@@ -1,0 +1,171 @@
+"""The ports of Gateways → HAProxy's frontends and maps, pure.
+
+A request is led by its host to a place and there by its path to a backend, both by lookups in maps. Rules
+are for what depends on more than that (methods, headers, parameters), and for what is shared out by weight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from control_plane.node.gateway import hosts
+from control_plane.node.gateway.model import ANY, Choice, Condition, Frontend, Place, Plan, Split, digest
+
+EXACT, PREFIX = "gateway-exact.map", "gateway-prefix.map"
+_PORTS = {"http": 80, "https": 443}
+
+
+def maps(plan: Plan) -> dict[str, list[str]]:
+    """Lines of files, by name."""
+    if not plan.frontends:
+        return {}
+    found: dict[str, list[str]] = {EXACT: [], PREFIX: []}
+    for frontend in plan.frontends:
+        exact = found[_file(frontend, "hosts.map")] = list[str]()
+        wild = found[_file(frontend, "domains.map")] = list[str]()
+        for number, place in _ordered(frontend):
+            name = f"{frontend.port}.{number}"
+            if place.host != ANY:
+                known = wild if place.host.startswith("*.") else exact
+                known.append(f"{place.host.lstrip('*')} {place.target or name}")
+            for path in place.paths:
+                known = found[PREFIX if path.is_prefix else EXACT]
+                known.append(f"{name}{path.path} {_name(path.choices)}")
+                found |= {
+                    _pattern(one): [one.value]
+                    for choice in path.choices
+                    for one in choice.conditions
+                    if one.is_pattern
+                }
+    return found
+
+
+def certificates(frontend: Frontend) -> Iterator[str]:
+    """The first is for those who ask for a host that none is for."""
+    for name, host in frontend.certificates:
+        yield f"{name}.pem" if host == ANY else f"{name}.pem {host}"
+
+
+def _file(frontend: Frontend, name: str) -> str:
+    return f"gateway-{frontend.port}-{name}"
+
+
+def _ordered(frontend: Frontend) -> list[tuple[int, Place]]:
+    """The more a place says of its hosts, the earlier it stands: HAProxy takes the first that fits."""
+    return list(enumerate(sorted(frontend.places, key=lambda one: hosts.precision(one.host), reverse=True)))
+
+
+def _name(choices: tuple[Choice, ...]) -> str:
+    """The target, or a name for several of which one is to be found."""
+    if len(choices) == 1 and not choices[0].conditions:
+        return choices[0].target
+    return f"choice-{digest(choices)}"
+
+
+def list_of(frontend: Frontend) -> str:
+    """The file with its certificates."""
+    return _file(frontend, "certificates.list")
+
+
+def is_stream(frontend: Frontend) -> bool:
+    return frontend.protocol not in _PORTS
+
+
+def lookups(plan: Plan, frontend: Frontend, unless: str = "") -> Iterator[str]:
+    """Find ``txn.backend`` by ``txn.host`` and ``txn.path``, where the ACL ``unless`` does not hold."""
+    step = "tcp-request content" if is_stream(frontend) else "http-request"
+    place = "txn.backend" if is_stream(frontend) else "txn.place"
+    only = f" !{unless}" if unless else ""
+    missing = f" if !{{ var({place}) -m found }}{only}"
+    if frontend.protocol != "tcp":
+        host = f"{step} set-var({place}) var(txn.host)"
+        yield f"{host},map_str({_file(frontend, 'hosts.map')}){f' if{only}' if only else ''}"
+        yield f"{host},map_end({_file(frontend, 'domains.map')}){missing}"
+    for number, one in _ordered(frontend):
+        if one.host == ANY:
+            yield f"{step} set-var({place}) str({one.target or f'{frontend.port}.{number}'}){missing}"
+    if not is_stream(frontend):
+        path = f"{step} set-var(txn.backend) var(txn.place),concat(,txn.path"
+        yield f"{path}),map_str({EXACT})"
+        yield f"{path},/),map_beg({PREFIX}) if !has_backend"
+        yield from _choices(frontend)
+    yield from _splits(plan, frontend, step)
+
+
+def _choices(frontend: Frontend) -> Iterator[str]:
+    lists = {_name(one.choices): one.choices for place in frontend.places for one in place.paths}
+    chosen = {name: choices for name, choices in lists.items() if name.startswith("choice-")}
+    if not chosen:
+        return
+    conditions = {one for choices in chosen.values() for choice in choices for one in choice.conditions}
+    for text, one in sorted((_holds(one), one) for one in conditions):
+        yield f"acl {_acl(one)} {text}"
+    for name, choices in sorted(chosen.items()):
+        for choice in choices:
+            held = "".join(f" {_acl(one)}" for one in choice.conditions)
+            yield (
+                f"http-request set-var(txn.backend) str({choice.target}) "
+                f"if {{ var(txn.backend) -m str {name} }}{held}"
+            )
+    yield "http-request unset-var(txn.backend) if { var(txn.backend) -m beg choice- }"
+
+
+def _acl(condition: Condition) -> str:
+    return f"if-{digest(condition)}"
+
+
+def _pattern(condition: Condition) -> str:
+    """The file with it."""
+    return f"pattern-{digest(condition.value)}"
+
+
+def _holds(condition: Condition) -> str:
+    """What people write is compared as hexadecimal digits, or stands in a file of its own: in the
+    configuration it is nothing else."""
+    found = {
+        "method": "method",
+        "path": "path",
+        "end": "path",
+        "header": f"req.fhdr({condition.name})",
+        "query": f"url_param({condition.name}),url_dec(1)",
+    }[condition.kind]
+    if condition.is_pattern:
+        return f"{found} -m reg -f {_pattern(condition)}"
+    how = "end" if condition.kind == "end" else "str"
+    return f"{found},hex -m {how} {condition.value.encode().hex().upper()}"
+
+
+def _splits(plan: Plan, frontend: Frontend, step: str) -> Iterator[str]:
+    targets = {one.target for one in frontend.places} | {
+        choice.target for place in frontend.places for path in place.paths for choice in path.choices
+    }
+    for split in plan.splits:
+        if split.name in targets:
+            yield from _split(split, step)
+
+
+def _split(split: Split, step: str) -> Iterator[str]:
+    """One after the other has its part of what the ones before it have left."""
+    left = sum(weight for _, weight in split.shares)
+    for backend, weight in split.shares:
+        dice = f" {{ rand({left}) lt {weight} }}" if weight < left else ""
+        undecided = f"{{ var(txn.backend) -m str {split.name} }}"
+        yield f"{step} set-var(txn.backend) str({backend}) if {undecided}{dice}"
+        left -= weight
+
+
+def told(frontend: Frontend) -> Iterator[str]:
+    """What redirects need to know."""
+    yield f"http-request set-var(txn.scheme) str({frontend.protocol})"
+    if frontend.public != _PORTS[frontend.protocol]:
+        yield f"http-request set-var(txn.port) str(:{frontend.public})"
+
+
+def greeting(frontend: Frontend) -> Iterator[str]:
+    """Finds the host that a TLS connection is for."""
+    if frontend.protocol == "passthrough":
+        yield "tcp-request inspect-delay 10s"
+        yield "tcp-request content reject if !{ req.ssl_hello_type 1 }"
+        yield "tcp-request content set-var(txn.host) req.ssl_sni,lower"
+    elif frontend.protocol == "terminate":
+        yield "tcp-request content set-var(txn.host) ssl_fc_sni,lower"

@@ -1,0 +1,371 @@
+"""Gateways and their routes → the model, and what their statuses have to say."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+import msgspec
+
+from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of
+from control_plane.api.resources import GroupVersionResource
+from control_plane.node.gateway import (
+    attachment,
+    backend_tls,
+    client_certificates,
+    gateway_conditions,
+    hosts,
+    kinds,
+    listener_sets,
+    listeners,
+    rules,
+)
+from control_plane.node.gateway.listeners import Listener
+from control_plane.node.gateway.model import (
+    ANY,
+    Backend,
+    Certificate,
+    Choice,
+    Frontend,
+    Path,
+    Place,
+    Plan,
+    Split,
+    certificate_name,
+    digest,
+)
+from control_plane.node.gateway.references import Grants, Owner, Problem, References, secret_key
+from control_plane.node.gateway.route_conditions import State, States, sort_key
+from control_plane.node.gateway.services import SlicesOf
+
+log = logging.getLogger(__name__)
+
+CONTROLLER = "kubeforge.io/gateway"
+CLASS = "kubeforge"
+GATEWAY_NAME = "gateway.networking.k8s.io/gateway-name"
+SHARED_SERVICE = ObjectKey("kube-system", "gateway")
+LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
+_OPAQUE = ("TLSRoute", "TCPRoute")
+"""Their connections go to pods as they are."""
+_STREAMS = ("passthrough", "terminate", "tcp")
+
+
+class Cluster(msgspec.Struct, frozen=True):
+    """What of the API is looked at. ``port_of`` is where HAProxy listens for a Gateway's port, 0 as long as
+    nobody knows; None where all Gateways share the nodes' addresses."""
+
+    objects: Mapping[GroupVersionResource, list[Object]]
+    namespaces: Iterable[Object]
+    services: Mapping[ObjectKey, Object]
+    secrets: Mapping[ObjectKey, Object]
+    config_maps: Mapping[ObjectKey, Object]
+    slices_of: SlicesOf
+    port_of: Callable[[ObjectKey, int], int] | None = None
+
+
+class SetVerdict(msgspec.Struct, frozen=True):
+    """Of a ListenerSet; ``listeners`` as those of a Gateway."""
+
+    listener_set: Object
+    states: States
+    listeners: tuple[tuple[Listener, int], ...]
+
+
+class GatewayVerdict(msgspec.Struct, frozen=True):
+    gateway: Object
+    states: States
+    listeners: tuple[tuple[Listener, int], ...]
+    """With the number of routes that belong to each."""
+    sets: tuple[SetVerdict, ...] = ()
+
+
+class RouteVerdict(msgspec.Struct, frozen=True):
+    route: Object
+    parents: tuple[tuple[Object, States], ...]
+    """By the references to them."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    plan: Plan
+    gateways: tuple[GatewayVerdict, ...] = ()
+    routes: tuple[RouteVerdict, ...] = ()
+    policies: tuple[backend_tls.PolicyVerdict, ...] = ()
+
+
+def ours(objects: Mapping[GroupVersionResource, list[Object]]) -> list[Object]:
+    """The Gateways of this controller's classes, the oldest first."""
+    classes = {name_of(one) for one in objects.get(kinds.CLASSES, ()) if is_our_class(one)}
+    found = [one for one in objects.get(kinds.GATEWAYS, ()) if one["spec"].get("gatewayClassName") in classes]
+    return sorted(found, key=sort_key)
+
+
+def is_our_class(item: Object) -> bool:
+    spec = item["spec"]
+    return spec.get("controllerName") == CONTROLLER and not spec.get("parametersRef")
+
+
+def service_of(gateway: ObjectKey) -> ObjectKey:
+    """The Service whose address is the Gateway's, where there are load balancers. Source: GEP-1762."""
+    name = f"{gateway.name}-{CLASS}"
+    fits = re.fullmatch(r"[a-z][-a-z0-9]{,62}", name)
+    return ObjectKey(gateway.namespace, name if fits else f"gateway-{digest(gateway.name)}")
+
+
+def label_of(name: str) -> str:
+    """A Gateway's name as the value of a label."""
+    return name if len(name) <= 63 else digest(name)
+
+
+def is_balanced(services: Mapping[ObjectKey, Object]) -> bool:
+    """Whether Gateways have addresses of their own: the controller has this Service where they can."""
+    return LABELS.items() <= labels_of(services.get(SHARED_SERVICE) or {}).items()
+
+
+def ports_of(services: Mapping[ObjectKey, Object]) -> Callable[[ObjectKey, int], int]:
+    """HAProxy listens on the node ports of a Gateway's Service: nobody else has them."""
+
+    def own(gateway: ObjectKey, port: int) -> int:
+        service = services.get(service_of(gateway)) or {}
+        if labels_of(service).get(GATEWAY_NAME) is None:
+            return 0
+        found = [
+            one.get("nodePort") or 0 for one in service["spec"].get("ports") or () if one["port"] == port
+        ]
+        return int(found[0]) if found else 0
+
+    return own
+
+
+def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
+    """Those with certificates for clients and for pods, as far as they may be read."""
+    grants = Grants(objects.get(kinds.GRANTS, ()))
+    return {
+        key
+        for owner, item in _with_listeners(objects)
+        for wanted in _certificate_references(item)
+        if (key := secret_key(owner, wanted)) and grants.allow(owner.kind, owner.key.namespace, "Secret", key)
+    }
+
+
+def _certificate_references(item: Object) -> Iterable[Object]:
+    for one in item["spec"].get("listeners") or ():
+        yield from (one.get("tls") or {}).get("certificateRefs") or ()
+    if for_pods := _for_pods(item):
+        yield for_pods
+
+
+def _for_pods(gateway: Object) -> Object | None:
+    """Its reference to the certificate that it shows to pods."""
+    return ((gateway["spec"].get("tls") or {}).get("backend") or {}).get("clientCertificateRef")
+
+
+def _with_listeners(objects: Mapping[GroupVersionResource, list[Object]]) -> Iterable[tuple[Owner, Object]]:
+    """Gateways of ours, and the ListenerSets of those that let some in."""
+    sets = listener_sets.by_gateway(objects.get(kinds.LISTENER_SETS, ()))
+    for gateway in ours(objects):
+        yield Owner("Gateway", key_of(gateway)), gateway
+        if listener_sets.allowed_by(gateway)["from"] != "None":
+            for one in sets.get(key_of(gateway), ()):
+                yield listener_sets.owner_of(one), one
+
+
+def config_maps_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
+    """Those with the authorities of pods' and clients' certificates, as far as they may be read."""
+    grants = Grants(objects.get(kinds.GRANTS, ()))
+    return backend_tls.config_maps_of(objects.get(kinds.BACKEND_TLS, ())).union(
+        *(client_certificates.config_maps_of(one, grants) for one in ours(objects))
+    )
+
+
+def plan(cluster: Cluster) -> Outcome:
+    return _Planner(cluster).plan()
+
+
+class _Planner:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._policies = backend_tls.Policies(
+            cluster.objects.get(kinds.BACKEND_TLS, ()), cluster.config_maps, cluster.services
+        )
+        self._references = References(
+            Grants(cluster.objects.get(kinds.GRANTS, ())),
+            cluster.services,
+            cluster.secrets,
+            cluster.config_maps,
+            cluster.slices_of,
+            self._policies,
+        )
+        self._validations = client_certificates.Validations(self._references)
+        self._pems: dict[ObjectKey, bytes] = {}
+        self._shown: dict[ObjectKey, str] = {}
+        """The names of the certificates that pods are shown, by Gateway."""
+        self._unresolved: dict[ObjectKey, Problem] = {}
+        """Why a Gateway has none to show."""
+        self._backends: dict[str, Backend] = {}
+        self._splits: dict[str, Split] = {}
+        self._attached: Counter[tuple[Owner, str]] = Counter()
+        self._matches: dict[tuple[int, str, str], list[rules.Match]] = {}
+        """By port, the listener's host and the route's."""
+
+    def plan(self) -> Outcome:
+        mine = ours(self._cluster.objects)
+        there = frozenset(one.kind for one in kinds.ROUTES if one in self._cluster.objects)
+        ports = listeners.Ports(self._cluster.port_of)
+        reader = listeners.Reader(self._references, self._validations, there, ports, self._pems)
+        labels = {name_of(one): labels_of(one) for one in self._cluster.namespaces}
+        by_gateway = listener_sets.by_gateway(self._cluster.objects.get(kinds.LISTENER_SETS, ()))
+        found: dict[Owner, Sequence[Listener]] = {}
+        sets: dict[ObjectKey, list[listener_sets.Attached]] = {}
+        for one in mine:
+            key = key_of(one)
+            self._read_for_pods(one)
+            owner = Owner("Gateway", key)
+            own = found[owner] = reader.read(one, owner, one["spec"].get("listeners") or ())
+            sets[key] = listener_sets.attached(one, by_gateway.get(key, ()), own, reader, labels)
+            found |= {listener_sets.owner_of(each.item): each.listeners for each in sets[key]}
+            ports.take([*own, *(listener for each in sets[key] for listener in each.listeners)])
+        verdicts = [
+            RouteVerdict(route, tuple(self._add(route, parents)))
+            for resource in kinds.ROUTES
+            for one in sorted(self._cluster.objects.get(resource, ()), key=sort_key)
+            if (route := {**one, "kind": resource.kind})
+            and (parents := attachment.parents(route, found, labels))
+        ]
+        authorities = self._policies.authorities | self._validations.authorities
+        programmed = [one for each in found.values() for one in each if one.is_programmed]
+        return Outcome(
+            Plan(
+                backends=tuple(self._backends.values()),
+                certificates=tuple(
+                    Certificate(certificate_name(key), (), pem) for key, pem in sorted(self._pems.items())
+                ),
+                frontends=tuple(
+                    self._frontend([one for one in programmed if one.port == port])
+                    for port in sorted({one.port for one in programmed})
+                ),
+                splits=tuple(self._splits.values()),
+                authorities=tuple(one for _, one in sorted(authorities.items())),
+            ),
+            tuple(
+                self._verdict(one, found[Owner("Gateway", key_of(one))], sets[key_of(one)]) for one in mine
+            ),
+            tuple(verdicts),
+            tuple(self._policies.verdicts()),
+        )
+
+    def _read_for_pods(self, gateway: Object) -> None:
+        if wanted := _for_pods(gateway):
+            key = key_of(gateway)
+            try:
+                secret, pem = self._references.pem(Owner("Gateway", key), wanted)
+                self._pems[secret] = pem
+                self._shown[key] = certificate_name(secret)
+            except Problem as problem:
+                is_forbidden = problem.reason == "RefNotPermitted"
+                reason = problem.reason if is_forbidden else "InvalidClientCertificateRef"
+                self._unresolved[key] = Problem(reason, problem.message)
+
+    def _add(self, route: Object, parents: list[attachment.Parent]) -> Iterable[tuple[Object, States]]:
+        by_policy = route["kind"] not in _OPAQUE
+        made = self._made(route, by_policy=by_policy)
+        further = {(by_policy, ""): made}
+        is_served = not made.refused or len(made.refused) < made.count
+        for parent in parents:
+            states = {"Accepted": parent.accepted}
+            if parent.accepted.is_true and made.refused:
+                told = "; ".join(one.message for one in made.refused)
+                if is_served:
+                    states["PartiallyInvalid"] = State(True, "UnsupportedValue", f"Dropped Rule {told}")
+                else:
+                    states["Accepted"] = State(False, "UnsupportedValue", told)
+            problem = made.unresolved[0] if made.unresolved else None
+            states["ResolvedRefs"] = (
+                State(False, problem.reason, problem.message) if problem else State(True, "ResolvedRefs")
+            )
+            yield parent.reference, states
+            if not states["Accepted"].is_true:
+                continue
+            for listener, names in parent.listeners:
+                self._attached[listener.owner, listener.name] += 1
+                # What a listener has decrypted may be encrypted anew for the pods.
+                how = by_policy or listener.protocol == "terminate", self._shown.get(listener.gateway, "")
+                here = further.get(how) or self._made(route, by_policy=how[0], certificate=how[1])
+                further[how] = here
+                self._policies.use(listener.gateway, here.services)
+                self._backends |= here.backends
+                self._splits |= here.splits
+                for host in names:
+                    self._matches.setdefault((listener.port, listener.host, host), []).extend(here.matches)
+
+    def _made(self, route: Object, *, by_policy: bool, certificate: str = "") -> rules.Rules:
+        references = msgspec.structs.replace(self._references, certificate=certificate)
+        try:
+            if route["kind"] in ("HTTPRoute", "GRPCRoute"):
+                return rules.of_route(route, sort_key(route), references)
+            return rules.of_stream(route, sort_key(route), references, by_policy=by_policy)
+        except Exception as error:  # One route must not stop the routes of other namespaces.
+            log.debug("%s %s cannot be compiled", route["kind"], key_of(route), exc_info=True)
+            problem = Problem("UnsupportedValue", f"the route cannot be compiled: {error!r}")
+            return rules.Rules(count=1, refused=[problem])
+
+    def _frontend(self, sharing: list[Listener]) -> Frontend:
+        """Of a port, for all listeners that have it."""
+        port, protocol = sharing[0].port, sharing[0].protocol
+        by_listener: dict[str, list[str]] = {one.host: [] for one in sharing}
+        for number, outer, host in self._matches:
+            if number == port and outer in by_listener:
+                by_listener[outer].append(host)
+        places = []
+        for host in sorted({*by_listener, *(host for each in by_listener.values() for host in each)}):
+            # The listener that says most of a host has all its requests, and in it the routes that do.
+            outer = hosts.closest(by_listener, host)
+            inner = hosts.closest(by_listener[outer], host)
+            matches = dict.fromkeys(self._matches.get((port, outer, inner), ()))
+            places.append(_place(host, sorted(matches, key=lambda one: one.rank), protocol in _STREAMS))
+        shown = {(certificate_name(key), one.host): None for one in sharing for key in one.certificates}
+        return Frontend(
+            port=port,
+            public=sharing[0].public,
+            protocol=protocol,
+            places=tuple(places),
+            certificates=tuple(sorted(shown, key=lambda one: (one[1] != ANY, one))),
+            clients=sharing[0].clients,
+        )
+
+    def _counted(self, found: Iterable[Listener]) -> tuple[tuple[Listener, int], ...]:
+        return tuple((one, self._attached[one.owner, one.name]) for one in found)
+
+    def _verdict(
+        self, gateway: Object, mine: Sequence[Listener], sets: Iterable[listener_sets.Attached]
+    ) -> GatewayVerdict:
+        return GatewayVerdict(
+            gateway,
+            gateway_conditions.states(gateway, mine, self._unresolved.get(key_of(gateway))),
+            self._counted(mine),
+            tuple(SetVerdict(one.item, one.states, self._counted(one.listeners)) for one in sets),
+        )
+
+
+def _place(host: str, matches: list[rules.Match], is_stream: bool) -> Place:
+    """``matches``: in order. Each path has all the choices that are left to it."""
+    if is_stream:
+        return Place(host, target=matches[0].choice.target if matches else "")
+    paths = []
+    for path, is_prefix in sorted({(one.path, one.is_prefix) for one in matches}):
+        choices: list[Choice] = []
+        for one in matches:
+            if _fits(one, path, is_prefix):
+                choices.append(one.choice)
+                if not one.choice.conditions:
+                    break
+        paths.append(Path(path, is_prefix, tuple(dict.fromkeys(choices))))
+    return Place(host, tuple(paths))
+
+
+def _fits(match: rules.Match, path: str, is_prefix: bool) -> bool:
+    """Whether it is for all requests that come to ``path``."""
+    if match.is_prefix:
+        return f"{path}/".startswith(match.path)
+    return not is_prefix and match.path == path

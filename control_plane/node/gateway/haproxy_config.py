@@ -1,0 +1,386 @@
+"""The model → HAProxy's files, pure.
+
+A request is led in two steps, by its host to a site and by the path to a backend, both by lookups in maps
+whose cost does not grow with their size. Servers are slots: pods come and go in them while HAProxy runs, and
+only another set of files (``Files.generation``) needs a new process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+
+from control_plane.node.gateway import binding, frontends, limits, mirrors
+from control_plane.node.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
+from control_plane.node.gateway.nginx import paths, subrequests
+
+CONFIG = "haproxy.cfg"
+DEFAULT_CERTIFICATE = "default.pem"
+_FEWEST = 4
+_REWRITE_BYTES = 5120
+_HOSTS_PER_LINE = 50
+Slots = Mapping[str, tuple[Endpoint | None, ...]]
+"""The places for a backend's pods."""
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """``timeout``: seconds for a pod to answer; ``socket``: where HAProxy is given commands; ``ipv6``: if the
+    machine has it; ``authorities``: a file with those that it trusts."""
+
+    http: str = "*:80"
+    https: str = "*:443"
+    metrics: str = "127.0.0.1:10264"
+    socket: str = "/run/gateway-haproxy/admin.sock"
+    max_connections: int = 8000
+    timeout: int = 60
+    access_log: bool = True
+    ipv6: bool = True
+    authorities: str = ""
+    header_bytes: int = limits.HEADER_BYTES
+    password_socket: str = "/var/lib/gateway/passwords.sock"
+    name_servers: tuple[str, ...] = ()
+
+
+class Files(msgspec.Struct, frozen=True):
+    generation: str
+    contents: dict[str, bytes]
+
+
+def placed(before: Slots, backends: Sequence[Backend]) -> Slots:
+    """Pods stay where they are; a backend gets more places, or fewer, by powers of two."""
+    return {one.name: _placed(before.get(one.name, ()), one.endpoints) for one in backends}
+
+
+def _placed(before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]) -> tuple[Endpoint | None, ...]:
+    size = max(_FEWEST, 1 << (len(wanted) - 1).bit_length()) if wanted else _FEWEST
+    # A place more than needed costs little, a new process more: it shrinks late.
+    size = len(before) if size <= len(before) <= 4 * size else size
+    staying = set(wanted).intersection(before[:size])
+    slots = [one if one in staying else None for one in before[:size]] + [None] * (size - len(before))
+    new = iter([one for one in wanted if one not in staying])
+    return tuple(one if one is not None else next(new, None) for one in slots)
+
+
+def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: bytes) -> Files:
+    """Raises: ValueError for a line that HAProxy would not read as one entry."""
+    shared = {
+        DEFAULT_CERTIFICATE: default_certificate,
+        **{f"{one.name}.pem": one.pem for one in plan.certificates},
+        **{f"{one.name}.pem": one.pem for one in plan.authorities},
+        "certificates.list": _lines(_certificates(plan, settings)),
+        "hosts.map": _lines(f"{site.host} {site.host}" for site in plan.sites if site.host != ANY),
+        "secure.map": _lines(f"{site.host} 1" for site in plan.sites if site.secure),
+        "exact.map": _lines(_paths(plan, is_prefix=False)),
+        "prefix.map": _lines(_paths(plan, is_prefix=True)),
+        **{name: _lines(lines) for name, lines in frontends.maps(plan).items()},
+        **{
+            frontends.list_of(one): _lines(frontends.certificates(one))
+            for one in plan.frontends
+            if one.certificates and one.port not in _shared(settings)
+        },
+    }
+    shared |= {name: _lines(lines) for name, lines in _annotation_files(plan).items()}
+    if subrequests.are_in(plan.backends):
+        shared[subrequests.SCRIPT] = subrequests.script(
+            settings.socket, settings.password_socket, settings.timeout
+        )
+    if mirrors.are_in(plan.backends):
+        shared[mirrors.SCRIPT] = mirrors.script(settings.socket, settings.timeout)
+    empty = {name: (None,) * len(places) for name, places in slots.items()}
+    layout = {**shared, CONFIG: _text(_config(plan, empty, settings, ""))}
+    digest = hashlib.sha256(msgspec.json.encode(layout, order="sorted")).hexdigest()[:16]
+    return Files(digest, {**shared, CONFIG: _text(_config(plan, slots, settings, digest))})
+
+
+def _guarded(plan: Plan) -> set[str]:
+    return {one.name for one in plan.backends if one.is_guarded}
+
+
+def _normalized(plan: Plan) -> list[Site]:
+    """The sites whose paths are decoded before they are matched or checked."""
+    guarded = _guarded(plan)
+    return [
+        site for site in plan.sites if site.has_regex or any(one.backend in guarded for one in site.routes)
+    ]
+
+
+def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
+    guarded = _guarded(plan)
+    return {
+        "closed.map": (f"{site.host} 1" for site in _normalized(plan)),
+        "guarded.map": (f"{name} 1" for name in sorted(guarded)),
+        "insecure.map": (f"{one.name} 1" for one in plan.backends if one.allows_http),
+        **paths.maps((site for site in plan.sites if site.has_regex), guarded),
+        **plan.files,
+    }
+
+
+def _shared(settings: Settings) -> dict[int, str]:
+    """The Ingresses' ports, which may be Gateways' too, and their protocols."""
+    return {
+        int(bind.rpartition(":")[2]): name
+        for name, bind in (("http", settings.http), ("https", settings.https))
+    }
+
+
+def _lines(lines: Iterable[str]) -> bytes:
+    """A map, pattern file or certificate list. Raises: ValueError."""
+    entries = list(lines)
+    if len(longest := max(entries, key=len, default="")) > limits.MAP_LINE_BYTES:
+        raise ValueError(f"the entry {longest[:60]!r}... is longer than {limits.MAP_LINE_BYTES} bytes")
+    return _text(entries)
+
+
+def _text(lines: Iterable[str]) -> bytes:
+    """Raises: ValueError."""
+    entries = list(lines)
+    for line in entries:
+        if not (line.isascii() and line.isprintable()):
+            raise ValueError(f"the line {line[:60]!r} has characters other than printable ASCII")
+    return "".join(f"{line}\n" for line in entries).encode("ascii")
+
+
+def _certificates(plan: Plan, settings: Settings) -> Iterator[str]:
+    """The first is for those who ask for no host that is here."""
+    yield f"{DEFAULT_CERTIFICATE} kubeforge.invalid"
+    for one in plan.certificates:
+        for start in range(0, len(one.hosts), _HOSTS_PER_LINE):
+            yield f"{one.name}.pem {' '.join(one.hosts[start : start + _HOSTS_PER_LINE])}"
+    for frontend in plan.frontends:
+        if _shared(settings).get(frontend.port) == "https":
+            yield from frontends.certificates(frontend)
+
+
+def _paths(plan: Plan, *, is_prefix: bool) -> Iterator[str]:
+    for site in plan.sites:
+        for route in () if site.has_regex else site.routes:
+            if route.is_prefix is is_prefix:
+                yield f"{site.host}{route.path} {route.backend}"
+
+
+def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> Iterator[str]:
+    has_mirrors = mirrors.are_in(plan.backends)
+    has_subrequests = subrequests.are_in(plan.backends)
+    scripts = [f"lua-load {mirrors.SCRIPT}"] if has_mirrors else []
+    scripts += [f"lua-load {subrequests.SCRIPT}"] if has_subrequests else []
+    yield from _GLOBAL.format(
+        generation=generation,
+        scripts="".join(f"\n    {line}" for line in scripts),
+        buffer=settings.header_bytes + _REWRITE_BYTES,
+        reserve=_REWRITE_BYTES,
+        socket=settings.socket,
+        max_connections=settings.max_connections,
+        timeout=settings.timeout,
+        metrics=settings.metrics,
+    ).splitlines()
+    shared = _shared(settings)
+    for port, scheme in shared.items():
+        gateways = next((one for one in plan.frontends if one.port == port), None)
+        address, secure = settings.http, ""
+        if scheme == "https":
+            clients = gateways.clients if gateways else None
+            address, secure = settings.https, binding.tls("certificates.list", clients)
+        yield from ("", f"frontend {scheme}", f"    {binding.line(address, secure, ipv6=settings.ipv6)}")
+        yield from _requests(plan, gateways, settings, scheme, port=port, ingresses=True)
+    for one in plan.frontends:
+        if one.port not in shared:
+            yield from _frontend(plan, one, settings)
+    if has_mirrors:
+        yield from mirrors.frontend(settings.socket)
+    if has_subrequests:
+        yield from subrequests.sections(settings.socket, settings.name_servers)
+    for backend in plan.backends:
+        yield from ("", f"backend {backend.name}", *(["    mode tcp"] if backend.protocol == "tcp" else ()))
+        yield from (f"    {line}" for line in backend.lines)
+        yield from (
+            f"    server s{number} {_server(endpoint)}{_spoken(backend, settings)}"
+            for number, endpoint in enumerate(slots[backend.name])
+        )
+
+
+def _frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[str]:
+    """Of Gateways alone."""
+    is_http = not frontends.is_stream(frontend)
+    secure = ""
+    if frontend.certificates:
+        secure = binding.tls(frontends.list_of(frontend), frontend.clients, is_http=is_http)
+    yield from ("", f"frontend gateway-{frontend.port}")
+    yield f"    {binding.line(f'*:{frontend.port}', secure, ipv6=settings.ipv6)}"
+    if is_http:
+        yield from _requests(
+            plan, frontend, settings, frontend.protocol, port=frontend.public, ingresses=False
+        )
+        return
+    yield "    mode tcp"
+    if settings.access_log:
+        yield from ("    log global", "    option tcplog")
+    yield from (f"    {line}" for line in frontends.greeting(frontend))
+    yield from (f"    {line}" for line in frontends.lookups(plan, frontend))
+    yield "    use_backend %[var(txn.backend)] if { var(txn.backend) -m found }"
+
+
+def _requests(
+    plan: Plan, gateways: Frontend | None, settings: Settings, scheme: str, *, port: int, ingresses: bool
+) -> Iterator[str]:
+    """An Ingress's host comes before Gateways, and these before Ingresses for all hosts."""
+    if settings.access_log:
+        yield from ("    log global", "    option httplog")
+    yield from _HOST.splitlines()
+    if ingresses:
+        yield from _SITE.splitlines()
+    if gateways is not None:
+        yield from (f"    {line}" for line in frontends.told(gateways))
+        found = frontends.lookups(plan, gateways, unless="has_site" if ingresses else "")
+        yield from (f"    {line}" for line in found)
+    if ingresses:
+        yield from _ROUTING.splitlines()
+        if _normalized(plan):
+            yield from _CLOSED.splitlines()
+        if with_regex := [site for site in plan.sites if site.has_regex]:
+            yield from (f"    {line}" for line in paths.lookups(with_regex))
+        yield from (f"    {line}" for line in plan.canaries)
+    yield from _PASSING.format(scheme=scheme, port=port).splitlines()
+    if gateways is not None and gateways.clients is not None:
+        yield _CLIENT
+    if ingresses and scheme == "http":
+        yield _REDIRECT
+    yield "    use_backend %[var(txn.backend)]"
+
+
+def _server(endpoint: Endpoint | None) -> str:
+    if endpoint is None:
+        return "127.0.0.1:1 disabled"
+    address = f"[{endpoint.address}]" if ":" in endpoint.address else endpoint.address
+    return f"{address}:{endpoint.port}"
+
+
+def _spoken(backend: Backend, settings: Settings) -> str:
+    """How pods are spoken to. A machine that trusts nobody has no certificate that ours would have signed."""
+    if backend.tls is None:
+        return _PROTOCOLS[backend.protocol]
+    trusted = settings.authorities or DEFAULT_CERTIFICATE
+    file = f"{backend.tls.authorities}.pem" if backend.tls.authorities else trusted
+    shown = f" crt {backend.tls.certificate}.pem" if backend.tls.certificate else ""
+    names = f"sni str({backend.tls.name}) verifyhost {backend.tls.name}"
+    return f" ssl verify required ca-file {file} {names}{shown}{_WITHIN_TLS[backend.protocol]}"
+
+
+def commands(before: Slots | None, after: Slots) -> list[str]:
+    """What HAProxy is told to have ``after`` in force; all of it when nobody knows what it has. New pods come
+    first, so that a backend is never without any."""
+    come, go = [], []
+    for name, places in after.items():
+        old = before[name] if before is not None else (None,) * len(places)
+        for number, endpoint in enumerate(places):
+            server = f"set server {name}/s{number}"
+            if endpoint is None:
+                if before is None or old[number] is not None:
+                    go.append(f"{server} state maint")
+            elif endpoint != old[number]:
+                come += [f"{server} addr {endpoint.address} port {endpoint.port}", f"{server} state ready"]
+    return come + go
+
+
+_PROTOCOLS = {
+    "http": "",
+    "tcp": "",
+    "h2c": " proto h2",
+    "https": " ssl verify none alpn http/1.1",
+    "h2": " ssl verify none alpn h2",
+}
+_WITHIN_TLS = {"http": " alpn http/1.1", "https": " alpn http/1.1", "h2c": " alpn h2", "tcp": ""}
+
+_GLOBAL = """\
+# Written by KubeForge's gateway; it writes it again.
+global
+    default-path config{scripts}
+    description {generation}
+    log stdout format raw daemon info
+    stats socket {socket} mode 600 level admin expose-fd listeners
+    maxconn {max_connections}
+    # A process that a reload has replaced ends with its last connection, at the latest then.
+    hard-stop-after 1h
+    ssl-default-bind-options ssl-min-ver TLSv1.2
+    # Room for headers that are set here beside a buffer full of a request: a client's certificate is one.
+    tune.bufsize {buffer}
+    tune.maxrewrite {reserve}
+    tune.ssl.default-dh-param 2048
+    # The cache is all ports' together: a session of one that asks for no certificate would open the others.
+    # Tickets, by which clients resume sessions too, hold for one port.
+    tune.ssl.cachesize 0
+
+defaults
+    mode http
+    option dontlognull
+    # A reload ends connections after an answer, never between two requests.
+    option idle-close-on-response
+    option http-keep-alive
+    option redispatch 1
+    retries 3
+    # A pod that has just ended was asked in vain: another one is.
+    retry-on conn-failure empty-response
+    timeout connect 2s
+    timeout queue 10s
+    timeout http-request 30s
+    timeout http-keep-alive 30s
+    timeout client {timeout}s
+    timeout server {timeout}s
+    timeout client-fin 10s
+    timeout tunnel 1h
+
+frontend metrics
+    bind {metrics}
+    http-request use-service prometheus-exporter if {{ path /metrics }}
+    http-request return status 404"""
+
+_HOST = """\
+    acl has_backend var(txn.backend) -m found
+    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),lower
+    http-request capture var(txn.host) len 100
+    http-request set-var(txn.path) path"""
+
+_SITE = """\
+    acl has_site var(txn.site) -m found
+    http-request set-var(txn.site) var(txn.host),map_str(hosts.map)
+    http-request set-var(txn.site) var(txn.host),regsub(^[^.]*,*),map_str(hosts.map) if !has_site"""
+
+_ROUTING = """\
+    http-request set-var(txn.site) str(*) if !has_site !has_backend
+    http-request set-var(txn.backend) var(txn.site),concat(,txn.path),map_str(exact.map) if !has_backend
+    http-request set-var(txn.backend) var(txn.site),concat(,txn.path,/),map_beg(prefix.map) if !has_backend"""
+
+_CLOSED = """\
+    # An application may read /%61dmin, //admin or /x/../admin as the closed path /admin.
+    acl is_closed var(txn.site),map_str(closed.map) -m found
+    acl has_to var(txn.to) -m found
+    http-request set-var(txn.plain) path,url_dec,regsub(/+,/,g) if is_closed
+    http-request return status 403 if is_closed !{ var(txn.plain) -m found }
+    http-request return status 403 if is_closed { path -m sub %00 }
+    http-request return status 403 if is_closed { var(txn.plain),concat(/) -m sub /./ /../ }
+    http-request set-var(txn.to) var(txn.site),concat(,txn.plain),map_str(exact.map) if is_closed
+    http-request set-var(txn.to) var(txn.site),concat(,txn.plain,/),map_beg(prefix.map) if is_closed !has_to
+    acl is_same var(txn.to),strcmp(txn.backend) eq 0
+    http-request return status 403 if { var(txn.to),map_str(guarded.map) -m found } !is_same"""
+
+_PASSING = """\
+    http-request return status 404 content-type text/plain string "404 page not found" if !has_backend
+    # What a client says of itself is not passed on.
+    http-request del-header Client-Cert
+    http-request del-header Client-Cert-Chain
+    http-request set-header X-Forwarded-For %[src]
+    http-request set-header X-Real-IP %[src]
+    http-request set-header X-Forwarded-Host %[req.hdr(host)]
+    http-request set-header X-Forwarded-Proto {scheme}
+    http-request set-header X-Forwarded-Port {port}
+    # Only what may be done twice is asked of another pod once the first has read it.
+    http-request disable-l7-retry if !{{ method GET HEAD OPTIONS }}"""
+
+_CLIENT = "    http-request set-header Client-Cert :%[ssl_c_der,base64]: if { ssl_c_used } { ssl_c_verify 0 }"
+"""Source: RFC 9440, 2.2."""
+
+_REDIRECT = (
+    "    http-request redirect scheme https code 308 if { var(txn.site),map_str(secure.map) -m found }"
+    " !{ var(txn.backend),map_str(insecure.map) -m found }"
+)

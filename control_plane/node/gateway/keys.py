@@ -1,0 +1,87 @@
+"""Certificates of Secrets, in the form in which HAProxy reads them."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import functools
+import ssl
+
+from control_plane.api.meta import Object
+from control_plane.lib.tls import chain as tls_chain
+from control_plane.node.gateway import limits
+
+
+class Unusable(ValueError):
+    """Why a Secret cannot serve."""
+
+
+def pem_of(secret: Object) -> bytes:
+    """The chain, then its key. Raises: Unusable."""
+    data = secret.get("data") or {}
+    parts = []
+    for name in ("tls.crt", "tls.key"):
+        try:
+            parts.append(base64.b64decode(data.get(name) or "", validate=True))
+        except binascii.Error:
+            raise Unusable(f"{name} is not base64") from None
+        if not parts[-1]:
+            raise Unusable(f"it has no {name}")
+    if sum(map(len, parts)) > limits.KEY_PAIR_BYTES:
+        raise Unusable(f"tls.crt and tls.key are larger than {limits.KEY_PAIR_BYTES} bytes")
+    return _checked(*parts)
+
+
+def authorities_of(config_map: Object) -> bytes:
+    """The certificates of its key ``ca.crt``. Raises: Unusable."""
+    text = (config_map.get("data") or {}).get("ca.crt")
+    if not text:
+        raise Unusable("it has no ca.crt")
+    return _trusted(str(text).encode())
+
+
+@functools.lru_cache(maxsize=1024)
+def _trusted(bundle: bytes) -> bytes:
+    """Written anew, as of ``_checked``. Raises: Unusable."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+
+    try:
+        found = x509.load_pem_x509_certificates(bundle)
+        pem = b"".join(dict.fromkeys(one.public_bytes(serialization.Encoding.PEM) for one in found))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
+    except (ValueError, x509.InvalidVersion, ssl.SSLError) as error:
+        raise Unusable("ca.crt contains no readable certificates") from error
+    return pem
+
+
+@functools.lru_cache(maxsize=1024)
+def _checked(certificate: bytes, key: bytes) -> bytes:
+    """Written anew, so that nothing else that stood there gets into HAProxy's file. Raises: Unusable."""
+    # Loaded with the first certificate: gateways that have none do without 10 MiB.
+    from cryptography import exceptions, x509
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.asymmetric import rsa
+
+    try:
+        chain = x509.load_pem_x509_certificates(certificate)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise Unusable("tls.crt contains no readable certificate") from error
+    try:
+        # The key is only written out again. Testing its primes would take seconds for a large one.
+        private = serialization.load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
+    except exceptions.UnsupportedAlgorithm as error:
+        raise Unusable(f"tls.key uses an unsupported algorithm or curve: {error}") from error
+    except (TypeError, ValueError, exceptions.InternalError) as error:
+        raise Unusable("tls.key contains no readable unencrypted key") from error
+    if isinstance(private, rsa.RSAPrivateKey) and private.key_size > limits.RSA_KEY_BITS:
+        raise Unusable(f"tls.key is an RSA key of more than {limits.RSA_KEY_BITS} bits")
+    pem = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain) + private.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    # OpenSSL has the last word, as in HAProxy: it refuses pairs that do not match, and weak keys.
+    try:
+        tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pem)
+    except ssl.SSLError as error:
+        raise Unusable(f"certificate and key cannot be used: {error.reason or error}") from error
+    return pem

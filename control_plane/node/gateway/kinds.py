@@ -1,0 +1,102 @@
+"""Gateway API's kinds, each watched from when the API server has it: not every cluster has all."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.meta import Object
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client.informer import Informer, SharedInformerFactory
+from control_plane.client.rest import Client, Unavailable
+from control_plane.lib.clock import Clock
+
+log = logging.getLogger(__name__)
+
+GROUP = "gateway.networking.k8s.io"
+CLASSES = GroupVersionResource(GROUP, "v1", "gatewayclasses", "GatewayClass", False)
+GATEWAYS = GroupVersionResource(GROUP, "v1", "gateways", "Gateway")
+LISTENER_SETS = GroupVersionResource(GROUP, "v1", "listenersets", "ListenerSet")
+HTTP_ROUTES = GroupVersionResource(GROUP, "v1", "httproutes", "HTTPRoute")
+GRPC_ROUTES = GroupVersionResource(GROUP, "v1", "grpcroutes", "GRPCRoute")
+TLS_ROUTES = GroupVersionResource(GROUP, "v1", "tlsroutes", "TLSRoute")
+TCP_ROUTES = GroupVersionResource(GROUP, "v1", "tcproutes", "TCPRoute")
+GRANTS = GroupVersionResource(GROUP, "v1beta1", "referencegrants", "ReferenceGrant")
+BACKEND_TLS = GroupVersionResource(GROUP, "v1", "backendtlspolicies", "BackendTLSPolicy")
+ROUTES = (HTTP_ROUTES, GRPC_ROUTES, TLS_ROUTES, TCP_ROUTES)
+ALL = (CLASSES, GATEWAYS, LISTENER_SETS, *ROUTES, GRANTS, BACKEND_TLS)
+_FIRST, _LAST = 1.0, 60.0
+"""Seconds between two looks at what the API server has."""
+
+
+class Kinds:
+    """``changed`` is called with each object that has changed."""
+
+    def __init__(
+        self,
+        client: Client,
+        informers: SharedInformerFactory,
+        clock: Clock,
+        changed: Callable[[Object], object],
+    ) -> None:
+        self._client = client
+        self._informers = informers
+        self._clock = clock
+        self._changed = changed
+        self._synced = asyncio.Event()
+        self._found: dict[GroupVersionResource, Informer] = {}
+
+    async def wait_for_sync(self) -> None:
+        """Until all that the API server has at first is known."""
+        await self._synced.wait()
+
+    async def run(self) -> None:
+        """Looks for kinds as long as some are missing."""
+        pause = _FIRST
+        while len(self._found) < len(ALL):
+            if await self._look():
+                self._synced.set()
+                pause = min(2 * pause, _LAST)
+            await self._clock.sleep(pause)
+        await asyncio.Event().wait()
+
+    async def _look(self) -> bool:
+        """Whether the API server has told all."""
+        try:
+            served = {
+                (version, resource)
+                for version in ("v1", "v1beta1")
+                for resource in await self._served(version)
+            }
+        except (StatusError, Unavailable, msgspec.MsgspecError) as error:
+            log.info("API discovery failed: %s; trying again", error)
+            return False
+        new = [one for one in ALL if one not in self._found and (one.version, one.resource) in served]
+        for resource in new:
+            informer = self._informers.informer(resource)
+            await informer.wait_for_sync()
+            informer.on_change(self._changed)
+            self._found[resource] = informer
+        return True
+
+    async def _served(self, version: str) -> set[str]:
+        """Raises: StatusError, Unavailable, msgspec.MsgspecError."""
+        try:
+            answer = msgspec.json.decode(await self._client.raw("GET", f"/apis/{GROUP}/{version}"))
+        except StatusError as error:
+            if is_not_found(error):
+                return set()
+            raise
+        return {str(one["name"]) for one in answer["resources"]}
+
+    def learn(self, resource: GroupVersionResource, item: Object) -> None:
+        """Takes in the answer to a write."""
+        self._found[resource].learn(item)
+
+    def objects(self) -> Mapping[GroupVersionResource, list[Object]]:
+        """Of the kinds that are there."""
+        return {resource: informer.lister.list() for resource, informer in self._found.items()}

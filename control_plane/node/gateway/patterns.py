@@ -1,0 +1,67 @@
+r"""Regular expressions of routes → what HAProxy's library (PCRE2) reads as everybody's does.
+
+One that it cannot compile would keep HAProxy from taking any new configuration, so what is in doubt is
+refused: there are characters, classes, groups, alternatives and repetitions, and ``(?i)`` at the beginning.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+
+from control_plane.node.gateway import limits
+from control_plane.node.gateway.references import Problem
+
+_ESCAPE = r"\\(?:[dDwWsSbB]|[^A-Za-z0-9])"
+_TOKEN = re.compile(
+    rf"""(?P<open>\((?:\?:)?(?![?*])) | (?P<close>\)) | (?P<sign>[|^$])
+    | (?P<repeat>(?:[*+?]|\{{(?P<least>\d{{1,4}})(?:,(?P<most>\d{{0,4}}))?\}})\??(?![*+?{{]))
+    | (?P<one>{_ESCAPE} | \[\^?(?:{_ESCAPE}|[^\\\[\]])+\] | [^\\()\[{{*+?|^$])""",
+    re.VERBOSE,
+)
+
+
+@functools.lru_cache(maxsize=1024)
+def line(pattern: str) -> str:
+    """One for the whole of a text, as a line of a file. Raises: Problem."""
+    if len(pattern) > limits.PATTERN_BYTES:
+        raise Problem("UnsupportedValue", f"a pattern is longer than {limits.PATTERN_BYTES} characters")
+    flags, body = ("(?i)", pattern[4:]) if pattern.startswith("(?i)") else ("", pattern)
+    if not body.isascii() or not body.isprintable():
+        raise Problem("UnsupportedValue", f"the pattern {pattern!r} contains non-ASCII characters")
+    _check(pattern, body)
+    return rf"^{flags}(?:{body})\z"
+
+
+def _check(pattern: str, body: str) -> None:
+    """Raises: Problem."""
+    sizes, last, place = [0], 0, 0
+    while place < len(body):
+        token = _TOKEN.match(body, place)
+        if token is None:
+            raise Problem(
+                "UnsupportedValue", f"the pattern {pattern!r} is not supported from {body[place:]!r}"
+            )
+        place = token.end()
+        match token.lastgroup:
+            case "open":
+                sizes.append(0)
+                last = 0
+                if len(sizes) - 1 > limits.PATTERN_DEPTH:
+                    message = f"a pattern has more than {limits.PATTERN_DEPTH} nested groups"
+                    raise Problem("UnsupportedValue", message)
+            case "close" if len(sizes) > 1:
+                last = sizes.pop()
+                sizes[-1] += last
+            case "repeat":
+                times = max(int(token["most"] or 0), int(token["least"] or 0), 1)
+                sizes[-1] += last * (times - 1)
+            case "one":
+                last = 1
+                sizes[-1] += 1
+        if sizes[-1] > limits.PATTERN_ITEMS:
+            raise Problem("UnsupportedValue", f"the pattern {pattern!r} is too large")
+    try:
+        re.compile(body)
+    except (re.error, RecursionError) as error:
+        raise Problem("UnsupportedValue", f"the pattern {pattern!r} cannot be read: {error}") from error

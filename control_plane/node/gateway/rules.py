@@ -1,0 +1,227 @@
+"""The rules of HTTPRoutes and GRPCRoutes → backends, and which requests go where.
+
+Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and grpcroute_types.go, precedence included.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from control_plane.api.meta import Object, ObjectKey, namespace_of
+from control_plane.node.gateway import backend_options, filters, limits, mirrors, patterns
+from control_plane.node.gateway.model import Backend, Choice, Condition, Split, digest
+from control_plane.node.gateway.references import Problem, References, service_key
+
+_EXACT, _PATTERN, _PREFIX = range(3)
+"""Which kind of path comes first; upstream leaves the place of patterns open."""
+_ANY_NAME = "[^/]+"
+INVALID = Backend("_invalid", lines=("http-request return status 500",))
+CLOSED = Backend("_closed", protocol="tcp", lines=("tcp-request content reject",))
+
+
+class Match(msgspec.Struct, frozen=True):
+    """``rank``: what is smaller comes first."""
+
+    path: str
+    is_prefix: bool
+    choice: Choice
+    rank: tuple[Any, ...]
+
+
+class Rules(msgspec.Struct):
+    """What is made of a route, with references that lead nowhere, and rules that are not served; ``services``
+    are those that BackendTLSPolicies hold for."""
+
+    matches: list[Match] = msgspec.field(default_factory=list)
+    backends: dict[str, Backend] = msgspec.field(default_factory=dict)
+    splits: dict[str, Split] = msgspec.field(default_factory=dict)
+    unresolved: list[Problem] = msgspec.field(default_factory=list)
+    refused: list[Problem] = msgspec.field(default_factory=list)
+    services: set[ObjectKey] = msgspec.field(default_factory=set)
+    count: int = 0
+
+
+def of_route(route: Object, age: tuple[str, str, str], references: References) -> Rules:
+    """``age``: older routes have a smaller one."""
+    found = Rules()
+    kind = route["kind"]
+    found.count = len(route["spec"].get("rules") or ())
+    for number, rule in enumerate(route["spec"].get("rules") or ()):
+        matches = rule.get("matches") or [{}]
+        try:
+            read = [_http(one) if kind == "HTTPRoute" else _grpc(one) for one in matches]
+            target = _target(found, route, number, matches, references)
+        except Problem as problem:
+            found.refused.append(Problem(problem.reason, f"rule {number + 1}: {problem.message}"))
+            continue
+        for place, (path, is_prefix, conditions, weight) in enumerate(read):
+            rank = (*weight, *age, number, place)
+            found.matches.append(Match(path, is_prefix, Choice(target, conditions), rank))
+    return found
+
+
+def _http(match: Object) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
+    """Path, whether it is a prefix, what else has to be so, and how much this says."""
+    path = match.get("path") or {}
+    kind, value = path.get("type", "PathPrefix"), str(path.get("value") or "/")
+    method = (Condition("method", match["method"]),) if match.get("method") else ()
+    headers = _named("header", match.get("headers"))
+    parameters = _named("query", match.get("queryParams"))
+    conditions = (*method, *headers, *parameters)
+    weight = (-len(method), -len(headers), -len(parameters))
+    if kind == "RegularExpression":
+        return _by_pattern(value, conditions, weight)
+    _check_path(value)
+    if kind == "Exact":
+        return value, False, conditions, (_EXACT, -len(value), *weight)
+    text = value.rstrip("/") + "/"
+    return text, True, conditions, (_PREFIX, -len(text), *weight)
+
+
+def _check_path(path: str) -> None:
+    """The CRDs check this too, but a cluster may have other CRDs than ours. Raises: Problem."""
+    if len(path) > limits.PATH_BYTES:
+        raise Problem("UnsupportedValue", f"a path is longer than {limits.PATH_BYTES} bytes")
+    if not re.fullmatch(r"/[!-~]*", path):
+        raise Problem("UnsupportedValue", f"path {path!r} is not a valid URL path")
+
+
+def _by_pattern(
+    pattern: str, conditions: tuple[Condition, ...], weight: tuple[int, ...]
+) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
+    """Of all paths those that fit."""
+    path = Condition("path", patterns.line(pattern), is_pattern=True)
+    return "/", True, (path, *conditions), (_PATTERN, -len(pattern), *weight)
+
+
+def _named(kind: Any, wanted: Sequence[Object] | None) -> tuple[Condition, ...]:
+    """Of a name that is there twice, however written, the first one counts."""
+    found: dict[str, Condition] = {}
+    for one in wanted or ():
+        name = filters.name_of(one["name"])
+        is_pattern = one.get("type", "Exact") != "Exact"
+        value = patterns.line(one["value"]) if is_pattern else one["value"]
+        condition = Condition(kind, value, name, is_pattern)
+        found.setdefault(name.lower() if kind == "header" else name, condition)
+    return tuple(found.values())
+
+
+def _grpc(match: Object) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
+    wanted = match.get("method") or {}
+    service, method = wanted.get("service") or "", wanted.get("method") or ""
+    headers = _named("header", match.get("headers"))
+    weight = (-len(method), -len(headers), 0)
+    if wanted.get("type", "Exact") != "Exact":
+        return _by_pattern(f"/(?:{service or _ANY_NAME})/(?:{method or _ANY_NAME})", headers, weight)
+    if not re.fullmatch(r"[A-Za-z0-9_.]*", service + method):
+        raise Problem("UnsupportedValue", f"{service}/{method} is not a valid method name")
+    _check_path(f"/{service}/{method}")
+    if service and method:
+        path = f"/{service}/{method}"
+        return path, False, headers, (_EXACT, -len(path), *weight)
+    path = f"/{service}/" if service else "/"
+    end = (Condition("end", f"/{method}"),) if method else ()
+    return path, True, (*end, *headers), (_PREFIX, -len(path), *weight)
+
+
+def _target(
+    found: Rules, route: Object, number: int, matches: Sequence[Object], references: References
+) -> str:
+    """The name of a backend or a split, for a rule by its number. Raises: Problem."""
+    rule = route["spec"]["rules"][number]
+    prefix = None
+    if len(matches) == 1 and (path := matches[0].get("path") or {}).get("type", "PathPrefix") == "PathPrefix":
+        prefix = filters.Prefix(str(path.get("value") or "/"))
+
+    def mirrored(mirror: Object) -> Iterator[str]:
+        return _mirrored(found, route, mirror, references)
+
+    shared = filters.lines(rule.get("filters") or [], prefix, mirrored)
+    if any(one["type"] == "RequestRedirect" for one in rule.get("filters") or ()):
+        return _added(found, Backend(f"_redirect_{digest(shared)}", lines=tuple(shared)))
+    shared += backend_options.lines(route, number)
+    shares: dict[str, int] = {}
+    for wanted in rule.get("backendRefs") or ():
+        own = filters.lines(wanted.get("filters") or [], prefix, mirrored)
+        name = _backend(found, route, wanted, (*shared, *own), references)
+        if weight := wanted.get("weight", 1):
+            shares[name] = shares.get(name, 0) + weight
+    return split(found, shares) or _added(found, INVALID)
+
+
+def split(found: Rules, shares: dict[str, int]) -> str:
+    """The name of what shares requests out, if there is something to share."""
+    if len(shares) < 2:
+        return next(iter(shares), "")
+    made = Split(f"split-{digest(sorted(shares.items()))}", tuple(sorted(shares.items())))
+    found.splits[made.name] = made
+    return made.name
+
+
+def _added(found: Rules, backend: Backend) -> str:
+    found.backends[backend.name] = backend
+    return backend.name
+
+
+def _mirrored(found: Rules, route: Object, mirror: Object, references: References) -> Iterator[str]:
+    """Without a Service that can be found, requests go on, and the route's status has the reason.
+
+    Raises: Problem.
+    """
+    if route["kind"] != "HTTPRoute":
+        raise Problem("UnsupportedValue", f"filter RequestMirror of a {route['kind']} is not supported")
+    wanted = mirror["backendRef"]
+    try:
+        backend = references.backend(route["kind"], namespace_of(route), wanted)
+    except Problem as problem:
+        found.unresolved.append(problem)
+        return
+    found.services.add(service_key(namespace_of(route), wanted))
+    if backend is not None:
+        yield from mirrors.lines(_added(found, backend), mirror)
+
+
+def _backend(
+    found: Rules, route: Object, wanted: Object, lines: tuple[str, ...], references: References
+) -> str:
+    """One that cannot be found answers 500, and leaves the others their shares."""
+    try:
+        backend = references.backend(route["kind"], namespace_of(route), wanted)
+    except Problem as problem:
+        found.unresolved.append(problem)
+        return _added(found, INVALID)
+    found.services.add(service_key(namespace_of(route), wanted))
+    if backend is None:
+        return _added(found, INVALID)
+    if route["kind"] == "GRPCRoute" and backend.protocol == "http":
+        backend = msgspec.structs.replace(backend, name=f"{backend.name}_grpc", protocol="h2c")
+    if lines:
+        backend = msgspec.structs.replace(backend, name=f"{backend.name}_{digest(lines)}", lines=lines)
+    return _added(found, backend)
+
+
+def of_stream(route: Object, age: tuple[str, str, str], references: References, *, by_policy: bool) -> Rules:
+    """A TLSRoute or TCPRoute has one rule, for all that comes. ``by_policy``: BackendTLSPolicies hold."""
+    found = Rules(count=1)
+    shares: dict[str, int] = {}
+    for wanted in route["spec"]["rules"][0].get("backendRefs") or ():
+        try:
+            backend = references.backend(route["kind"], namespace_of(route), wanted, by_policy=by_policy)
+        except Problem as problem:
+            found.unresolved.append(problem)
+            backend = None
+        else:
+            if by_policy:
+                found.services.add(service_key(namespace_of(route), wanted))
+        if backend is not None:
+            backend = msgspec.structs.replace(backend, name=f"{backend.name}_tcp", protocol="tcp")
+        name = _added(found, backend or CLOSED)
+        if weight := wanted.get("weight", 1):
+            shares[name] = shares.get(name, 0) + weight
+    target = split(found, shares) or _added(found, CLOSED)
+    found.matches.append(Match("/", True, Choice(target), age))
+    return found

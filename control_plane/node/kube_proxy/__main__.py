@@ -1,0 +1,122 @@
+"""Entry point of kube-proxy: programs Service addresses into the kernel."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from pathlib import Path
+
+import msgspec
+
+from control_plane import GIT_VERSION
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs, subprocesses
+from control_plane.component_base.flags import UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.node.kube_proxy import conntrack, service_routes
+from control_plane.node.kube_proxy.config import FLAG_SET, IPTABLES, IPVS, settings_of, written
+from control_plane.node.kube_proxy.healthcheck import HealthServers
+from control_plane.node.kube_proxy.iptables import localhost
+from control_plane.node.kube_proxy.ipvs import kernel
+from control_plane.node.kube_proxy.proxier import MODES, Proxier
+
+log = logging.getLogger(__name__)
+
+
+async def clean_up() -> None:
+    """Removes what this proxy wrote in any mode. Raises ``UsageError`` when a program refuses."""
+    for ipv6 in (False, True):
+        try:
+            await service_routes.sync((), "", ipv6=ipv6)
+        except subprocesses.CommandError as error:  # For example without IPv6. The rules still have to go.
+            log.warning("cannot remove the routes for the Service CIDRs: %s", error)
+    for name, mode in MODES.items():
+        for family in ("ip", "ip6"):
+            try:
+                await mode.remove(family)
+            except subprocesses.CommandError as error:
+                raise UsageError(f"the rules of mode {name} could not be removed: {error}") from error
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    if values.boolean("cleanup"):
+        await clean_up()
+        return
+    if values.string("write-config-to"):
+        _write(written(values), values.string("write-config-to"))
+        return
+    settings = settings_of(values)
+    if values.boolean("init-only"):
+        conntrack.apply(settings.conntrack)
+        if settings.mode == IPTABLES:
+            localhost.may_answer(settings)
+        if settings.mode == IPVS:
+            await kernel.prepare(settings.virtual_servers)
+        return
+    try:
+        config = load_kubeconfig(settings.kubeconfig)
+        if values.string("master"):
+            config = msgspec.structs.replace(config, server=values.string("master").rstrip("/"))
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    if settings.verbosity or settings.logging_format:
+        logs.configure(settings.verbosity or values.integer("v"), settings.logging_format or "text")
+    clock = RealClock()
+    for warning in settings.warnings:
+        log.warning(warning)
+    app.adjust_oom_score(settings.oom_score_adj)
+    conntrack.apply(settings.conntrack)
+    if settings.mode == IPVS:
+        await kernel.prepare(settings.virtual_servers)
+    async with Client(config, f"kube-proxy/{GIT_VERSION}") as client:
+        informers = SharedInformerFactory(client, clock)
+        recorder = EventRecorder(client, "kube-proxy", host=settings.node_name, clock=clock)
+        proxiers = {
+            family: Proxier(informers, settings, clock, family=family, recorder=recorder)
+            for family in settings.cluster_cidrs
+        }
+        servers = HealthServers(tuple(proxiers.values()), settings, clock)
+        await servers.start()
+        host, _, port = settings.metrics_bind_address.rpartition(":")
+        host = host.strip("[]")
+        metrics = HealthServer(
+            texts={"/proxyMode": settings.mode}, name="kube-proxy", flags=values, profiling=settings.profiling
+        )
+        await metrics.start(host, int(port), None)
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(
+                stop,
+                ("informers", informers.run),
+                *((f"proxier-{family}", proxier.run) for family, proxier in proxiers.items()),
+                *((f"routes-{family}", proxier.keep_routes) for family, proxier in proxiers.items()),
+                ("events", recorder.run),
+                ("health", servers.run),
+            )
+        finally:
+            await servers.stop()
+            await metrics.stop()
+
+
+def _write(text: str, path: str) -> None:
+    try:
+        Path(path).write_text(text)
+    except OSError as error:
+        raise UsageError(f"cannot write {path} (--write-config-to): {error.strerror}") from error
+    log.info("Wrote configuration to %s", path)
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, settings_of)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,425 @@
+"""KubeProxyConfiguration (kubeproxy.config.k8s.io/v1alpha1), as far as this proxy honours it; the rest is
+refused.
+
+Everything that a generated default configuration carries is known here, so that ``kubeadm``'s loads. The
+section of the mode counts, those of others do not. An empty value means the default, as upstream.
+
+Source: k8s.io/kube-proxy/config/v1alpha1 (types.go), pkg/proxy/apis/config/v1alpha1/defaults.go.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Any
+
+import msgspec
+import yaml
+
+from control_plane.component_base import configfile
+from control_plane.component_base.flag_tables.kube_proxy import FLAG_SET, IPTABLES, IPVS, MODES, NFTABLES
+from control_plane.component_base.flags import UsageError, Values
+from control_plane.lib.duration import format_duration, parse_duration
+
+__all__ = [
+    "FLAG_SET",
+    "IPTABLES",
+    "IPVS",
+    "MODES",
+    "NFTABLES",
+    "ConntrackConfiguration",
+    "KubeProxyConfiguration",
+    "Settings",
+    "VirtualServers",
+    "settings_of",
+    "written",
+]
+
+API_VERSION = "kubeproxy.config.k8s.io/v1alpha1"
+_HEALTHZ_PORT = 10256
+_METRICS_PORT = 10249
+_DEPRECATED = (
+    "mode ipvs is deprecated, and Kubernetes supports it only until 1.42; switch to nftables before then"
+)
+
+
+class _Strict(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="camel"):
+    pass
+
+
+class ClientConnection(_Strict, frozen=True):
+    kubeconfig: str = ""
+    accept_content_types: str = ""
+    content_type: str = ""
+    qps: float = 0
+    burst: int = 0
+
+
+class NftablesConfiguration(_Strict, frozen=True):
+    masquerade_bit: int | None = None
+    masquerade_all: bool = False
+    sync_period: str = "30s"
+    min_sync_period: str = "1s"
+
+
+class ConntrackConfiguration(_Strict, frozen=True):
+    """Sizes and timeouts of connection tracking; 0 leaves the kernel's."""
+
+    max_per_core: int | None = None
+    min: int | None = None
+    tcp_established_timeout: str | None = None
+    tcp_close_wait_timeout: str | None = None
+    tcp_be_liberal: bool = False
+    udp_timeout: str | None = None
+    udp_stream_timeout: str | None = None
+
+
+class DetectLocal(_Strict, frozen=True):
+    bridge_interface: str = ""
+    interface_name_prefix: str = ""
+
+
+class IptablesConfiguration(_Strict, frozen=True):
+    """``localhost_node_ports``: node ports answer at 127.0.0.1 too; None where the kernel lets them."""
+
+    masquerade_bit: int | None = None
+    masquerade_all: bool = False
+    localhost_node_ports: bool | None = None
+    sync_period: str = ""
+    min_sync_period: str = ""
+
+
+class IpvsConfiguration(_Strict, frozen=True):
+    """Timeouts are the kernel's for idle connections; 0 leaves them."""
+
+    sync_period: str = ""
+    min_sync_period: str = ""
+    scheduler: str = ""
+    exclude_cidrs: list[str] | None = msgspec.field(default=None, name="excludeCIDRs")
+    strict_arp: bool = msgspec.field(default=False, name="strictARP")
+    tcp_timeout: str = ""
+    tcp_fin_timeout: str = ""
+    udp_timeout: str = ""
+
+
+class LoggingConfiguration(_Strict, frozen=True):
+    format: str = ""
+    flush_frequency: int | str = 0
+    verbosity: int = 0
+    vmodule: Any = None
+    options: Any = None
+
+
+class KubeProxyConfiguration(_Strict, frozen=True):
+    mode: str = ""
+    cluster_cidr: str = msgspec.field(default="", name="clusterCIDR")
+    bind_address: str = ""
+    bind_address_hard_fail: bool = False
+    healthz_bind_address: str = ""
+    metrics_bind_address: str = ""
+    hostname_override: str = ""
+    detect_local_mode: str = ""
+    detect_local: DetectLocal = DetectLocal()
+    client_connection: ClientConnection = ClientConnection()
+    config_sync_period: str = ""
+    nftables: NftablesConfiguration = NftablesConfiguration()
+    iptables: IptablesConfiguration = IptablesConfiguration()
+    ipvs: IpvsConfiguration = IpvsConfiguration()
+    conntrack: ConntrackConfiguration = ConntrackConfiguration()
+    node_port_addresses: list[str] | None = None
+    oom_score_adj: int | None = None
+    feature_gates: dict[str, bool] | None = None
+    enable_profiling: bool = False
+    port_range: str = ""
+    show_hidden_metrics_for_version: str = ""
+    logging: LoggingConfiguration = LoggingConfiguration()
+    winkernel: Any = None
+    windows_run_as_service: bool = False
+
+
+class VirtualServers(msgspec.Struct, frozen=True, kw_only=True):
+    """What counts in mode ipvs alone. ``excluded``: whose virtual servers are others'. ``timeouts``: of TCP,
+    TCP after a FIN packet and UDP, in seconds; 0 for the kernel's."""
+
+    scheduler: str = "rr"
+    excluded: tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...] = ()
+    strict_arp: bool = False
+    timeouts: tuple[float, float, float] = (0.0, 0.0, 0.0)
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """What the proxy runs with; periods in seconds.
+
+    ``cluster_cidrs``: the pods' network of each family ("ip", "ip6") that is proxied, "" where unknown.
+    ``pod_interface``: how packets of local pods are told instead of by their network; ``*`` ends a prefix.
+    ``localhost_node_ports``: None for "if the kernel lets us".
+    """
+
+    mode: str
+
+    kubeconfig: str
+    node_name: str
+    cluster_cidrs: dict[str, str]
+    pod_interface: str
+    detect_by_node_cidr: bool
+    healthz_bind_address: str
+    metrics_bind_address: str
+    masquerade_all: bool
+    masquerade_bit: int
+    sync_period: float
+    min_sync_period: float
+    node_port_addresses: tuple[str, ...]
+    #: Without the above: whether every local address answers node ports, or the Node's own.
+    node_ports_everywhere: bool
+    localhost_node_ports: bool | None
+    virtual_servers: VirtualServers
+    conntrack: ConntrackConfiguration
+    oom_score_adj: int
+    verbosity: int
+    logging_format: str
+    profiling: bool = False
+    #: One line for each setting that was given and changes nothing here, to be logged at start.
+    warnings: tuple[str, ...] = ()
+
+
+def _check(config: KubeProxyConfiguration) -> None:
+    """Raises ``UsageError`` for what this proxy cannot do."""
+    if config.mode not in ("", *MODES):
+        raise UsageError(
+            f"proxy mode {config.mode!r} is not supported by KubeForge: use {' or '.join(MODES)}"
+        )
+    if config.windows_run_as_service:
+        raise UsageError("windowsRunAsService is not supported by KubeForge")
+    for cidr in (*(config.node_port_addresses or ()), *config.cluster_cidr.split(",")):
+        if cidr in ("primary", ""):
+            continue
+        try:
+            ipaddress.ip_network(cidr)
+        except ValueError as error:
+            raise UsageError(f"not a CIDR: {error}") from error
+    cidrs = [cidr for cidr in config.cluster_cidr.split(",") if cidr]
+    if len(cidrs) != len({":" in cidr for cidr in cidrs}):
+        raise UsageError(f"clusterCIDR: {config.cluster_cidr} has more than one network of an IP family")
+    for section in ("nftables", "iptables"):
+        bit = getattr(config, section).masquerade_bit
+        if bit is not None and not 0 <= bit <= 31:
+            raise UsageError(f"{section}.masqueradeBit must be within the range [0, 31]")
+    score = config.oom_score_adj
+    if score is not None and not -1000 <= score <= 1000:
+        raise UsageError("oomScoreAdj must be within the range [-1000, 1000]")
+    if config.bind_address:
+        try:
+            ipaddress.ip_address(config.bind_address)
+        except ValueError as error:
+            raise UsageError(f"bindAddress: {error}") from error
+
+
+def _pod_interface(config: KubeProxyConfiguration) -> str:
+    """Source: pkg/proxy/util/localdetector.go."""
+    match config.detect_local_mode:
+        case "" | "ClusterCIDR" | "NodeCIDR":
+            return ""
+        case "BridgeInterface":
+            name, interface = "bridgeInterface", config.detect_local.bridge_interface
+        case "InterfaceNamePrefix":
+            name, interface = "interfaceNamePrefix", config.detect_local.interface_name_prefix
+        case other:
+            raise UsageError(
+                f"detectLocalMode {other!r}: not ClusterCIDR, NodeCIDR, BridgeInterface, InterfaceNamePrefix"
+            )
+    if not interface or not interface.replace("-", "").replace(".", "").replace("_", "").isalnum():
+        raise UsageError(f"detectLocalMode {config.detect_local_mode} needs detectLocal.{name}")
+    return interface if name == "bridgeInterface" else f"{interface}*"
+
+
+def _cluster_cidrs(config: KubeProxyConfiguration) -> dict[str, str]:
+    """IPv6 costs a cluster of IPv4 alone nothing."""
+    found = {"ip6" if ":" in cidr else "ip": cidr for cidr in config.cluster_cidr.split(",") if cidr}
+    if not found:
+        return {"ip": "", "ip6": ""} if ":" in config.bind_address else {"ip": ""}
+    return {family: found[family] for family in ("ip", "ip6") if family in found}
+
+
+def _seconds(name: str, text: str, default: float) -> float:
+    """Zero and nothing mean the default, as upstream."""
+    try:
+        return (parse_duration(text) if text else 0.0) or default
+    except ValueError as error:
+        raise UsageError(f"{name}: {error}") from error
+
+
+def _address(name: str, text: str, host: str, port: int) -> str:
+    """``host:port`` of a server; nothing means the default, a bare address gets the port."""
+    if not text:
+        return f"{host}:{port}"
+    try:
+        ipaddress.ip_address(text)
+        return f"[{text}]:{port}" if ":" in text else f"{text}:{port}"
+    except ValueError:
+        pass
+    head, separator, number = text.rpartition(":")
+    if not separator or not number.isdigit() or int(number) > 65535:
+        raise UsageError(f"{name}: {text!r} is not an address and a port")
+    return f"{head or '0.0.0.0'}:{number}"
+
+
+def _configuration(values: Values) -> KubeProxyConfiguration:
+    """The file, or what the flags say without one. Raises: UsageError."""
+    if values.string("config"):
+        return configfile.load(
+            values.string("config"),
+            KubeProxyConfiguration,
+            api_version=API_VERSION,
+            name="KubeProxyConfiguration",
+        )
+    return KubeProxyConfiguration(
+        mode=values.string("proxy-mode"),
+        cluster_cidr=values.string("cluster-cidr"),
+        bind_address=values.string("bind-address"),
+        healthz_bind_address=values.string("healthz-bind-address"),
+        metrics_bind_address=values.string("metrics-bind-address"),
+        hostname_override=values.string("hostname-override"),
+        client_connection=ClientConnection(kubeconfig=values.string("kubeconfig")),
+        nftables=NftablesConfiguration(masquerade_all=values.boolean("masquerade-all")),
+        iptables=IptablesConfiguration(
+            masquerade_all=values.boolean("masquerade-all"),
+            masquerade_bit=values.integer("iptables-masquerade-bit"),
+            localhost_node_ports=_given(values, "iptables-localhost-nodeports"),
+            sync_period=format_duration(values.seconds("iptables-sync-period")),
+            min_sync_period=format_duration(values.seconds("iptables-min-sync-period")),
+        ),
+        ipvs=IpvsConfiguration(
+            sync_period=format_duration(values.seconds("ipvs-sync-period")),
+            min_sync_period=format_duration(values.seconds("ipvs-min-sync-period")),
+            scheduler=values.string("ipvs-scheduler"),
+            exclude_cidrs=list(values.strings("ipvs-exclude-cidrs")),
+            strict_arp=values.boolean("ipvs-strict-arp"),
+            tcp_timeout=format_duration(values.seconds("ipvs-tcp-timeout")),
+            tcp_fin_timeout=format_duration(values.seconds("ipvs-tcpfin-timeout")),
+            udp_timeout=format_duration(values.seconds("ipvs-udp-timeout")),
+        ),
+        node_port_addresses=list(values.strings("nodeport-addresses")),
+        oom_score_adj=values.integer("oom-score-adj"),
+        detect_local_mode=values.string("detect-local-mode"),
+        detect_local=DetectLocal(
+            bridge_interface=values.string("pod-bridge-interface"),
+            interface_name_prefix=values.string("pod-interface-name-prefix"),
+        ),
+        enable_profiling=values.boolean("profiling"),
+        conntrack=_conntrack(values),
+    )
+
+
+def _given(values: Values, flag: str) -> Any:
+    """None where it is not."""
+    value = values[flag] if flag in values.given else None
+    return format_duration(value) if isinstance(value, float) else value
+
+
+def _conntrack(values: Values) -> ConntrackConfiguration:
+    """What is not given is left open, see ``conntrack.wanted``."""
+    return ConntrackConfiguration(
+        max_per_core=_given(values, "conntrack-max-per-core"),
+        min=_given(values, "conntrack-min"),
+        tcp_established_timeout=_given(values, "conntrack-tcp-timeout-established"),
+        tcp_close_wait_timeout=_given(values, "conntrack-tcp-timeout-close-wait"),
+        tcp_be_liberal=values.boolean("conntrack-tcp-be-liberal"),
+        udp_timeout=_given(values, "conntrack-udp-timeout"),
+        udp_stream_timeout=_given(values, "conntrack-udp-timeout-stream"),
+    )
+
+
+def written(values: Values) -> str:
+    """The configuration as ``--write-config-to`` asks for it. Raises: UsageError."""
+    body = msgspec.to_builtins(_configuration(values))
+    return yaml.safe_dump({"apiVersion": API_VERSION, "kind": "KubeProxyConfiguration", **body})
+
+
+def _gates(config: KubeProxyConfiguration) -> list[str]:
+    """Raises: UsageError for a feature that is not there."""
+    asked = {gate: str(on).lower() for gate, on in (config.feature_gates or {}).items()}
+    try:
+        return [f"featureGates: {note}" for note in FLAG_SET.gates.notes(asked)]
+    except ValueError as error:
+        raise UsageError(f"featureGates: {error}") from error
+
+
+def _of_another_mode(values: Values, mode: str) -> list[str]:
+    """Flags that were given and do not concern this mode."""
+    count = ("iptables-masquerade-bit",) if mode == IPVS else ()
+    return [
+        f"--{name} has no effect: the mode is {mode}"
+        for name in FLAG_SET.flags
+        if name in values.given and name.split("-")[0] in {IPTABLES, IPVS} - {mode} and name not in count
+    ]
+
+
+def _virtual_servers(config: IpvsConfiguration) -> VirtualServers:
+    """Raises: UsageError."""
+    try:
+        excluded = tuple(ipaddress.ip_network(cidr, strict=False) for cidr in config.exclude_cidrs or ())
+    except ValueError as error:
+        raise UsageError(f"ipvs.excludeCIDRs: {error}") from error
+    timeouts = (
+        _seconds("ipvs.tcpTimeout", config.tcp_timeout, 0.0),
+        _seconds("ipvs.tcpFinTimeout", config.tcp_fin_timeout, 0.0),
+        _seconds("ipvs.udpTimeout", config.udp_timeout, 0.0),
+    )
+    if min(timeouts) < 0:
+        raise UsageError("ipvs: timeouts must be greater than or equal to 0")
+    return VirtualServers(
+        scheduler=config.scheduler or "rr",
+        excluded=excluded,
+        strict_arp=config.strict_arp,
+        timeouts=timeouts,
+    )
+
+
+def settings_of(values: Values) -> Settings:
+    """Raises ``UsageError`` for anything this proxy cannot do."""
+    config = _configuration(values)
+    _check(config)
+    kubeconfig = config.client_connection.kubeconfig or values.string("kubeconfig")
+    if not kubeconfig:
+        raise UsageError("no kubeconfig: set clientConnection.kubeconfig or --kubeconfig")
+    _seconds("configSyncPeriod", config.config_sync_period, 900.0)
+    for name in ("tcp_established_timeout", "tcp_close_wait_timeout", "udp_timeout", "udp_stream_timeout"):
+        _seconds(f"conntrack.{name}", getattr(config.conntrack, name) or "", 0.0)
+    mode = config.mode or NFTABLES
+    # What mode ipvs masquerades stands in the section of iptables.
+    section = config.nftables if mode == NFTABLES else config.iptables
+    periods = config.ipvs if mode == IPVS else section
+    bit, addresses = section.masquerade_bit, config.node_port_addresses or ()
+    adjust = config.oom_score_adj
+    return Settings(
+        mode=mode,
+        kubeconfig=kubeconfig,
+        node_name=values.node_name(config.hostname_override),
+        cluster_cidrs=_cluster_cidrs(config),
+        pod_interface=_pod_interface(config),
+        detect_by_node_cidr=config.detect_local_mode == "NodeCIDR",
+        healthz_bind_address=_address(
+            "healthzBindAddress", config.healthz_bind_address, config.bind_address or "0.0.0.0", _HEALTHZ_PORT
+        ),
+        metrics_bind_address=_address(
+            "metricsBindAddress", config.metrics_bind_address, "127.0.0.1", _METRICS_PORT
+        ),
+        masquerade_all=section.masquerade_all,
+        masquerade_bit=14 if bit is None else bit,
+        sync_period=_seconds(f"{mode}.syncPeriod", periods.sync_period, 30.0),
+        min_sync_period=_seconds(f"{mode}.minSyncPeriod", periods.min_sync_period, 1.0),
+        node_port_addresses=tuple(item for item in addresses if item != "primary"),
+        node_ports_everywhere=mode != NFTABLES and "primary" not in addresses,
+        localhost_node_ports=config.iptables.localhost_node_ports,
+        virtual_servers=_virtual_servers(config.ipvs),
+        conntrack=config.conntrack,
+        oom_score_adj=-999 if adjust is None else adjust,
+        verbosity=config.logging.verbosity,
+        logging_format=config.logging.format,
+        profiling=config.enable_profiling,
+        warnings=(
+            *((_DEPRECATED,) if mode == IPVS else ()),
+            *_gates(config),
+            *_of_another_mode(values, mode),
+            *configfile.without_effect(config.client_connection, ClientConnection()),
+        ),
+    )

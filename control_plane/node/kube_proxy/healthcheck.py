@@ -1,0 +1,120 @@
+"""Health for load balancers: the node's own /healthz, and one small server per Service with local-only
+traffic.
+
+Source: k8s.io/kubernetes/pkg/proxy/healthcheck (proxier_health.go, service_health.go).
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from control_plane.api.meta import Object, ObjectKey, format_time, is_deleting
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import Clock
+from control_plane.lib.http import server as http
+from control_plane.node.kube_proxy.config import Settings
+from control_plane.node.kube_proxy.proxier import Proxier
+
+log = logging.getLogger(__name__)
+
+_AUTOSCALER_TAINT = "ToBeDeletedByClusterAutoscaler"
+
+
+def is_eligible(node: Object | None) -> bool:
+    """Load balancers may send new connections here: the node is not on its way out."""
+    if node is None:
+        return True
+    taints = (node.get("spec") or {}).get("taints") or ()
+    return not is_deleting(node) and not any(taint["key"] == _AUTOSCALER_TAINT for taint in taints)
+
+
+class HealthServers:
+    """``run`` keeps the per-Service servers equal to the Services. ``proxiers``: one for each IP family; the
+    node is as healthy as the worst of them, and a pod counts once however many addresses it has."""
+
+    def __init__(self, proxiers: Sequence[Proxier], settings: Settings, clock: Clock) -> None:
+        self._proxiers = tuple(proxiers)
+        self._settings = settings
+        self._clock = clock
+        self._servers: dict[int, tuple[ObjectKey, http.Server]] = {}
+        #: Ports that somebody else has, told once.
+        self._taken: set[int] = set()
+        self._main = http.Server(self._node)
+
+    async def start(self) -> None:
+        """Raises ``UsageError`` when the address cannot be bound."""
+        host, _, port = self._settings.healthz_bind_address.rpartition(":")
+        try:
+            await self._main.start(host.strip("[]"), int(port))
+        except OSError as error:
+            address = self._settings.healthz_bind_address
+            raise UsageError(f"cannot listen on {address}: {error.strerror or error}") from error
+
+    async def stop(self) -> None:
+        for _, server in self._servers.values():
+            await server.stop()
+        await self._main.stop()
+
+    async def run(self) -> None:
+        while True:
+            await self.reconcile()
+            await self._clock.sleep(1.0)
+
+    async def reconcile(self) -> None:
+        """Opens and closes ports as Services ask for them."""
+        wanted: dict[int, ObjectKey] = {}
+        for proxier in self._proxiers:
+            wanted |= proxier.health_check_ports()
+        for number in [number for number, (key, _) in self._servers.items() if wanted.get(number) != key]:
+            await self._servers.pop(number)[1].stop()
+        for number, key in wanted.items():
+            if number in self._servers:
+                continue
+            server = http.Server(self._service_handler(key))
+            try:
+                await server.start("::", number)
+            except OSError as error:
+                if number not in self._taken:
+                    log.error("health check port %d of %s: %s", number, key, error)
+                    self._taken.add(number)
+                continue
+            self._taken.discard(number)
+            self._servers[number] = key, server
+
+    def _is_healthy(self) -> bool:
+        now, period = time.time(), self._settings.sync_period
+        return all(proxier.progress.is_healthy(now, period) for proxier in self._proxiers)
+
+    def _times(self) -> dict[str, str]:
+        last = min(proxier.progress.last_synced for proxier in self._proxiers)
+        return {
+            "lastUpdated": format_time(datetime.fromtimestamp(last, UTC)),
+            "currentTime": format_time(self._clock.now()),
+        }
+
+    async def _node(self, request: http.Request) -> http.Response:
+        healthy = self._is_healthy()
+        if request.path == "/livez":
+            return http.json_response(self._times(), 200 if healthy else 503)
+        if request.path != "/healthz":
+            return http.text("404 page not found\n", 404)
+        eligible = is_eligible(self._proxiers[0].node)
+        body = {**self._times(), "nodeEligible": eligible}
+        return http.json_response(body, 200 if healthy and eligible else 503)
+
+    def _service_handler(self, key: ObjectKey) -> http.Handler:
+        async def handle(_: http.Request) -> http.Response:
+            count = max(proxier.local_endpoints(key) for proxier in self._proxiers)
+            healthy = self._is_healthy()
+            body = {
+                "service": {"namespace": key.namespace, "name": key.name},
+                "localEndpoints": count,
+                "serviceProxyHealthy": healthy,
+            }
+            weight = ("X-Load-Balancing-Endpoint-Weight", str(count))
+            return http.json_response(body, 200 if count and healthy else 503, (weight,))
+
+        return handle

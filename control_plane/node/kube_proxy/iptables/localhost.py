@@ -1,0 +1,44 @@
+"""Node ports at 127.0.0.1, for which the kernel has to route packets between that address and others.
+
+Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go (NewProxier), util/nodeport_addresses.go.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from pathlib import Path
+from typing import Final
+
+from control_plane.component_base.flags import UsageError
+from control_plane.node.kube_proxy.config import Settings
+
+log = logging.getLogger(__name__)
+
+_SWITCH: Final = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
+
+
+def is_asked_for(settings: Settings) -> bool:
+    """Pure."""
+    ranges = [cidr for cidr in settings.node_port_addresses if ":" not in cidr]
+    loopback = ipaddress.ip_network("127.0.0.0/8")
+    included = any(ipaddress.ip_network(cidr, False).overlaps(loopback) for cidr in ranges)
+    return settings.localhost_node_ports is not False and (
+        included or (not ranges and settings.node_ports_everywhere)
+    )
+
+
+def may_answer(settings: Settings, switch: Path = _SWITCH) -> bool:
+    """Sets the kernel so where it is asked for. Raises: UsageError where that was said and cannot be."""
+    if not is_asked_for(settings):
+        return False
+    try:
+        if switch.read_text().strip() != "1":
+            switch.write_text("1")
+    except OSError as error:
+        text = f"node ports cannot be served at 127.0.0.1: {switch}: {error.strerror}"
+        if settings.localhost_node_ports:
+            raise UsageError(f"{text}; set iptables.localhostNodePorts: false") from error
+        log.warning(text)
+        return False
+    return True

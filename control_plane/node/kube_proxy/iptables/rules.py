@@ -1,0 +1,140 @@
+"""The rules in the kernel: only chains that changed are written, by one ``iptables-restore``.
+
+It puts each table into force as a whole. After a failure, or where somebody has flushed the tables, all
+chains are written anew, and those of Services that are no more are found by ``iptables-save``.
+
+Source: k8s.io/kubernetes/pkg/proxy/iptables (proxier.go, cleanup.go), pkg/util/iptables (Monitor).
+"""
+
+from __future__ import annotations
+
+import logging
+import shlex
+import shutil
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
+from typing import Final
+
+from control_plane.api.meta import ObjectKey
+from control_plane.component_base import subprocesses
+from control_plane.component_base.nft_watch import TableWatch
+from control_plane.node.kube_proxy.config import Settings
+from control_plane.node.kube_proxy.iptables import chains, localhost, ruleset
+from control_plane.node.kube_proxy.iptables.installed_rules import standing
+from control_plane.node.kube_proxy.mode import Entries, Node
+
+log = logging.getLogger(__name__)
+
+_PROGRAMS: Final = {"ip": "iptables", "ip6": "ip6tables"}
+#: Seconds. Thousands of Services take a busy kernel a while, which comes to its end even unattended.
+_PATIENCE: Final = 600.0
+#: From so many endpoints on their rules have no comments.
+_MANY: Final = 1000
+_BE_LIBERAL: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
+
+
+class IptablesRules:
+    """One address family ("ip" or "ip6"); see ``mode.Rules``."""
+
+    def __init__(self, settings: Settings, family: str, damaged: Callable[[], None]) -> None:
+        self._family = family
+        self._program = _PROGRAMS[family]
+        self._masquerade_all = settings.masquerade_all
+        self._localhost = family == "ip" and localhost.may_answer(settings)
+        self._fixed = chains.fixed(
+            mark=1 << settings.masquerade_bit,
+            drop_invalid=not _is_liberal(),
+            localhost_node_ports=self._localhost,
+        )
+        self._jumps = (*chains.JUMPS, *(chains.LOCALHOST_JUMPS if self._localhost else ()))
+        self._node = Node()
+        self._parts: dict[ObjectKey, ruleset.Part] = {}
+        #: Common chains as they stand in the kernel; None where nobody knows what does.
+        self._common: ruleset.Tables | None = None
+        # The kernel tells the end of a chain as it tells that of a table, by name.
+        self._watch = TableWatch(chains.CANARY, damaged, family=family, kind="chain")
+
+    def start(self) -> None:
+        self._watch.start()
+
+    def close(self) -> None:
+        self._watch.stop()
+
+    async def are_there(self) -> bool:
+        """Whoever flushes tables takes the ways into our chains along."""
+        for jump in chains.ENTRANCES:
+            try:
+                await subprocesses.run(self._program, "-w", "-t", jump.table, "-C", *shlex.split(jump.rule))
+            except subprocesses.CommandError:
+                return False
+        return True
+
+    def renew(self) -> None:
+        self._common = None
+
+    async def write(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
+        dirty = set(changed)
+        if node != self._node:
+            self._node = node
+            dirty |= services.keys()
+        before = self._own_chains(dirty)
+        self._compile(services, dirty)
+        common = ruleset.common(
+            self._fixed,
+            self._parts.values(),
+            ruleset.node_ports(node, ipv6=self._family == "ip6", localhost=self._localhost),
+        )
+        if self._common is None:
+            log.info("writing all chains of %s", self._program)
+            there = standing(await _saved(self._program))
+            old: ruleset.Tables = {table: dict.fromkeys(names) for table, names in there.ours.items()}
+            after, missing = self._own_chains(self._parts), there.missing(self._jumps)
+        else:
+            old = ruleset.with_own(self._common, before)
+            after, missing = self._own_chains(dirty), []
+        script = ruleset.transaction(old, ruleset.with_own(common, after), missing)
+        self._common = None
+        if script:
+            await _restore(self._program, script)
+        self._common = common
+
+    def _own_chains(self, keys: Iterable[ObjectKey]) -> dict[str, tuple[str, ...]]:
+        found: dict[str, tuple[str, ...]] = {}
+        for key in keys:
+            if key in self._parts:
+                found.update(self._parts[key].own)
+        return found
+
+    def _compile(self, services: Entries, dirty: Collection[ObjectKey]) -> None:
+        endpoints = sum(len(backends.known) for entries in services.values() for _, backends in entries)
+        compiler = ruleset.Compiler(
+            node=self._node, masquerade_all=self._masquerade_all, comments=endpoints <= _MANY
+        )
+        for key in dirty:
+            if key in services:
+                self._parts[key] = compiler.compile(services[key])
+            else:
+                self._parts.pop(key, None)
+
+    @staticmethod
+    async def remove(family: str) -> None:
+        program = _PROGRAMS[family]
+        if shutil.which(f"{program}-save") and (script := standing(await _saved(program)).removal()):
+            await _restore(program, script)
+
+
+async def _saved(program: str) -> str:
+    return (await subprocesses.run(f"{program}-save", timeout=_PATIENCE)).decode(errors="replace")
+
+
+async def _restore(program: str, script: str) -> None:
+    arguments = (f"{program}-restore", "--wait", "--noflush")
+    await subprocesses.run(*arguments, stdin=script.encode(), timeout=_PATIENCE)
+
+
+def _is_liberal() -> bool:
+    """Whether connection tracking takes packets outside the window for valid ones."""
+    try:
+        return _BE_LIBERAL.read_text().strip() != "0"
+    except OSError:
+        return False

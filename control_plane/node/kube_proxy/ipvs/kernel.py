@@ -1,0 +1,62 @@
+"""What the kernel needs for virtual servers: the module, a scheduler, settings.
+
+Source: k8s.io/kubernetes/pkg/proxy/ipvs (supported.go; proxier.go, NewProxier).
+"""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+from typing import Final
+
+from control_plane.component_base import subprocesses
+from control_plane.component_base.flags import UsageError
+from control_plane.node.kube_proxy.config import VirtualServers
+
+_SYSCTL: Final = Path("/proc/sys/net")
+#: Of a network for documentation (RFC 5737): nobody's Service is there.
+_TRIAL: Final = ("-t", "198.51.100.0:20000")
+_SETTINGS: Final = {
+    # Without it, nothing that virtual servers have rewritten is masqueraded.
+    "ipv4/vs/conntrack": 1,
+    # Who talks to a real server that is gone is sent to another one.
+    "ipv4/vs/expire_nodest_conn": 1,
+    "ipv4/vs/expire_quiescent_template": 1,
+    "ipv4/ip_forward": 1,
+}
+#: Addresses of Services are on every node, and none may tell others that they are its own.
+_STRICT_ARP: Final = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
+
+
+async def prepare(settings: VirtualServers, folder: Path = _SYSCTL) -> None:
+    """Raises: UsageError with the cause where this kernel cannot do it."""
+    await _try(settings.scheduler)
+    for name, value in (_SETTINGS | (_STRICT_ARP if settings.strict_arp else {})).items():
+        path = folder / name
+        try:
+            if path.read_text().strip() != str(value):
+                path.write_text(str(value))
+        except OSError as error:
+            raise UsageError(f"mode ipvs needs {path} to be {value}: {error.strerror}") from error
+    if any(settings.timeouts):
+        # Zero leaves the kernel's.
+        timeouts = [str(math.ceil(seconds)) for seconds in settings.timeouts]
+        try:
+            await subprocesses.run("ipvsadm", "--set", *timeouts)
+        except subprocesses.CommandError as error:
+            raise UsageError(f"cannot set the ipvs timeouts: {error}") from error
+
+
+async def _try(scheduler: str) -> None:
+    """Makes a virtual server; the kernel loads the scheduler for it."""
+    try:
+        await subprocesses.run("ipvsadm", "-A", *_TRIAL, "-s", scheduler)
+    except subprocesses.CommandError as error:
+        if error.code == 127:
+            raise UsageError("mode ipvs needs the program ipvsadm") from error
+        if "scheduler" in error.stderr.lower():
+            raise UsageError(f"this kernel has no module ip_vs_{scheduler} for ipvs.scheduler") from error
+        if "exists" not in error.stderr:
+            said = " ".join(error.stderr.split())
+            raise UsageError(f"mode ipvs needs a kernel with the module ip_vs: {said}") from error
+    await subprocesses.run("ipvsadm", "-D", *_TRIAL)

@@ -1,0 +1,108 @@
+"""Service ports and backends as virtual servers, and as what the table beside them has to know. Pure.
+
+Each address and port of a Service is a virtual server of its own, each node address with a node port too.
+
+Source: k8s.io/kubernetes/pkg/proxy/ipvs/proxier.go.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from control_plane.component_base import nftables
+from control_plane.node.kube_proxy.ipvs import servers
+from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
+from control_plane.node.kube_proxy.nftables.ruleset import chain_name
+from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort
+
+
+class Part(msgspec.Struct, frozen=True):
+    """One Service. ``addresses``: those that have to be local on this node."""
+
+    servers: Mapping[servers.Frontend, servers.Wanted]
+    addresses: frozenset[str]
+    rules: nftables.Ruleset
+
+
+class Compiler:
+    """Builds the part of a Service."""
+
+    def __init__(self, *, family: str, node: Node, node_name: str, scheduler: str) -> None:
+        self._family = family
+        self._node = node
+        self._node_name = node_name
+        self._scheduler = scheduler
+        self._node_ips = [ip for ip in node.node_port_addresses or () if _is_reachable(ip)]
+
+    def compile(self, entries: Iterable[Entry]) -> Part:
+        found: dict[servers.Frontend, servers.Wanted] = {}
+        addresses: set[str] = set()
+        chains: dict[str, tuple[str, ...]] = {}
+        served: dict[str, str] = {}
+        firewalls: dict[str, str] = {}
+        hairpins: dict[str, str] = {}
+        for port, backends in entries:
+            balancing = servers.Balancing(self._scheduler, port.affinity_seconds)
+            outside = (*port.external_ips, *port.load_balancer_ips)
+            addresses.update((port.cluster_ip, *outside))
+            for ip, number, endpoints, verdict in self._frontends(port, backends):
+                real = tuple(servers.target(item.ip, item.port) for item in endpoints)
+                found[port.protocol, ip, number] = servers.Wanted(balancing, real)
+                served[f"{ip} . {port.protocol} . {number}"] = verdict
+            if port.health_check_node_port:
+                served.update({f"{ip} . tcp . {port.health_check_node_port}": "accept" for ip in outside})
+            if port.source_ranges and port.load_balancer_ips:
+                name = chain_name("firewall", port)
+                sources = ", ".join(allowed_sources(port, self._node))
+                chains[name] = (f"{self._family} saddr != {{ {sources} }} drop",)
+                firewalls |= {
+                    f"{ip} . {port.protocol} . {port.port}": f"jump {name}" for ip in port.load_balancer_ips
+                }
+            hairpins |= {
+                f"{item.ip} . {port.protocol} . {item.port} . {item.ip}": ""
+                for item in backends.known
+                if item.node == self._node_name
+            }
+        elements = {"services": served, "firewall-ips": firewalls, "hairpins": hairpins}
+        return Part(found, frozenset(addresses), nftables.Ruleset(chains, elements=elements))
+
+    def _frontends(
+        self, port: ServicePort, backends: Backends
+    ) -> Iterable[tuple[str, int, tuple[Endpoint, ...], str]]:
+        """Addresses with their ports, where packets to them go, and which rules they meet."""
+        yield port.cluster_ip, port.port, *_internal(port, backends)
+        endpoints, verdict = _external(port, backends)
+        for ip in (*port.external_ips, *port.load_balancer_ips):
+            yield ip, port.port, endpoints, verdict
+        for ip in self._node_ips if port.node_port else ():
+            yield ip, port.node_port, endpoints, verdict
+
+
+def _is_reachable(ip: str) -> bool:
+    """The kernel has no virtual servers at addresses that only one machine or link knows."""
+    address = ipaddress.ip_address(ip)
+    return not address.is_loopback and not (address.version == 6 and address.is_link_local)
+
+
+def _internal(port: ServicePort, backends: Backends) -> tuple[tuple[Endpoint, ...], str]:
+    """Of the cluster IP."""
+    endpoints = backends.local if port.internal_local else backends.cluster
+    if endpoints:
+        return endpoints, "goto cluster-ip"
+    # Endpoints elsewhere are none for this traffic, and it may be sent again.
+    return (), "drop" if backends.any_endpoints else "goto reject-chain"
+
+
+def _external(port: ServicePort, backends: Backends) -> tuple[tuple[Endpoint, ...], str]:
+    """Of all other addresses. Without an endpoint on this node those elsewhere still serve the node itself
+    and its pods."""
+    if not backends.any_endpoints:
+        return (), "goto reject-chain"
+    if not port.external_local:
+        return backends.cluster, "goto mark-for-masquerade"
+    if backends.local:
+        return backends.local, "goto external-local"
+    return backends.cluster, "goto external-elsewhere"

@@ -1,0 +1,79 @@
+"""The fixed part of the nftables table beside the virtual servers. Pure.
+
+The kernel's virtual servers take packets to local addresses after the hook ``input``, and the node's own in
+``output``. Both come here first, with the address that the client has asked: what is refused ends here, and
+what has to come back this way gets a mark, by which it is masqueraded on its way out.
+
+Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, ipset.go); net/netfilter/ipvs/ip_vs_core.c (the hooks).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from control_plane.node.kube_proxy.mode import Node
+from control_plane.node.kube_proxy.nftables.ruleset import pods
+
+TABLE: Final = "kube-proxy-ipvs"
+
+
+def base_table(*, family: str, mark: int, node: Node, masquerade_all: bool) -> str:
+    """Takes the place of whatever table of the name there is.
+
+    Args:
+        family: "ip" or "ip6".
+    """
+    address = "ipv6_addr" if family == "ip6" else "ipv4_addr"
+    served = f"{address} . inet_proto . inet_service"
+    asked = f"{family} daddr . meta l4proto . th dport"
+    bit = f"0x{mark:x}"
+    own = "fib saddr type local goto mark-for-masquerade"
+    is_pod, is_no_pod = pods(family, node)
+    to_cluster_ip = f"{is_no_pod or 'fib saddr type local'} goto mark-for-masquerade"
+    return f"""add table {family} {TABLE}
+delete table {family} {TABLE}
+table {family} {TABLE} {{
+  comment "rules for kube-proxy in mode ipvs"
+  map services {{ type {served} : verdict; }}
+  map firewall-ips {{ type {served} : verdict; }}
+  set addresses {{ type {address}; }}
+  set hairpins {{ type {served} . {address}; }}
+  chain mark-for-masquerade {{
+    meta mark set meta mark or {bit}
+  }}
+  chain cluster-ip {{
+    {"goto mark-for-masquerade" if masquerade_all else to_cluster_ip}
+  }}
+  chain external-local {{
+    {own}
+  }}
+  chain external-elsewhere {{
+    {is_pod and f"{is_pod} accept"}
+    {own}
+    drop
+  }}
+  chain reject-chain {{
+    reject
+  }}
+  chain services {{
+    {asked} vmap @firewall-ips
+    {asked} vmap @services
+    {family} daddr @addresses reject comment "Reject traffic to other ports of Services' addresses"
+  }}
+  chain input {{
+    type filter hook input priority -110; policy accept;
+    ct state new goto services
+  }}
+  chain output {{
+    type filter hook output priority -110; policy accept;
+    ct state new goto services
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+    {asked} . {family} saddr @hairpins masquerade fully-random
+    meta mark and {bit} == 0 return
+    meta mark set meta mark xor {bit}
+    masquerade fully-random
+  }}
+}}
+"""

@@ -1,0 +1,62 @@
+"""Limits on what Services compile to, and the count of them. All are listed in docs/limits.md.
+
+An entry is an endpoint, address or source range of one port of a Service. Their number is a product, so a few
+small objects could otherwise become millions of rules on every node.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from control_plane.api.meta import Object, ObjectKey
+from control_plane.node.kube_proxy.services import ServicePort
+
+SERVICE_ENTRIES: Final = 100_000
+NAMESPACE_SERVICE_ENTRIES: Final = 300_000
+
+
+def entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[Object]]) -> int:
+    """Counts without expanding. ``slices``: the Service's EndpointSlices by port name."""
+    return sum(
+        1
+        + len(port.external_ips)
+        + len(port.load_balancer_ips)
+        + len(port.source_ranges)
+        + sum(len(item.get("endpoints") or ()) for item in slices.get(port.port_name, ()))
+        for port in ports
+    )
+
+
+class Budget:
+    """Tracks the entries of each namespace. Services that are already programmed keep their share."""
+
+    def __init__(self) -> None:
+        self._services: dict[ObjectKey, int] = {}
+        self._namespaces: Counter[str] = Counter()
+        self._waiting: dict[str, set[ObjectKey]] = {}
+
+    def admit(self, key: ObjectKey, count: int) -> tuple[str, set[ObjectKey]]:
+        """Sets a Service's number of entries, which is 0 for a deleted one.
+
+        Returns why the Service is rejected ("" if it is not), and the rejected Services that may fit now.
+        """
+        before = self._services.pop(key, 0)
+        used = self._namespaces.pop(key.namespace, 0) - before
+        problem = ""
+        if count > SERVICE_ENTRIES:
+            problem = f"its ports times its endpoints and addresses exceed {SERVICE_ENTRIES}"
+        elif used + count > NAMESPACE_SERVICE_ENTRIES:
+            problem = (
+                f"ports times endpoints and addresses exceed {NAMESPACE_SERVICE_ENTRIES} in its namespace"
+            )
+        after = 0 if problem else count
+        if after:
+            self._services[key] = after
+        if used + after:
+            self._namespaces[key.namespace] = used + after
+        again = self._waiting.pop(key.namespace, set()) - {key} if after < before else set()
+        if problem and count <= SERVICE_ENTRIES:
+            self._waiting.setdefault(key.namespace, set()).add(key)
+        return problem, again

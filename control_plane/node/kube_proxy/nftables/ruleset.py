@@ -1,0 +1,258 @@
+"""Service ports and backends, compiled to nftables: chains, verdict maps, sets. Pure.
+
+The shape follows upstream's nftables proxier, so that people who know it find their way: packets to a Service
+are looked up once in a verdict map and go to the chain of that service port, which picks an endpoint chain,
+which rewrites the destination. A ``Ruleset`` is a value; ``transaction`` turns the difference of two into one
+atomic ``nft -f`` script, so that a change costs what it changes, not what there is.
+
+Source: k8s.io/kubernetes/pkg/proxy/nftables (proxier.go, README.md).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from control_plane.component_base import nftables
+from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
+from control_plane.node.kube_proxy.nftables.table import TABLE
+from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort, by_policy
+
+_FEW: Final = 32
+
+
+class Ruleset(msgspec.Struct, frozen=True):
+    """``chains``: rules by chain name. ``maps``: elements (key text → value text) by map name; the values of
+    sets are empty. ``affinity``: names of the dynamic affinity sets with their timeouts in seconds."""
+
+    chains: Mapping[str, tuple[str, ...]]
+    maps: Mapping[str, Mapping[str, str]]
+    affinity: Mapping[str, int]
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:8].upper()
+
+
+def chain_name(kind: str, port: ServicePort, tail: str = "") -> str:
+    """Chain names carry a hash for uniqueness and the names for people; nft allows 127 characters."""
+    text = f"{port.namespace}/{port.name}/{port.protocol}/{port.port_name}{tail}"
+    safe = f"{kind}-{_digest(text)}-{text}".replace(":", ".").replace("[", "").replace("]", "")
+    return safe[:120]
+
+
+def _element(ip: str, port: ServicePort) -> str:
+    """How maps name a port at one of its Service's addresses."""
+    return f"{ip} . {port.protocol} . {port.port}"
+
+
+class _Maps:
+    """Elements being collected, by map."""
+
+    def __init__(self, elements: dict[str, dict[str, str]]) -> None:
+        self._elements = elements
+
+    def put(self, name: str, key: str, value: str) -> None:
+        self._elements.setdefault(name, {})[key] = value
+
+
+class Compiler:
+    """Builds a ``Ruleset`` from service ports. ``family``: "ip" or "ip6"."""
+
+    def __init__(self, *, family: str, node: Node, masquerade_all: bool) -> None:
+        self._family = family
+        # Traffic to cluster IPs from elsewhere than pods is masqueraded.
+        self._local, self._not_local = pods(family, node)
+        self._masquerade_all = masquerade_all
+        self._node = node
+
+    def compile(self, services: Iterable[Entry]) -> Ruleset:
+        chains: dict[str, tuple[str, ...]] = {}
+        maps: dict[str, dict[str, str]] = {}
+        affinity: dict[str, int] = {}
+        for port, backends in services:
+            self._service(port, backends, chains, _Maps(maps), affinity)
+        return Ruleset(chains, maps, affinity)
+
+    def _service(
+        self,
+        port: ServicePort,
+        backends: Backends,
+        chains: dict[str, tuple[str, ...]],
+        maps: _Maps,
+        affinity: dict[str, int],
+    ) -> None:
+        maps.put("cluster-ips", port.cluster_ip, "")
+        policies = dict(zip(("service", "local"), by_policy(port, backends), strict=True))
+        for endpoint in dict.fromkeys((*policies["service"], *policies["local"])):
+            self._endpoint(port, endpoint, chains, affinity)
+        internal = "local" if port.internal_local else "service"
+        for policy, endpoints in policies.items():
+            if endpoints:
+                masquerade = self._masquerade_rules(port) if policy == internal else ()
+                chains[chain_name(policy, port)] = (*masquerade, *self._choose(port, endpoints))
+        key = _element(port.cluster_ip, port)
+        if policies[internal]:
+            maps.put("service-ips", key, f"goto {chain_name(internal, port)}")
+        elif backends.any_endpoints:
+            maps.put("no-endpoint-services", key, "drop")
+        else:
+            maps.put("no-endpoint-services", key, "goto reject-chain")
+        if port.is_external:
+            self._external(port, backends, chains, maps)
+
+    def _external(
+        self,
+        port: ServicePort,
+        backends: Backends,
+        chains: dict[str, tuple[str, ...]],
+        maps: _Maps,
+    ) -> None:
+        keys = [_element(ip, port) for ip in (*port.external_ips, *port.load_balancer_ips)]
+        node_key = f"{port.protocol} . {port.node_port}" if port.node_port else ""
+        if backends.any_endpoints:
+            chain = chain_name("external", port)
+            chains[chain] = self._external_rules(port, backends)
+            for key in keys:
+                maps.put("service-ips", key, f"goto {chain}")
+            if node_key:
+                maps.put("service-nodeports", node_key, f"goto {chain}")
+            if port.source_ranges:
+                self._firewall(port, chains, maps)
+        if not (backends.local if port.external_local else backends.cluster):
+            # With policy Local the node itself still reaches endpoints elsewhere.
+            verdict = "goto drop-from-outside" if backends.any_endpoints else "goto reject-chain"
+            for key in keys:
+                maps.put("no-endpoint-services", key, verdict)
+            if node_key:
+                maps.put("no-endpoint-nodeports", node_key, verdict)
+
+    def _external_rules(self, port: ServicePort, backends: Backends) -> tuple[str, ...]:
+        service = chain_name("service", port)
+        if not port.external_local:
+            return ("jump mark-for-masquerade", f"goto {service}")
+        # Pods and the node itself may reach any endpoint by an external address.
+        return (
+            *((f"{self._local} goto {service}",) if self._local else ()),
+            "fib saddr type local jump mark-for-masquerade",
+            f"fib saddr type local goto {service}",
+            *((f"goto {chain_name('local', port)}",) if backends.local else ()),
+        )
+
+    def _firewall(
+        self,
+        port: ServicePort,
+        chains: dict[str, tuple[str, ...]],
+        maps: _Maps,
+    ) -> None:
+        chain = chain_name("firewall", port)
+        sources = ", ".join(allowed_sources(port, self._node))
+        chains[chain] = (f"{self._family} saddr != {{ {sources} }} drop",)
+        for ip in port.load_balancer_ips:
+            maps.put("firewall-ips", _element(ip, port), f"goto {chain}")
+
+    def _masquerade_rules(self, port: ServicePort) -> tuple[str, ...]:
+        address = f"{self._family} daddr {port.cluster_ip}"
+        if self._masquerade_all:
+            return (f"{address} jump mark-for-masquerade",)
+        if self._not_local:
+            return (f"{address} {self._not_local} jump mark-for-masquerade",)
+        return ()
+
+    def _choose(self, port: ServicePort, endpoints: tuple[Endpoint, ...]) -> tuple[str, ...]:
+        """Affinity first, then one of the endpoints at random."""
+        names = [chain_name("endpoint", port, f"__{item.ip}/{item.port}") for item in endpoints]
+        rules: list[str] = []
+        if port.affinity_seconds and len(names) > 1:
+            rules.extend(f"{self._family} saddr @{_affinity_name(port, name)} goto {name}" for name in names)
+        return (*rules, *_one_of(names))
+
+    def _endpoint(
+        self,
+        port: ServicePort,
+        endpoint: Endpoint,
+        chains: dict[str, tuple[str, ...]],
+        affinity: dict[str, int],
+    ) -> None:
+        name = chain_name("endpoint", port, f"__{endpoint.ip}/{endpoint.port}")
+        rules = [f"{self._family} saddr {endpoint.ip} jump mark-for-masquerade"]
+        if port.affinity_seconds:
+            affinity[_affinity_name(port, name)] = port.affinity_seconds
+            rules.append(f"update @{_affinity_name(port, name)} {{ {self._family} saddr }}")
+        target = f"[{endpoint.ip}]" if ":" in endpoint.ip else endpoint.ip
+        rules.append(f"meta l4proto {port.protocol} dnat to {target}:{endpoint.port}")
+        chains[name] = tuple(rules)
+
+
+def _one_of(chains: list[str]) -> list[str]:
+    """Each as often as the others.
+
+    A map within a rule makes the kernel look through the whole transaction: thousands of them took it half a
+    minute. So a few chains are chosen from one by one, which only a connection's first packet does.
+    """
+    if len(chains) > _FEW:
+        choices = ", ".join(f"{number} : goto {name}" for number, name in enumerate(chains))
+        return [f"numgen random mod {len(chains)} vmap {{ {choices} }}"]
+    *others, last = chains
+    left = range(len(chains), 1, -1)
+    chosen = [f"numgen random mod {count} == 0 goto {name}" for count, name in zip(left, others, strict=True)]
+    return [*chosen, f"goto {last}"]
+
+
+def _affinity_name(port: ServicePort, chain: str) -> str:
+    """The time-out is part of the name, since that of an existing set cannot be changed."""
+    return f"affinity-{port.affinity_seconds}-{chain.removeprefix('endpoint-')}"[:120]
+
+
+def pods(family: str, node: Node) -> tuple[str, str]:
+    """Matches of packets that do and do not come from pods; empty where that cannot be told."""
+    if not node.pods:
+        return "", ""
+    if node.by_interface:
+        return f'iifname "{node.pods}"', f'iifname != "{node.pods}"'
+    return f"{family} saddr {node.pods}", f"{family} saddr != {node.pods}"
+
+
+EMPTY = Ruleset({}, {}, {})
+
+
+def merge(parts: Iterable[Ruleset]) -> Ruleset:
+    """The union; of two elements with one key the first counts."""
+    chains: dict[str, tuple[str, ...]] = {}
+    maps: dict[str, dict[str, str]] = {}
+    affinity: dict[str, int] = {}
+    for part in parts:
+        chains.update(part.chains)
+        affinity.update(part.affinity)
+        for name, elements in part.maps.items():
+            merged = maps.setdefault(name, {})
+            for key, value in elements.items():
+                merged.setdefault(key, value)
+    return Ruleset(chains, maps, affinity)
+
+
+def node_ports(addresses: Iterable[str]) -> Ruleset:
+    """The addresses that answer node ports."""
+    return Ruleset({}, {"nodeport-ips": dict.fromkeys(addresses, "")}, {})
+
+
+def service_cidrs(cidrs: Iterable[str]) -> Ruleset:
+    """The ranges in which traffic to an address without a Service is dropped."""
+    return Ruleset({}, {"service-cidrs": dict.fromkeys(cidrs, "")}, {})
+
+
+def transaction(old: Ruleset, new: Ruleset, *, family: str) -> str:
+    """An ``nft -f`` script that leads from ``old`` to ``new`` atomically; empty when they are equal."""
+    return nftables.transaction(f"{family} {TABLE}", _rules(old, family), _rules(new, family))
+
+
+def _rules(ruleset: Ruleset, family: str) -> nftables.Ruleset:
+    ip = "ipv6" if family == "ip6" else "ipv4"
+    sets = {
+        name: f"type {ip}_addr; flags dynamic,timeout; timeout {seconds}s;"
+        for name, seconds in ruleset.affinity.items()
+    }
+    return nftables.Ruleset(ruleset.chains, sets, ruleset.maps)

@@ -1,0 +1,392 @@
+"""Keeps the kernel's rules equal to the Services: informers mark what changed, the mode writes it.
+
+A change is applied at once, a burst of changes within ``min_sync_period`` together, and costs what the
+touched Services cost. When that fails, or somebody else damages the rules, everything is written anew;
+connections live on by connection tracking. What only the kernel knows, session affinity and UDP flows,
+outlives both a restart and such a write. Rules that another mode has left go when this one's are in place.
+
+Source: k8s.io/kubernetes/pkg/proxy/nftables/proxier.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import logging
+import time
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+
+from control_plane.api import node_addresses
+from control_plane.api.meta import (
+    Object,
+    ObjectKey,
+    annotations_of,
+    key_of,
+    labels_of,
+    metadata,
+    namespace_of,
+    parse_time,
+)
+from control_plane.api.resources import ENDPOINT_SLICES, NODES, SERVICE_CIDRS, SERVICES
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.kube_proxy import interfaces, limits, metrics, service_routes, stale_udp_flows
+from control_plane.node.kube_proxy.address_conflicts import Claims
+from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
+from control_plane.node.kube_proxy.iptables.rules import IptablesRules
+from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
+from control_plane.node.kube_proxy.mode import Entry, Node, Rules
+from control_plane.node.kube_proxy.nftables.rules import NftablesRules
+from control_plane.node.kube_proxy.progress import Progress
+from control_plane.node.kube_proxy.services import (
+    PROXY_NAME,
+    SERVICE_NAME,
+    ServicePort,
+    addresses,
+    choose,
+    service_ports,
+    slice_endpoints,
+    slices_by_port,
+    without_local,
+)
+
+log = logging.getLogger(__name__)
+
+ZONE = "topology.kubernetes.io/zone"
+TRIGGER_TIME = "endpoints.kubernetes.io/last-change-trigger-time"
+
+MODES: Mapping[str, type[Rules]] = {NFTABLES: NftablesRules, IPTABLES: IptablesRules, IPVS: IpvsRules}
+#: How long related changes are awaited, and from how many on ``min_sync_period`` counts.
+_MOMENT = 0.01
+_BURST = 8
+
+
+class Proxier:
+    """One address family ("ip" or "ip6")."""
+
+    def __init__(
+        self,
+        informers: SharedInformerFactory,
+        settings: Settings,
+        clock: Clock,
+        *,
+        family: str = "ip",
+        recorder: EventRecorder | None = None,
+    ) -> None:
+        self._recorder = recorder
+        self._settings = settings
+        self._clock = clock
+        self._family = family
+        self._is_ipv6 = family == "ip6"
+        self._services = informers.informer(SERVICES)
+        self._slices = informers.informer(
+            ENDPOINT_SLICES, label_selector=f"!{PROXY_NAME},!service.kubernetes.io/headless"
+        )
+        self._node = informers.informer(
+            NODES, field_selector=f"metadata.name={settings.node_name}", transform=_slim
+        )
+        self._slices.add_index("service", _index)
+        self._services.on_change(lambda service: self._touch(key_of(service)))
+        self._slices.on_change(self._on_slice)
+        self._node.on_change(lambda _: self._touch_all())
+        self._ports: dict[ObjectKey, tuple[Entry, ...]] = {}
+        self._rules = MODES[settings.mode](settings, family, self._start_anew)
+        self._other_modes = [mode for name, mode in MODES.items() if name != settings.mode]
+        self._is_written = False
+        self._claims = Claims()
+        self._dirty: set[ObjectKey] = set()
+        self._all_dirty = True
+        self._wake = asyncio.Event()
+        self._frontends: dict[ObjectKey, stale_udp_flows.Frontends] = {}
+        self._unchecked: stale_udp_flows.Frontends = {}
+        self._began = time.time()
+        self._triggers: dict[ObjectKey, str] = {}
+        self._triggered: list[float] = []
+        self._budget = limits.Budget()
+        self._rejected: dict[ObjectKey, str] = {}
+        self.progress = Progress()
+        self._routes = service_routes.ServiceRoutes(
+            lambda: (self._service_cidrs(), self._own_ip()), clock, ipv6=self._is_ipv6
+        )
+        self._cidrs = informers.informer(SERVICE_CIDRS)
+        self._cidrs.on_change(self._on_service_cidr)
+
+    @property
+    def node(self) -> Object | None:
+        return self._node.lister.get(self._settings.node_name)
+
+    def local_endpoints(self, key: ObjectKey) -> int:
+        """How many ready endpoints of a Service are on this node, as last synced."""
+        entries = self._ports.get(key, ())
+        node = self._settings.node_name
+        return len(
+            {
+                item.ip
+                for _, backends in entries
+                for item in backends.known
+                if item.ready and item.node == node
+            }
+        )
+
+    def health_check_ports(self) -> dict[int, ObjectKey]:
+        """Services that want a health check of their own, by port number."""
+        return {
+            port.health_check_node_port: key
+            for key, entries in self._ports.items()
+            for port, _ in entries
+            if port.health_check_node_port
+        }
+
+    def _start_anew(self) -> None:
+        self._rules.renew()
+        self._touch_all()
+
+    def _touch(self, key: ObjectKey) -> None:
+        self._dirty.add(key)
+        self._queue()
+
+    def _touch_all(self) -> None:
+        self._all_dirty = True
+        self._queue()
+
+    def _queue(self) -> None:
+        if not self._wake.is_set():
+            now = time.time()
+            self.progress.queued(now)
+            metrics.LAST_QUEUED.labels(self._family).set(now)
+        self._wake.set()
+
+    def _on_service_cidr(self, _: Object) -> None:
+        self._routes.touch()
+        self._touch_all()
+
+    def _service_cidrs(self) -> tuple[str, ...]:
+        return service_routes.cidrs_of(self._cidrs.lister.list(), ipv6=self._is_ipv6)
+
+    def _own_ip(self) -> str:
+        return next(iter(self._own_addresses(("InternalIP",))), "")
+
+    async def keep_routes(self) -> None:
+        """Runs beside ``run``. The routes of an earlier process stay until the API server responds."""
+        await self._cidrs.wait_for_sync()
+        await self._node.wait_for_sync()
+        await self._routes.run()
+
+    def _on_slice(self, item: Object) -> None:
+        service = labels_of(item).get(SERVICE_NAME)
+        if service:
+            self._note_trigger(item)
+            self._touch(ObjectKey(namespace_of(item), service))
+
+    def _note_trigger(self, item: Object) -> None:
+        """Since when the change has been under way, for the metric; each time counts once."""
+        key, trigger = key_of(item), annotations_of(item).get(TRIGGER_TIME, "")
+        if self._slices.lister.by_key(key) is None:
+            self._triggers.pop(key, None)
+        elif trigger and self._triggers.get(key) != trigger:
+            self._triggers[key] = trigger
+            with contextlib.suppress(ValueError):
+                self._triggered.append(parse_time(trigger).timestamp())
+
+    async def run(self) -> None:
+        if await self._rules.are_there():
+            # An earlier process's rules serve until the API answers, however long that takes.
+            self.progress.synced(time.time(), more=False)
+        for informer in (self._services, self._slices, self._node):
+            await informer.wait_for_sync()
+        self._rules.start()
+        try:
+            while True:
+                self._wake.clear()
+                started = self._clock.monotonic()
+                try:
+                    await self.sync()
+                except subprocesses.CommandError as error:
+                    metrics.SYNC_FAILURES[self._settings.mode].labels(self._family).inc()
+                    log.error("sync failed, rewriting all rules: %s", error)
+                    self._start_anew()
+                    await self._clock.sleep(self._settings.min_sync_period)
+                    continue
+                await self._wait(self._settings.min_sync_period - (self._clock.monotonic() - started))
+        finally:
+            self._rules.close()
+
+    async def _wait(self, rest: float) -> None:
+        """Until something changed; a burst of changes is given a moment to complete, never longer than
+        ``rest``.
+        """
+        try:
+            async with asyncio.timeout(self._settings.sync_period):
+                await self._wake.wait()
+        except TimeoutError:
+            self._all_dirty = True
+            return
+        await self._clock.sleep(_MOMENT if len(self._dirty) < _BURST else max(rest, _MOMENT))
+
+    async def sync(self) -> None:
+        """Brings the kernel up to date. Raises ``CommandError`` when it refuses."""
+        start, everything = time.perf_counter(), self._all_dirty
+        if self._is_written and everything and not await self._rules.are_there():
+            self._rules.renew()
+        dirty = self._take_dirty()
+        triggered, self._triggered = self._triggered, []
+        node = await self._refresh(dirty)
+        await self._rules.write(self._ports, dirty, node)
+        self._is_written = True
+        now = time.time()
+        self.progress.synced(now, more=self._wake.is_set())
+        metrics.LAST_SYNC.labels(self._family).set(now)
+        for traffic, count in without_local(self._ports.values()).items():
+            metrics.NO_LOCAL_ENDPOINTS.labels(traffic, self._family).set(count)
+        for moment in triggered:
+            # What happened before this process was there is no measure of it.
+            if moment >= self._began:
+                metrics.PROGRAMMING_SECONDS.labels(self._family).observe(now - moment)
+        metrics.SYNC_SECONDS.labels(self._family).observe(time.perf_counter() - start)
+        if everything:
+            await self._remove_other_modes()
+        if self._unchecked and await stale_udp_flows.forget(self._family, self._unchecked):
+            self._unchecked = {}
+
+    async def _remove_other_modes(self) -> None:
+        """Until now they have served, or nobody has."""
+        while self._other_modes:
+            try:
+                await self._other_modes[-1].remove(self._family)
+            except subprocesses.CommandError as error:
+                log.warning("rules of another mode could not be removed: %s", error)
+                return
+            self._other_modes.pop()
+
+    def _take_dirty(self) -> set[ObjectKey]:
+        dirty, self._dirty = self._dirty, set()
+        if self._all_dirty:
+            self._all_dirty = False
+            dirty = {*self._services.lister.keys(), *self._ports}
+        return dirty
+
+    async def _refresh(self, dirty: set[ObjectKey]) -> Node:
+        """Looks anew at what was touched since the last sync, and at the node."""
+        zone = labels_of(self.node or {}).get(ZONE, "")
+        node_ports, everywhere = await self._node_ports()
+        queue = deque(sorted(dirty, key=self._age))
+        while queue:
+            key = queue.popleft()
+            service = self._services.lister.by_key(key)
+            ports = tuple(service_ports(service, ipv6=self._is_ipv6)) if service is not None else ()
+            slices = self._slices_of(key) if ports else {}
+            problem, waiting = self._budget.admit(key, limits.entries(ports, slices))
+            self._report(key, service, problem)
+            ports, again = self._claims.settle(key, () if problem else ports)
+            again |= waiting
+            entries = self._entries(ports, slices, zone)
+            self._note_frontends(key, stale_udp_flows.frontends(entries, node_ports))
+            dirty |= again
+            queue.extend(again)
+            if entries:
+                self._ports[key] = entries
+            else:
+                self._ports.pop(key, None)
+        return Node(
+            ip=self._own_ip(),
+            pods=self._settings.pod_interface or self._pod_cidr(),
+            by_interface=bool(self._settings.pod_interface),
+            node_port_addresses=None if everywhere else tuple(node_ports),
+            service_cidrs=self._service_cidrs(),
+        )
+
+    def _report(self, key: ObjectKey, service: Object | None, problem: str) -> None:
+        """Logs a Service that is left out and records an Event, once while the reason stays the same."""
+        before = self._rejected.pop(key, "")
+        if not problem or service is None:
+            return
+        self._rejected[key] = problem
+        if problem != before:
+            message = f"the Service is not proxied: {problem}"
+            log.warning("%s: %s", key, message)
+            if self._recorder is not None:
+                about = {**service, "apiVersion": "v1", "kind": "Service"}
+                self._recorder.event(about, "Warning", "Refused", message)
+
+    def _age(self, key: ObjectKey) -> tuple[str, ObjectKey]:
+        """After a restart too, an address is whose it was first: nobody gets the cluster's DNS by naming its
+        address as an external one.
+        """
+        service = self._services.lister.by_key(key) or {}
+        return str(metadata(service).get("creationTimestamp") or ""), key
+
+    def _note_frontends(self, key: ObjectKey, now: stale_udp_flows.Frontends) -> None:
+        """Flows are looked at where another set of endpoints serves than before, or nobody has looked yet."""
+        before = self._frontends.pop(key, {})
+        for peer in before.keys() - now.keys():
+            self._unchecked.pop(peer, None)
+        self._unchecked |= {peer: serving for peer, serving in now.items() if before.get(peer) != serving}
+        if now:
+            self._frontends[key] = now
+
+    def _pod_cidr(self) -> str:
+        """In mode NodeCIDR of this node's pods alone."""
+        if self._settings.detect_by_node_cidr:
+            return node_addresses.of_family(node_addresses.pod_cidrs(self.node or {}), ipv6=self._is_ipv6)
+        return self._settings.cluster_cidrs.get(self._family, "")
+
+    def _own_addresses(self, kinds: tuple[str, ...]) -> list[str]:
+        found = ((self.node or {}).get("status") or {}).get("addresses") or ()
+        texts = (str(item["address"]) for item in found if item.get("type") in kinds)
+        return list(addresses(texts, ipv6=self._is_ipv6))
+
+    def _slices_of(self, key: ObjectKey) -> dict[str, list[Object]]:
+        kind = "IPv6" if self._is_ipv6 else "IPv4"
+        found = self._slices.lister.by_index("service", str(key))
+        return slices_by_port(item for item in found if item.get("addressType") == kind)
+
+    def _entries(
+        self, ports: Iterable[ServicePort], slices: Mapping[str, list[Object]], zone: str
+    ) -> tuple[Entry, ...]:
+        entries = []
+        for port in ports:
+            endpoints = slice_endpoints(slices.get(port.port_name, ()), port.port_name, port.protocol)
+            entries.append((port, choose(port, endpoints, self._settings.node_name, zone)))
+        return tuple(entries)
+
+    async def _node_ports(self) -> tuple[list[str], bool]:
+        """Addresses that answer node ports, and whether those are all local ones: the local ones in
+        ``nodePortAddresses``, or what the mode does without."""
+        texts = self._settings.node_port_addresses
+        ranges = [ipaddress.ip_network(cidr) for cidr in texts if (":" in cidr) == self._is_ipv6]
+        if not ranges and not self._settings.node_ports_everywhere:
+            return self._own_addresses(("InternalIP", "ExternalIP")), False
+        everywhere = self._settings.mode == IPTABLES and not any(cidr.prefixlen for cidr in ranges)
+        return await self._local_addresses(ranges), everywhere
+
+    async def _local_addresses(
+        self, ranges: Collection[ipaddress.IPv4Network | ipaddress.IPv6Network]
+    ) -> list[str]:
+        found = sorted(
+            ip
+            for interface, ips in (await interfaces.addresses(ipv6=self._is_ipv6)).items()
+            if interface != interfaces.SERVICES
+            for ip in ips
+        )
+        if not ranges:
+            return found
+        return [item for item in found if any(ipaddress.ip_address(item) in cidr for cidr in ranges)]
+
+
+def _index(item: Object) -> Iterable[str]:
+    service = labels_of(item).get(SERVICE_NAME)
+    return (f"{namespace_of(item)}/{service}",) if service else ()
+
+
+def _slim(node: Object) -> Object:
+    meta = node.get("metadata") or {}
+    kept = ("name", "uid", "resourceVersion", "labels", "deletionTimestamp")
+    return {
+        "metadata": {key: meta[key] for key in kept if key in meta},
+        "spec": {key: (node.get("spec") or {}).get(key) for key in ("taints", "podCIDR", "podCIDRs")},
+        "status": {"addresses": (node.get("status") or {}).get("addresses") or []},
+    }

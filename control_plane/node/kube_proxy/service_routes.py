@@ -1,0 +1,123 @@
+"""Routes for the Service CIDRs on a node that has no default route.
+
+The kernel looks up a route before netfilter sees a local packet, so without one the node's own processes
+cannot connect to a ClusterIP. The route is never followed, because the destination is rewritten afterwards.
+It exists only while no other route covers the CIDR.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import logging
+import socket
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import validation_names
+from control_plane.api.meta import Object
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.kube_proxy import interfaces
+
+log = logging.getLogger(__name__)
+
+#: The rtnetlink protocol number that marks these routes. kube-network uses 157.
+PROTOCOL: Final = "158"
+#: Above the usual metrics, so that an administrator can add a route for the same CIDR.
+_METRIC: Final = "65535"
+#: RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE.
+_GROUPS: Final = {False: 0x40, True: 0x400}
+_RESYNC: Final = 30.0
+_BETWEEN_SYNCS: Final = 1.0
+
+
+def cidrs_of(service_cidrs: Iterable[Object], *, ipv6: bool) -> tuple[str, ...]:
+    """One family's ranges of ServiceCIDR objects, merged so that none overlap."""
+    texts = (text for item in service_cidrs for text in (item.get("spec") or {}).get("cidrs") or ())
+    parsed = (validation_names.parse_cidr(text) for text in texts)
+    networks: list[Any] = [one for one in parsed if one is not None and (one.version == 6) == ipv6]
+    return tuple(map(str, ipaddress.collapse_addresses(networks)))
+
+
+class ServiceRoutes:
+    """Keeps the routes of one IP family. ``wanted`` returns the Service CIDRs and the node's address."""
+
+    def __init__(
+        self, wanted: Callable[[], tuple[Collection[str], str]], clock: Clock, *, ipv6: bool
+    ) -> None:
+        self._wanted = wanted
+        self._clock = clock
+        self._ipv6 = ipv6
+        self._changed = asyncio.Event()
+
+    def touch(self) -> None:
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Syncs after every change of the routing table, at most once a second."""
+        loop = asyncio.get_running_loop()
+        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        with socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE) as monitor:
+            monitor.bind((0, _GROUPS[self._ipv6]))
+            loop.add_reader(monitor, self._on_readable, monitor)
+            try:
+                while True:
+                    self._changed.clear()
+                    try:
+                        await sync(*self._wanted(), ipv6=self._ipv6)
+                    except subprocesses.CommandError as error:
+                        log.warning("cannot update the routes for the Service CIDRs: %s", error)
+                    await self._clock.sleep(_BETWEEN_SYNCS)
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(_RESYNC):
+                            await self._changed.wait()
+            finally:
+                loop.remove_reader(monitor)
+
+    def _on_readable(self, monitor: socket.socket) -> None:
+        # An overflow is reported as an error, and also means that something changed.
+        with contextlib.suppress(OSError):
+            monitor.recv(1 << 16)
+        self.touch()
+
+
+async def sync(cidrs: Collection[str], node_ip: str, *, ipv6: bool) -> None:
+    """Adds and removes routes; without ``cidrs`` it removes all. Raises: CommandError."""
+    ip = ("ip", "-6" if ipv6 else "-4")
+
+    async def show(*selector: str) -> list[Object]:
+        output = await subprocesses.run(*ip, "-N", "-j", "route", "show", *selector)
+        return list(msgspec.json.decode(output.strip() or b"[]"))
+
+    unrouted = [cidr for cidr in cidrs if not any(map(_is_usable, await show("match", cidr)))]
+    device = await _device(node_ip, ipv6=ipv6) if unrouted else ""
+    wanted = {(cidr, device) for cidr in unrouted if device}
+    present = {(route["dst"], route.get("dev")) for route in await show("proto", PROTOCOL)}
+    for cidr, _ in present - wanted:
+        await subprocesses.run(*ip, "route", "del", cidr, "proto", PROTOCOL)
+    for cidr, _ in wanted - present:
+        log.info("no route covers the Service CIDR %s: adding one on %s", cidr, device)
+        await subprocesses.run(
+            *ip, "route", "replace", cidr, "dev", device, "proto", PROTOCOL, "metric", _METRIC
+        )
+
+
+def _is_usable(route: Object) -> bool:
+    """Whether it is another program's unicast route; ``ip`` shows a type only for the other kinds."""
+    return str(route.get("protocol")) != PROTOCOL and "type" not in route
+
+
+async def _device(node_ip: str, *, ipv6: bool) -> str:
+    """The interface with the node's address, or else any with a routable address; "" if there is none."""
+    candidates = [
+        (address != node_ip, name)
+        for name, addresses in (await interfaces.addresses(ipv6=ipv6)).items()
+        if name not in ("lo", interfaces.SERVICES)
+        for address in addresses
+        if not ipaddress.ip_address(address).is_link_local
+    ]
+    return min(candidates, default=(True, ""))[1]

@@ -1,0 +1,80 @@
+"""UDP flows that the kernel still sends to endpoints that do not serve any more are forgotten.
+
+Connection tracking keeps a flow's destination for as long as packets come, so one to a vanished endpoint
+would live on. What the kernel tracks is compared with the Services as they are, so that a restart, or a
+change that concerns other endpoints, leaves every good flow alone.
+
+Source: k8s.io/kubernetes/pkg/proxy/conntrack/cleanup.go.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from control_plane.component_base import subprocesses
+from control_plane.node.kube_proxy.services import Backends, ServicePort
+
+log = logging.getLogger(__name__)
+
+#: An address with a port.
+Peer = tuple[str, int]
+#: Where clients send to → endpoints that may answer them.
+Frontends = dict[Peer, frozenset[Peer]]
+
+#: Of the packet that began a flow: where it went; of the answers: where they come from.
+_FLOW: Final = re.compile(rb"dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+)")
+
+
+def frontends(entries: Iterable[tuple[ServicePort, Backends]], node_addresses: Collection[str]) -> Frontends:
+    """Traffic policies and topology do not matter: they choose for new flows, as with TCP."""
+    found: Frontends = {}
+    for port, backends in entries:
+        if port.protocol != "udp":
+            continue
+        serving = frozenset((item.ip, item.port) for item in backends.known if item.ready or item.serving)
+        for address in (port.cluster_ip, *port.external_ips, *port.load_balancer_ips):
+            found[address, port.port] = serving
+        if port.node_port:
+            found.update({(address, port.node_port): serving for address in node_addresses})
+    return found
+
+
+def stale(listing: bytes, wanted: Mapping[Peer, frozenset[Peer]]) -> list[tuple[Peer, Peer]]:
+    """Frontends and who answers there without being meant to, from what ``conntrack -L`` printed."""
+    found = set()
+    for match in _FLOW.finditer(listing):
+        frontend = match[1].decode(), int(match[2])
+        serving = wanted.get(frontend)
+        answering = match[3].decode(), int(match[4])
+        if serving is not None and answering not in serving:
+            found.add((frontend, answering))
+    return sorted(found)
+
+
+async def forget(family: str, wanted: Mapping[Peer, frozenset[Peer]]) -> bool:
+    """Removes stale flows to these frontends; False when that has to be tried again."""
+    protocol = ("-f", "ipv6" if family == "ip6" else "ipv4", "-p", "udp")
+    try:
+        listing = await subprocesses.run("conntrack", "-L", *protocol)
+        for (address, port), (ip, number) in stale(listing, wanted):
+            await _delete(
+                *protocol,
+                *("--orig-dst", address, "--orig-port-dst", str(port)),
+                *("--reply-src", ip, "--reply-port-src", str(number)),
+            )
+    except subprocesses.CommandError as error:
+        log.warning("stale UDP flows could not be removed: %s", error)
+        return False
+    return True
+
+
+async def _delete(*arguments: str) -> None:
+    try:
+        await subprocesses.run("conntrack", "-D", *arguments)
+    except subprocesses.CommandError as error:
+        # Exit code 1 with "0 flow entries": they ended by themselves.
+        if "0 flow entries" not in error.stderr:
+            raise

@@ -1,0 +1,35 @@
+"""Entry point: ``kubelet``, ``python -m control_plane.node.kubelet``."""
+
+from __future__ import annotations
+
+import logging
+import sys
+
+from control_plane.component_base import app, flags, logs, process_title
+from control_plane.node.kubelet import config, kubelet, options
+from control_plane.node.kubelet.node import status
+
+
+def main() -> int:
+    values = options.FLAGS.parse_or_exit(sys.argv[1:], status.VERSION, options.build)
+    logs.start(values)
+    try:
+        chosen = options.build(values)
+    except flags.UsageError as error:
+        print(f"Error: {error}", file=sys.stderr)
+        return 1
+    logging_settings = chosen.config.logging
+    if logging_settings.verbosity or logging_settings.format:
+        logs.configure(
+            logging_settings.verbosity or values.integer("v"),
+            logging_settings.format or values.string("logging-format"),
+        )
+    for warning in config.without_effect(chosen.config):
+        logging.getLogger("kubelet").warning(warning)
+    app.adjust_oom_score(chosen.config.oom_score_adj)
+    process_title.hide_interpreter()
+    return app.run(lambda stop: kubelet.serve(chosen, stop))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,131 @@
+"""What all other parts are made with: the runtime, the API server, the workers of pods."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.client import events, rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import informers, machine, reporter, startup, tokens
+from control_plane.node.kubelet.cri.client import RuntimeClient
+from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.pods import static
+from control_plane.node.kubelet.pods.mirror import MirrorClient
+from control_plane.node.kubelet.pods.workers import PodWorkers
+from control_plane.node.kubelet.runtime.cache import RuntimeCache
+from control_plane.node.kubelet.runtime.cgroups import CgroupManager
+from control_plane.node.kubelet.runtime.health import RuntimeHealth
+from control_plane.node.kubelet.tracing import Spans
+
+
+class Host(msgspec.Struct, frozen=True, kw_only=True):
+    """What is there before any part. ``addresses``: the node's; ``image_fs``: a path on the images' disk."""
+
+    options: Options
+    clock: Clock
+    machine: machine.Machine
+    addresses: tuple[str, ...]
+    image_fs: str
+    #: A path on the disk of the containers' writable layers; empty: that of the images.
+    container_fs: str = ""
+    runtime: RuntimeClient
+    identity: startup.RuntimeIdentity
+    cgroup_driver: str
+    spans: Spans = Spans()
+
+
+class ApiServer(msgspec.Struct, frozen=True, kw_only=True):
+    """All ways to the API server; a kubelet on its own has none."""
+
+    client: rest.Client
+    informers: informers.Informers
+    recorder: events.EventRecorder
+    tokens: tokens.TokenManager
+
+
+class Base(msgspec.Struct, frozen=True, kw_only=True):
+    """``node_changed`` is set when something is different that the node's status tells."""
+
+    host: Host
+    group: asyncio.TaskGroup
+    api: ApiServer | None
+    cgroups: CgroupManager | None
+    static: tuple[static.Source, ...]
+    mirrors: MirrorClient
+    workers: PodWorkers
+    report: reporter.Reporter
+    node_changed: asyncio.Event
+    health: RuntimeHealth
+    cache: RuntimeCache
+
+    def own_node(self) -> meta.Object | None:
+        """The Node object as last seen."""
+        return self.api.informers.node.lister.get(self.host.options.node_name) if self.api else None
+
+
+def _api(client: rest.Client, host: Host) -> ApiServer:
+    name = host.options.node_name
+    return ApiServer(
+        client=client,
+        informers=informers.build(client, name),
+        recorder=events.EventRecorder(client, "kubelet", host=name, clock=host.clock),
+        tokens=tokens.TokenManager(client, host.clock),
+    )
+
+
+def _cgroups(host: Host) -> CgroupManager | None:
+    config, driver = host.options.config, host.cgroup_driver
+    if not config.cgroups_per_qos:
+        return None
+    if driver != "systemd":
+        return CgroupManager(driver, parent=config.cgroup_root)
+    # Only now: the D-Bus library stays out of the memory of kubelets that do not need it.
+    from control_plane.node.kubelet.node import systemd
+
+    return CgroupManager(driver, systemd.Manager(), parent=config.cgroup_root)
+
+
+def _static_sources(host: Host) -> Iterator[static.Source]:
+    config, node_name = host.options.config, host.options.node_name
+    if config.static_pod_path:
+        yield static.Directory(config.static_pod_path, node_name, config.file_check_frequency)
+    if config.static_pod_url:
+        from control_plane.node.kubelet.pods.static_url import Url
+
+        headers, seconds = config.static_pod_url_header, config.http_check_frequency
+        yield Url(config.static_pod_url, headers, node_name, seconds, host.clock)
+
+
+def build(host: Host, client: rest.Client | None, group: asyncio.TaskGroup) -> Base:
+    options, clock, runtime = host.options, host.clock, host.runtime
+    api = _api(client, host) if client is not None else None
+    sources = tuple(_static_sources(host))
+    mirrors = MirrorClient(client, options.node_name)
+    workers = PodWorkers(
+        lambda: all(one.has_synced for one in sources) and (api is None or api.informers.pods.has_synced)
+    )
+    node_changed = asyncio.Event()
+
+    def health_changed() -> None:
+        node_changed.set()
+        workers.wake_all()
+
+    return Base(
+        host=host,
+        group=group,
+        api=api,
+        cgroups=_cgroups(host),
+        static=sources,
+        mirrors=mirrors,
+        workers=workers,
+        report=reporter.Reporter(api.recorder if api else None, options.node_name, mirrors.target),
+        node_changed=node_changed,
+        health=RuntimeHealth(runtime, host.identity.version, clock, health_changed),
+        cache=RuntimeCache(
+            runtime, clock, workers.wake, host.identity.name, ipv6_first=":" in host.addresses[0]
+        ),
+    )

@@ -1,0 +1,115 @@
+"""Everything that a kubelet does all the time, by name."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import os
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from control_plane.api import meta
+from control_plane.node.kubelet import watchdog
+from control_plane.node.kubelet.assembly.base import Base
+from control_plane.node.kubelet.assembly.membership import Membership
+from control_plane.node.kubelet.assembly.parts import Parts
+from control_plane.node.kubelet.assembly.plugins import Plugins
+from control_plane.node.kubelet.assembly.pods import Pods
+from control_plane.node.kubelet.devices.pod_resources import PodResources
+from control_plane.node.kubelet.node import enforcement
+from control_plane.node.kubelet.node.oom import OomWatcher
+from control_plane.node.kubelet.pods import static
+from control_plane.node.kubelet.runtime.cgroups import CgroupManager
+from control_plane.node.kubelet.server.pods_api import PodsApi
+
+_MIRRORS_SECONDS: Final = 5.0
+
+Loops = dict[str, Callable[[], Coroutine[Any, Any, None]]]
+StaticPods = dict[str, dict[str, meta.Object]]
+"""By the kind of their source, and uid."""
+
+
+def of(parts: Parts) -> Loops:
+    return _own(parts) | (_of_cluster(parts.plugins, parts.membership) if parts.membership else {})
+
+
+def _own(parts: Parts) -> Loops:
+    """What needs no API server."""
+    base, storage, node = parts.base, parts.storage, parts.node
+    options, workers = base.host.options, base.workers
+    pod_resources = PodResources(
+        options.root_dir, parts.plugins.devices, parts.plugins.claims, node.placement, workers.active
+    )
+    pods_api = PodsApi(options.root_dir, workers, parts.pods.status, base.host.clock)
+    loops: Loops = {
+        "pleg": base.cache.run,
+        "runtime-events": base.cache.follow_events,
+        "runtime-health": base.health.run,
+        "housekeeping": parts.pods.manager.run,
+        "eviction": storage.eviction.run,
+        "gc": storage.gc.run,
+        "log-rotation": storage.log_rotation.run,
+        "storage": storage.local.run,
+        "volume-stats": storage.volume_stats.run,
+        "serving-files": parts.listener.follow_files,
+        "oom": OomWatcher(base.report.node).run,
+        "devices": parts.plugins.devices.run,
+        "pod-resources": pod_resources.run,
+        "pods-api": pods_api.run,
+    }
+    if seconds := watchdog.period(os.environ):
+        loops["watchdog"] = lambda: watchdog.run(seconds, base.host.clock, base.cache.health)
+    if (cgroups := base.cgroups) is not None:
+        loops["node-allocatable"] = lambda: _enforce_allocatable(base, cgroups)
+    if options.config.kubelet_cgroups or options.config.system_cgroups:
+        from control_plane.node.kubelet.node.system_cgroups import OwnCgroups
+
+        own = OwnCgroups(options.config.kubelet_cgroups, options.config.system_cgroups, base.host.clock)
+        loops["own-cgroups"] = own.run
+    if node.shutdown.wanted:
+        loops["shutdown"] = node.shutdown.run
+    if node.placement.moves:
+        loops["placement"] = node.placement.run
+    found: StaticPods = {}
+    for source in base.static:
+        follow = functools.partial(_follow_static_pods, base, parts.pods, source, found)
+        loops[f"static-pods-{source.kind}"] = follow
+    return loops
+
+
+def _of_cluster(plugins: Plugins, member: Membership) -> Loops:
+    return {
+        "csi": member.csi.run,
+        "resource-claims": plugins.claims.run,
+        "events": member.api.recorder.run,
+        "node": member.keeper.run,
+        "certificates": member.certificates.run,
+        "lease": member.lease.run,
+        **{f"informer-{one.resource.resource}": one.run for one in member.api.informers.all},
+    }
+
+
+async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
+    config, machine = base.host.options.config, base.host.machine
+    wanted = enforcement.limits(
+        machine.cpus,
+        machine.memory,
+        enforcement.reserved(config.system_reserved, config.kube_reserved),
+        enforced="pods" in config.enforce_node_allocatable,
+    )
+    await enforcement.enforce(cgroups, wanted, base.host.clock, base.report.node)
+
+
+async def _follow_static_pods(base: Base, pods: Pods, source: static.Source, found: StaticPods) -> None:
+    """Of what runs already, the mirrors tell how well it does: that is worth a short wait."""
+
+    def tell(own: dict[str, meta.Object]) -> None:
+        found[source.kind] = own
+        pods.manager.static_pods({uid: pod for some in found.values() for uid, pod in some.items()})
+
+    if base.api is not None and any(pod.running for pod in base.cache.all()):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_MIRRORS_SECONDS):
+                await base.api.informers.pods.wait_for_sync()
+    await source.run(tell)

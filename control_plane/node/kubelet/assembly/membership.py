@@ -1,0 +1,67 @@
+"""What makes the machine a node of its cluster: its Node object, its lease and its certificates."""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet.assembly.base import ApiServer, Base
+from control_plane.node.kubelet.assembly.node import Node
+from control_plane.node.kubelet.certificates.manager import Rotation
+from control_plane.node.kubelet.node.lease import LeaseKeeper
+from control_plane.node.kubelet.node.status_updater import NodeKeeper
+from control_plane.node.kubelet.server.listener import Listener
+from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
+
+
+class Membership(msgspec.Struct, frozen=True, kw_only=True):
+    api: ApiServer
+    csi: CsiPlugin
+    keeper: NodeKeeper
+    lease: LeaseKeeper
+    certificates: Rotation
+
+
+def build(base: Base, api: ApiServer, csi: CsiPlugin, node: Node, listener: Listener) -> Membership:
+    options, config, clock = base.host.options, base.host.options.config, base.host.clock
+
+    def registered(found: meta.Object) -> None:
+        base.mirrors.set_node_uid(meta.uid_of(found))
+        csi.node_registered(found)
+        base.workers.wake_all()
+
+    keeper = NodeKeeper(
+        api.client,
+        clock,
+        name=options.node_name,
+        compute=node.facts.with_images,
+        labels=options.node_labels,
+        taints=options.taints,
+        register=config.register_node,
+        update_seconds=config.node_status_update_frequency,
+        report_seconds=config.node_status_report_frequency,
+        provided_ips=options.node_ips if options.external_cloud else (),
+        changed=base.node_changed,
+        on_registered=registered,
+        record=base.report.node,
+    )
+    api.informers.node.add_handler(on_update=keeper.updated, on_delete=keeper.deleted)
+    return Membership(
+        api=api,
+        csi=csi,
+        keeper=keeper,
+        lease=LeaseKeeper(
+            api.client, clock, options.node_name, config.node_lease_duration_seconds, lambda: keeper.uid
+        ),
+        certificates=Rotation(
+            api.client,
+            clock,
+            node_name=options.node_name,
+            directory=options.cert_dir,
+            kubeconfig=options.kubeconfig,
+            rotate_client=config.rotate_certificates,
+            request_serving=config.server_tls_bootstrap and not config.tls_cert_file,
+            identity=lambda: ((options.node_name,), base.host.addresses) if keeper.registered else None,
+            on_serving=listener.use_certificate,
+        ),
+    )

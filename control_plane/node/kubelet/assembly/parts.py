@@ -1,0 +1,45 @@
+"""A whole kubelet, of which nothing runs yet."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from control_plane.client import rest
+from control_plane.node.kubelet.assembly import base, membership, node, plugins, pods, server, storage
+from control_plane.node.kubelet.server.listener import Listener
+
+
+class Parts(msgspec.Struct, frozen=True, kw_only=True):
+    """``membership`` None: without an API server."""
+
+    base: base.Base
+    plugins: plugins.Plugins
+    storage: storage.Storage
+    node: node.Node
+    pods: pods.Pods
+    listener: Listener
+    membership: membership.Membership | None
+
+
+def build(host: base.Host, client: rest.Client | None, group: asyncio.TaskGroup) -> Parts:
+    """``client`` None: there is no API server; ``group`` will own the tasks. Raises: UsageError."""
+    first = base.build(host, client, group)
+    given = plugins.build(first)
+    disks = storage.build(first, given)
+    machine = node.build(first, given, disks)
+    running = pods.build(first, given, disks, machine)
+    listener = server.build(first, disks, running)
+    member = None
+    if first.api is not None and disks.csi is not None:
+        member = membership.build(first, first.api, disks.csi, machine, listener)
+    return Parts(
+        base=first,
+        plugins=given,
+        storage=disks,
+        node=machine,
+        pods=running,
+        listener=listener,
+        membership=member,
+    )

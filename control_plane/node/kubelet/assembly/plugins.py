@@ -1,0 +1,30 @@
+"""What plug-ins give to pods: devices that pods ask for by number, and those that they claim."""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.node.kubelet.assembly.base import Base
+from control_plane.node.kubelet.devices.manager import DeviceManager
+from control_plane.node.kubelet.resource_claims.manager import ClaimManager
+
+
+class Plugins(msgspec.Struct, frozen=True, kw_only=True):
+    devices: DeviceManager
+    claims: ClaimManager
+
+
+def build(base: Base) -> Plugins:
+    options, clock, workers = base.host.options, base.host.clock, base.workers
+    client = base.api.client if base.api else None
+    return Plugins(
+        devices=DeviceManager(
+            options.root_dir,
+            clock,
+            present=workers.present,
+            changed=base.node_changed.set,
+            touched=workers.wake_many,
+            active=workers.active,
+        ),
+        claims=ClaimManager(client, clock, options.root_dir, options.node_name, workers.wake_many),
+    )

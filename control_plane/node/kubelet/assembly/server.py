@@ -1,0 +1,62 @@
+"""What answers others: the server of port 10250."""
+
+from __future__ import annotations
+
+from control_plane.client import rest
+from control_plane.component_base import delegated_auth, zpages
+from control_plane.component_base.kubelet_configuration import KubeletConfiguration
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import config as kubelet_config
+from control_plane.node.kubelet.assembly.base import Base
+from control_plane.node.kubelet.assembly.pods import Pods
+from control_plane.node.kubelet.assembly.storage import Storage
+from control_plane.node.kubelet.server import cadvisor, listener, stats, system_logs
+
+
+def auth(client: rest.Client, config: KubeletConfiguration, clock: Clock) -> delegated_auth.DelegatedAuth:
+    """Who a caller is, and what it may do."""
+    return delegated_auth.DelegatedAuth(
+        client,
+        anonymous=config.authentication.anonymous.enabled,
+        clock=clock,
+        token_ttl=config.authentication.webhook.cache_ttl,
+        allowed_ttl=config.authorization.webhook.cache_authorized_ttl,
+        denied_ttl=config.authorization.webhook.cache_unauthorized_ttl,
+    )
+
+
+def build(base: Base, storage: Storage, pods: Pods) -> listener.Listener:
+    host, workers, options = base.host, base.workers, base.host.options
+    config, clock = options.config, host.clock
+    asked = auth(base.api.client, config, clock) if base.api else None
+    deps = listener.Deps(
+        pods=workers.pods,
+        find=workers.by_name,
+        with_status=pods.status.with_status,
+        cache=base.cache,
+        runtime=host.runtime,
+        stats=stats.StatsProvider(
+            host.runtime,
+            clock,
+            base.cgroups,
+            node_name=options.node_name,
+            root_dir=options.root_dir,
+            pods=lambda: [pods.status.with_status(pod) for pod in workers.active()],
+            storage=storage.local,
+            status=base.cache,
+            image_fs=host.image_fs,
+            container_fs=host.container_fs,
+            claimed=storage.volume_stats.of,
+            system_cgroup=config.system_cgroups,
+        ),
+        cadvisor=cadvisor.Cadvisor(base.cgroups, base.cache, host.machine),
+        clock=clock,
+        healthy=base.cache.health,
+        config={"kubeletconfig": kubelet_config.to_object(config)},
+        pages=zpages.Pages("kubelet", options.flags, listener.PATHS),
+        log_root=config.pod_logs_dir,
+        system_logs=system_logs.SystemLogs(
+            enabled=config.enable_system_log_handler, queries=config.enable_system_log_query
+        ),
+    )
+    return listener.Listener(deps, asked, options, host.addresses)

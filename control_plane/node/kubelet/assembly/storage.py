@@ -1,0 +1,126 @@
+"""What lies on the node's disks: volumes, images, logs, and who keeps room for them."""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.node.kubelet import eviction, image_pull_setup, local_storage, objects, projections
+from control_plane.node.kubelet import garbage_collection as gc
+from control_plane.node.kubelet.assembly.base import ApiServer, Base
+from control_plane.node.kubelet.assembly.plugins import Plugins
+from control_plane.node.kubelet.pods.references import References
+from control_plane.node.kubelet.runtime import credential_providers, images, log_rotation, pull_records
+from control_plane.node.kubelet.server.volume_stats import VolumeStats
+from control_plane.node.kubelet.volumes.csi import expansion
+from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
+from control_plane.node.kubelet.volumes.manager import VolumeManager
+
+
+class Storage(msgspec.Struct, frozen=True, kw_only=True):
+    images: images.ImageManager
+    pull_records: pull_records.PullRecords
+    csi: CsiPlugin | None
+    references: References
+    volumes: VolumeManager
+    volume_stats: VolumeStats
+    local: local_storage.LocalStorage
+    log_rotation: log_rotation.LogRotation
+    gc: gc.GarbageCollector
+    eviction: eviction.EvictionManager
+
+
+def build(base: Base, plugins: Plugins) -> Storage:
+    host, api, workers = base.host, base.api, base.workers
+    options, clock, runtime = host.options, host.clock, host.runtime
+    config = options.config
+    accounts = credential_providers.Accounts(api.client, api.tokens) if api else None
+    image_manager, records = image_pull_setup.build(options, runtime, clock, accounts)
+    references = _references(base)
+    expander = None
+    if api:
+        expander = expansion.Expander(api.client, clock, options.node_name, api.recorder.event)
+    csi = _csi(base, api, expander, plugins) if api and expander else None
+    volumes = VolumeManager(
+        options.root_dir,
+        references,
+        host.machine.memory,
+        base.report.pod,
+        csi,
+        expander,
+        host.machine.selinux,
+    )
+    local = local_storage.LocalStorage(
+        runtime, clock, log_root=config.pod_logs_dir, pods=workers.active, pod_dir=volumes.pod_dir
+    )
+    collector = gc.GarbageCollector(
+        runtime, base.cache, clock, config, host.image_fs, base.report.node, records.prune
+    )
+    return Storage(
+        images=image_manager,
+        pull_records=records,
+        csi=csi,
+        references=references,
+        volumes=volumes,
+        volume_stats=VolumeStats(volumes, workers.active, clock),
+        local=local,
+        log_rotation=log_rotation.LogRotation(
+            runtime,
+            base.cache,
+            clock,
+            max_size=config.container_log_max_size,
+            max_files=config.container_log_max_files,
+            interval=float(config.container_log_monitor_interval),
+        ),
+        gc=collector,
+        eviction=eviction.EvictionManager(
+            config,
+            options.root_dir,
+            host.image_fs,
+            clock,
+            base.cgroups,
+            eviction.Effects(
+                active=workers.active,
+                evict=workers.evict,
+                record=base.report.pod,
+                record_node=base.report.node,
+                reclaim_disk=collector.free_everything,
+                disk_usage=local.of,
+                running=lambda uid: base.cache.get(uid).running,
+                on_pressure=base.node_changed.set,
+            ),
+            host.container_fs,
+        ),
+    )
+
+
+def _references(base: Base) -> References:
+    api, clock, wake = base.api, base.host.clock, base.workers.wake_many
+    if api is None:
+        return References(None, None, None)
+    projected = projections.build(
+        api.client,
+        base.group,
+        clock,
+        api.tokens,
+        node_name=base.host.options.node_name,
+        node=base.own_node,
+        wake=wake,
+        record=base.report.pod,
+    )
+    return References(api.client, objects.ObjectCache(api.client, base.group, clock, wake), projected)
+
+
+def _csi(base: Base, api: ApiServer, expander: expansion.Expander, plugins: Plugins) -> CsiPlugin:
+    options = base.host.options
+    return CsiPlugin(
+        api.client,
+        base.host.clock,
+        root_dir=options.root_dir,
+        node_name=options.node_name,
+        node=api.informers.node,
+        drivers=api.informers.csi_drivers,
+        token_manager=api.tokens,
+        on_in_use_change=base.node_changed.set,
+        expander=expander,
+        others={"DRAPlugin": plugins.claims, "DevicePlugin": plugins.devices},
+    )

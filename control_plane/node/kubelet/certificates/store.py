@@ -1,0 +1,75 @@
+"""The certificate directory: pairs by time stamp, and a link to the one in use.
+
+Source: k8s.io/client-go/util/certificate/certificate_store.go.
+"""
+
+from __future__ import annotations
+
+import glob
+import logging
+import os
+from collections.abc import Iterable
+from datetime import UTC, datetime
+
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.certificates import validity
+
+log = logging.getLogger(__name__)
+
+
+class CertificateStore:
+    """``name``: kubelet-client or kubelet-server."""
+
+    def __init__(self, directory: str, name: str) -> None:
+        self._directory = directory
+        self._name = name
+
+    @property
+    def current(self) -> str:
+        return os.path.join(self._directory, f"{self._name}-current.pem")
+
+    def validity(self) -> validity.Validity | None:
+        """Of the pair in use; None where there is none that can be read."""
+        return _validity(self.current)
+
+    def repair(self, now: datetime) -> None:
+        """Falls back to the newest valid pair if the current one is damaged, as after a power cut."""
+        if not os.path.islink(self.current) or self.validity() is not None:
+            return
+        pattern = os.path.join(glob.escape(self._directory), f"{self._name}-[0-9]*.pem")
+        for path in sorted(glob.glob(pattern), reverse=True):
+            found = _validity(path)
+            if found is not None and found.not_before <= now < found.not_after:
+                log.error("%s is damaged; using the earlier certificate %s", self.current, path)
+                atomic_write.symlink(path, self.current)
+                return
+        log.error("%s is damaged, and no earlier certificate is still valid", self.current)
+
+    def usable(self, now: datetime) -> bool:
+        found = self.validity()
+        return found is not None and found.not_before <= now < found.not_after
+
+    def names(self, addresses: Iterable[str]) -> bool:
+        """Whether the pair in use is for all of them."""
+        try:
+            with open(self.current, encoding="ascii") as stream:
+                return validity.names(stream.read(), addresses)
+        except (OSError, ValueError):
+            return False
+
+    def save(self, certificate: str, key: str) -> str:
+        """Writes the pair (mode 0600) and makes it the current one; the path of the link."""
+        os.makedirs(self._directory, mode=0o750, exist_ok=True)
+        stamp = datetime.now(UTC).strftime("%Y-%m-%d-%H-%M-%S")
+        path = os.path.join(self._directory, f"{self._name}-{stamp}.pem")
+        atomic_write.write(path, (certificate.rstrip("\n") + "\n" + key.rstrip("\n") + "\n").encode("ascii"))
+        atomic_write.symlink(path, self.current)
+        return self.current
+
+
+def _validity(path: str) -> validity.Validity | None:
+    try:
+        with open(path, encoding="ascii") as stream:
+            return validity.of_pem(stream.read())
+    except (OSError, ValueError):
+        return None

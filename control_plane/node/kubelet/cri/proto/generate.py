@@ -1,0 +1,23 @@
+"""Regenerates the messages from the proto files: ``python -m control_plane.node.kubelet.cri.proto.generate``.
+
+Needs grpcio-tools, a development dependency; the result is committed.
+"""
+
+from __future__ import annotations
+
+import pathlib
+import subprocess
+import sys
+
+
+def main(folder: pathlib.Path) -> int:
+    protos = sorted(str(path) for path in folder.glob("*.proto"))
+    out = [f"-I{folder}", f"--python_out={folder}", f"--pyi_out={folder}"]
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *out, *protos], check=True)
+    for stub in folder.glob("*_pb2.pyi"):
+        stub.write_text("# ruff: noqa: E501, F401, I001, UP006, UP007, UP035, UP045\n" + stub.read_text())
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(pathlib.Path(__file__).parent))

@@ -1,0 +1,71 @@
+"""What the runtime answers, as the frozen values of ``state``."""
+
+from __future__ import annotations
+
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.cri.state import ContainerStatus, SandboxStatus, State
+
+_STATES = {
+    cri.CONTAINER_CREATED: State.CREATED,
+    cri.CONTAINER_RUNNING: State.RUNNING,
+    cri.CONTAINER_EXITED: State.EXITED,
+    cri.CONTAINER_UNKNOWN: State.UNKNOWN,
+}
+
+
+def state_of(value: int) -> State:
+    return _STATES.get(value, State.UNKNOWN)  # type: ignore[call-overload, no-any-return]
+
+
+def container_status(
+    status: cri.ContainerStatus, sandbox_id: str, *, runtime: str, message: str = ""
+) -> ContainerStatus:
+    """``message`` replaces the runtime's own: the termination message, where there is one."""
+    annotations = status.annotations
+    linux = status.resources.linux if status.HasField("resources") else cri.LinuxContainerResources()
+    user = None
+    if status.HasField("user") and status.user.HasField("linux"):
+        who = status.user.linux
+        user = (who.uid, who.gid, tuple(who.supplemental_groups))
+    return ContainerStatus(
+        id=status.id,
+        name=status.metadata.name,
+        sandbox_id=sandbox_id,
+        state=state_of(status.state),
+        created_at=status.created_at,
+        started_at=status.started_at,
+        finished_at=status.finished_at,
+        exit_code=status.exit_code,
+        image=status.image.image,
+        image_ref=status.image_ref,
+        image_id=status.image_id or status.image_ref,
+        mounted_images=tuple(mount.image.image for mount in status.mounts if mount.HasField("image")),
+        reason=status.reason,
+        message=message or status.message,
+        hash=annotations.get(labels.CONTAINER_HASH, ""),
+        restart_count=int(annotations.get(labels.RESTART_COUNT, "0") or 0),
+        log_path=status.log_path,
+        cpu_shares=linux.cpu_shares,
+        cpu_quota=linux.cpu_quota,
+        memory_limit=linux.memory_limit_in_bytes,
+        user=user,
+        runtime=runtime,
+    )
+
+
+def sandbox_status(status: cri.PodSandboxStatus, *, ipv6_first: bool) -> SandboxStatus:
+    """``ipv6_first``: the order of addresses is the node's, and not the runtime's own."""
+    host_network = status.linux.namespaces.options.network == cri.NODE
+    ips: tuple[str, ...] = ()
+    if not host_network and status.network.ip:
+        told = (status.network.ip, *(extra.ip for extra in status.network.additional_ips))
+        ips = tuple(sorted(told, key=lambda ip: (":" in ip) != ipv6_first))
+    return SandboxStatus(
+        id=status.id,
+        ready=status.state == cri.SANDBOX_READY,
+        attempt=status.metadata.attempt,
+        created_at=status.created_at,
+        host_network=host_network,
+        ips=ips,
+    )

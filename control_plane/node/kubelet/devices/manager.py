@@ -1,0 +1,345 @@
+"""Gives devices to pods: when a pod comes to the node, each container gets its own, and keeps them.
+
+Source: kubernetes pkg/kubelet/cm/devicemanager/manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.component_base import tasks
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import metrics, pod_util, resources
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices import registration
+from control_plane.node.kubelet.devices.allocations import Book, Given
+from control_plane.node.kubelet.devices.plugin import HEALTHY, Plugin, PluginFailed
+from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
+from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
+
+log = logging.getLogger(__name__)
+
+#: How long a plug-in may be away before its devices are no longer the node's.
+_GRACE_SECONDS: Final = 300.0
+_FILE: Final = "allocations.json"
+_LOST: Final = "a damaged checkpoint: it is unknown which {} devices pod {}/{} has; delete that pod"
+_NONE_HEALTHY: Final = "no healthy devices present; cannot allocate unhealthy devices {}"
+
+
+class _Resource(msgspec.Struct):
+    """``plugin`` None: it has gone, at ``gone``."""
+
+    plugin: Plugin | None = None
+    gone: float = 0.0
+    devices: dict[str, api.Device] = {}
+
+    @property
+    def healthy(self) -> set[str]:
+        return {name for name, device in self.devices.items() if self.plugin and device.health == HEALTHY}
+
+
+Reusable = dict[str, set[str]]
+"""By resource, devices of the pod's containers that are over when the next one starts."""
+
+
+class Access(msgspec.Struct, frozen=True, kw_only=True):
+    """How a container comes to its devices."""
+
+    environment: dict[str, str] = {}
+    mounts: tuple[cri.Mount, ...] = ()
+    devices: tuple[cri.Device, ...] = ()
+    annotations: dict[str, str] = {}
+    cdi_devices: tuple[str, ...] = ()
+
+
+class DeviceManager:
+    """``present``: the pods that hold resources, None while that is not known yet. ``changed`` is called when
+    the node has other devices than before, and ``touched`` with the pods that this concerns. ``active`` lists
+    the pods themselves."""
+
+    def __init__(
+        self,
+        root_dir: str,
+        clock: Clock,
+        *,
+        present: Callable[[], Collection[str] | None],
+        changed: Callable[[], None],
+        touched: Callable[[set[str]], None],
+        active: Callable[[], Sequence[meta.Object]] = tuple,
+    ) -> None:
+        self._folder = os.path.join(root_dir, "device-plugins")
+        os.makedirs(self._folder, mode=0o755, exist_ok=True)
+        self._clock = clock
+        self._present, self._changed, self._touched = present, changed, touched
+        self._active = active
+        pods = Path(root_dir, "pods")
+        self._book = Book(os.path.join(self._folder, _FILE), lambda: (one.name for one in pods.glob("*")))
+        now = clock.monotonic()
+        self._resources = {name: _Resource(gone=now) for name in self._book.resources}
+        self._lock = asyncio.Lock()
+        self._newcomers: asyncio.Queue[tuple[str, Plugin]] = asyncio.Queue()
+
+    # ---- plug-ins
+
+    async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
+        """Takes a plug-in whose socket lies among those of drivers. Raises: RegistrationFailed."""
+        for version in versions:
+            request = api.RegisterRequest(version=version, resource_name=name)
+            if not registration.refusal(request):
+                self._newcomers.put_nowait((name, Plugin(endpoint)))
+                return
+        raise RegistrationFailed(
+            f"none of the versions {list(versions)} is supported, or {name} is not a valid resource name"
+        )
+
+    async def forget(self, name: str, endpoint: str = "") -> None:
+        """The registration socket of the plugin at ``endpoint`` (empty: any) is gone."""
+        plugin = self._resources[name].plugin if name in self._resources else None
+        if plugin is not None and endpoint in ("", plugin.socket):
+            await plugin.close()
+
+    async def run(self) -> None:
+        """Plug-ins see that the kubelet's socket is made anew, and register again."""
+        serving = registration.serving(self._folder, self._newcomers.put_nowait)
+        async with tasks.EnduringGroup() as group, serving:
+            group.create_task(self._look(), name="lost-device-plugins")
+            while True:
+                name, plugin = await self._newcomers.get()
+                group.create_task(self._follow(name, plugin), name=f"device-plugin-{name}")
+
+    async def _look(self) -> None:
+        """Devices of plug-ins that stay away go from the node."""
+        while True:
+            await self._clock.sleep(_GRACE_SECONDS)
+            self._changed()
+
+    async def _follow(self, name: str, plugin: Plugin) -> None:
+        resource = self._resources.setdefault(name, _Resource())
+        before, resource.plugin = resource.plugin, plugin
+        if before is not None:
+            await before.close()
+        log.info("the device plugin for %s has connected", name)
+        try:
+            await plugin.learn()
+            async for devices in plugin.devices():
+                if resource.plugin is not plugin:
+                    break
+                resource.devices = {device.ID: device for device in devices}
+                self._note(name)
+                self._tell(name)
+        except PluginFailed as error:
+            log.info("the device plugin for %s has disconnected: %s", name, error)
+        finally:
+            await plugin.close()
+            if resource.plugin is plugin:
+                resource.plugin, resource.gone = None, self._clock.monotonic()
+                self._tell(name)
+
+    def _note(self, resource: str) -> None:
+        if resource not in self._book.resources:
+            try:
+                self._book.save(self._resources)
+            except OSError as error:
+                log.warning("a restart of the kubelet will forget the resource %s: %s", resource, error)
+
+    def _tell(self, resource: str) -> None:
+        self._changed()
+        self._touched(self._book.holders(resource))
+
+    def offered(self) -> dict[str, tuple[int, int]]:
+        """For each resource the devices that there are, and those that can be had."""
+        found = {}
+        for name, resource in self._resources.items():
+            away = resource.plugin is None and self._clock.monotonic() - resource.gone >= _GRACE_SECONDS
+            found[name] = (0, 0) if away else (len(resource.devices), len(resource.healthy))
+        return found
+
+    # ---- pods
+
+    async def admit(self, pod: meta.Object) -> tuple[str, str] | None:
+        """Gives all containers what they ask for. Returns reason and message when that cannot be."""
+        if not any(self.wanted(one) for one in containers_of(pod)):
+            return None
+        try:
+            async with self.giving(pod) as reusable:
+                for container in containers_of(pod):
+                    await self.give(pod, container, reusable)
+        except (PluginFailed, OSError) as error:
+            return "UnexpectedAdmissionError", f"Allocate failed due to {error}, which is unexpected"
+        return None
+
+    @contextlib.asynccontextmanager
+    async def giving(self, pod: meta.Object) -> AsyncIterator[Reusable]:
+        """While inside, the containers of a new pod get their devices; all of them, or none.
+
+        Raises: PluginFailed, OSError.
+        """
+        uid = meta.uid_of(pod)
+        async with self._lock:
+            present = self._present()
+            if present is not None:
+                self._book.keep({*present, uid})
+            self._book.forget(uid)
+            try:
+                yield {}
+                self._book.save(self._resources)
+            except BaseException:
+                self._book.forget(uid)
+                raise
+
+    def wanted(self, container: meta.Object) -> dict[str, int]:
+        limits = resources.container_requests(container)
+        return {name: int(limits[name]) for name in limits if name in self._resources and limits[name]}
+
+    async def give(
+        self, pod: meta.Object, container: meta.Object, reusable: Reusable, near: int | None = None
+    ) -> None:
+        """Init containers are over when the others start, which get the same devices; but for sidecars.
+
+        ``near``: a mask of the nodes (NUMA) whose devices come first. Raises: PluginFailed.
+        """
+        for name, count in self.wanted(container).items():
+            self._check_holders_known(name)
+            before = reusable.setdefault(name, set())
+            chosen = await self._choose(name, count, before, near)
+            plugin = self._resources[name].plugin
+            if plugin is None:
+                raise PluginFailed(_NONE_HEALTHY.format(name))
+            with metrics.DEVICE_ALLOCATION.labels(name).time():
+                answer = await plugin.allocate(chosen)
+            given = Given(tuple(sorted(chosen)), answer.SerializeToString())
+            self._book.give(meta.uid_of(pod), container["name"], name, given)
+            lasting = container in pod_util.containers(pod) or pod_util.is_sidecar(container)
+            reusable[name] = before - chosen if lasting else before | chosen
+
+    def _check_holders_known(self, name: str) -> None:
+        """Raises PluginFailed while a pod may hold devices that the checkpoint does not list."""
+        for pod in self._active() if self._book.unknown else ():
+            if meta.uid_of(pod) in self._book.unknown and resources.pod_requests(pod).get(name):
+                raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
+
+    def free(self, name: str) -> set[str]:
+        """Devices of a resource that can be had."""
+        return self._resources[name].healthy - self._book.in_use(name)
+
+    async def _choose(self, name: str, count: int, reusable: set[str], near: int | None) -> set[str]:
+        """Raises: PluginFailed."""
+        resource = self._resources[name]
+        healthy = resource.healthy
+        if not healthy:
+            raise PluginFailed(_NONE_HEALTHY.format(name))
+        chosen = set(sorted(reusable & healthy)[:count])
+        if len(chosen) == count:
+            return chosen
+        available = self.free(name)
+        if len(available) < count - len(chosen):
+            raise PluginFailed(
+                f"requested number of devices unavailable for {name}. "
+                f"Requested: {count - len(chosen)}, Available: {len(available)}"
+            )
+        if near is not None:
+            aligned = {one for one in available if nodes_mask(resource.devices[one]) & near}
+            if len(aligned) <= count - len(chosen):
+                chosen |= aligned
+            else:
+                available = aligned
+        preferred: list[str] = []
+        asked = resource.plugin is not None and resource.plugin.options.get_preferred_allocation_available
+        if resource.plugin is not None and asked and len(chosen) < count:
+            preferred = await resource.plugin.preferred(available | chosen, chosen, count)
+        for device in (*preferred, *sorted(available)):
+            if len(chosen) == count:
+                break
+            if device in available:
+                chosen.add(device)
+        return chosen
+
+    async def access(self, pod: meta.Object, container: str) -> Access:
+        """For a start of a container. Raises: PluginFailed."""
+        if meta.uid_of(pod) in self._book.unknown:
+            # The list of resources was lost too, so any extended resource may be a device.
+            for name in resources.container_requests(pod_util.find_container(pod, container) or {}):
+                if "/" in name:
+                    raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
+        environment: dict[str, str] = {}
+        annotations: dict[str, str] = {}
+        mounts: list[cri.Mount] = []
+        devices: list[cri.Device] = []
+        names: list[str] = []
+        for name, given in self._book.of(meta.uid_of(pod)).get(container, {}).items():
+            plugin = self._resources[name].plugin
+            if plugin is not None and plugin.options.pre_start_required:
+                await plugin.prepare(given.devices)
+            answer = api.ContainerAllocateResponse.FromString(given.answer)
+            environment |= answer.envs
+            annotations |= answer.annotations
+            mounts += (
+                cri.Mount(container_path=one.container_path, host_path=one.host_path, readonly=one.read_only)
+                for one in answer.mounts
+            )
+            devices += (
+                cri.Device(
+                    container_path=one.container_path, host_path=one.host_path, permissions=one.permissions
+                )
+                for one in answer.devices
+            )
+            names += (one.name for one in answer.cdi_devices)
+        return Access(
+            environment=environment,
+            mounts=tuple(mounts),
+            devices=tuple(devices),
+            annotations=annotations,
+            cdi_devices=tuple(dict.fromkeys(names)),
+        )
+
+    # ---- what others are told
+
+    def health(self, uid: str) -> dict[str, list[meta.Object]]:
+        """For the status of each container that has devices. Source: KEP-4680."""
+        return {
+            container: [
+                {
+                    "name": name,
+                    "resources": [
+                        {"resourceID": device, "health": self._health(name, device)}
+                        for device in given.devices
+                    ],
+                }
+                for name, given in sorted(found.items())
+            ]
+            for container, found in self._book.of(uid).items()
+        }
+
+    def _health(self, name: str, device: str) -> str:
+        resource = self._resources[name]
+        known = resource.devices.get(device) if resource.plugin is not None else None
+        if known is None:
+            return "Unknown"
+        return HEALTHY if known.health == HEALTHY else "Unhealthy"
+
+    def given(self, uid: str) -> Mapping[str, Mapping[str, Given]]:
+        return self._book.of(uid)
+
+    def all_devices(self) -> Mapping[str, Mapping[str, api.Device]]:
+        return {name: resource.devices for name, resource in self._resources.items()}
+
+
+def containers_of(pod: meta.Object) -> Iterator[meta.Object]:
+    """In the order in which they get what they ask for, without what claims stand for."""
+    pod = pod_util.without_claimed(pod)
+    yield from pod_util.init_containers(pod)
+    yield from pod_util.containers(pod)
+
+
+def nodes_mask(device: api.Device) -> int:
+    """The parts of the machine's memory that a device is near to, a bit for each; 0: it does not tell."""
+    return sum(1 << node for node in {one.ID for one in device.topology.nodes})

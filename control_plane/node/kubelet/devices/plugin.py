@@ -1,0 +1,84 @@
+"""Asks one device plug-in over its socket.
+
+Source: k8s.io/kubelet/pkg/apis/deviceplugin/v1beta1, kubernetes pkg/kubelet/cm/devicemanager/endpoint.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection
+from typing import Final, TypeVar
+
+from google.protobuf.message import Message
+
+from control_plane.lib.grpc import messages
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import RpcError
+from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
+
+HEALTHY: Final = "Healthy"
+_SERVICE: Final = "/v1beta1.DevicePlugin/"
+_TIMEOUT: Final = 120.0
+_Answer = TypeVar("_Answer", bound=Message)
+
+
+class PluginFailed(Exception):
+    """A plug-in refused, failed, or did not answer."""
+
+
+class Plugin:
+    """Each method raises PluginFailed. ``options`` are there after ``learn``."""
+
+    def __init__(self, socket: str) -> None:
+        self.options = api.DevicePluginOptions()
+        self.socket = socket
+        self._channel = Channel(f"unix://{socket}")
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+    async def learn(self) -> None:
+        """What else it wants to be asked."""
+        self.options = await self._ask("GetDevicePluginOptions", api.Empty(), api.DevicePluginOptions)
+
+    async def devices(self) -> AsyncIterator[list[api.Device]]:
+        """All of them, whenever one has changed."""
+        stream = self._channel.stream(f"{_SERVICE}ListAndWatch", b"", end=True)
+        try:
+            while (told := await stream.read()) is not None:
+                yield list(messages.decode(api.ListAndWatchResponse, told).devices)
+        except RpcError as error:
+            raise PluginFailed(error.told) from error
+        finally:
+            stream.cancel()
+
+    async def allocate(self, devices: Collection[str]) -> api.ContainerAllocateResponse:
+        """What a container needs to use these devices."""
+        one = api.ContainerAllocateRequest(devices_ids=sorted(devices))
+        request = api.AllocateRequest(container_requests=[one])
+        answer = await self._ask("Allocate", request, api.AllocateResponse)
+        if not answer.container_responses:
+            raise PluginFailed("the device plugin returned no response for the container")
+        return answer.container_responses[0]
+
+    async def preferred(self, available: Collection[str], required: Collection[str], count: int) -> list[str]:
+        """Which of the available ones go best together."""
+        one = api.ContainerPreferredAllocationRequest(
+            available_deviceIDs=sorted(available),
+            must_include_deviceIDs=sorted(required),
+            allocation_size=count,
+        )
+        request = api.PreferredAllocationRequest(container_requests=[one])
+        answer = await self._ask("GetPreferredAllocation", request, api.PreferredAllocationResponse)
+        return [device for response in answer.container_responses for device in response.deviceIDs]
+
+    async def prepare(self, devices: Collection[str]) -> None:
+        """Before each start of a container, where the plug-in wants to be told."""
+        request = api.PreStartContainerRequest(devices_ids=sorted(devices))
+        await self._ask("PreStartContainer", request, api.PreStartContainerResponse)
+
+    async def _ask(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:
+        try:
+            data = await self._channel.unary(_SERVICE + method, request.SerializeToString(), _TIMEOUT)
+            return messages.decode(answer, data)
+        except RpcError as error:
+            raise PluginFailed(error.told) from error

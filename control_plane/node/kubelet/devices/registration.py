@@ -1,0 +1,57 @@
+"""Where device plug-ins introduce themselves: the socket ``kubelet.sock`` beside theirs.
+
+Source: kubernetes pkg/kubelet/cm/devicemanager/plugin/v1beta1/server.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from control_plane.api import validation_names
+from control_plane.lib.grpc.server import Server
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.node.kubelet import metrics
+from control_plane.node.kubelet.devices.plugin import Plugin
+from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
+
+SOCKET: Final = "kubelet.sock"
+_VERSION: Final = "v1beta1"
+
+
+@contextlib.asynccontextmanager
+async def serving(folder: str, register: Callable[[tuple[str, Plugin]], None]) -> AsyncIterator[None]:
+    """``register`` is called with a resource and its plug-in. Raises: OSError."""
+
+    async def answer(message: bytes) -> bytes:
+        request = api.RegisterRequest.FromString(message)
+        if problem := refusal(request):
+            raise RpcError(Code.UNKNOWN, problem)
+        metrics.DEVICE_REGISTRATIONS.labels(request.resource_name).inc()
+        register((request.resource_name, Plugin(os.path.join(folder, request.endpoint))))
+        return api.Empty().SerializeToString()
+
+    for entry in os.scandir(folder):
+        if stat.S_ISSOCK(entry.stat(follow_symlinks=False).st_mode):
+            os.unlink(entry.path)
+    server = Server({f"/{_VERSION}.Registration/Register": answer})
+    await server.start(os.path.join(folder, SOCKET))
+    try:
+        yield
+    finally:
+        await server.stop()
+
+
+def refusal(request: api.RegisterRequest) -> str:
+    """Why a plug-in is not taken; empty when it is."""
+    if request.version != _VERSION:
+        return (
+            f'requested API version "{request.version}" is not supported by kubelet. Supported version is '
+            f'["{_VERSION}"]'
+        )
+    if not validation_names.is_extended_resource(request.resource_name):
+        return f'the ResourceName "{request.resource_name}" is invalid'
+    return ""

@@ -1,0 +1,257 @@
+"""A container's environment, from its spec and the objects it refers to. Pure.
+
+Source: kubernetes pkg/kubelet/kubelet_pods.go (makeEnvironmentVariables), pkg/kubelet/envvars/envvars.go,
+pkg/fieldpath/fieldpath.go, pkg/api/v1/resource/helpers.go (ExtractContainerResourceValue).
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+import re
+from collections import ChainMap
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta, quantity, validation_names
+from control_plane.node.kubelet import limits, pod_util, resources
+
+_SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
+
+
+class EnvironmentFault(Exception):
+    """The environment cannot be made.
+
+    The message is what the pod's status shows (CreateContainerConfigError).
+    """
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """What the environment depends on beyond the pod.
+
+    Addresses of node and pod, and what the node can give.
+    """
+
+    node_name: str
+    host_ips: tuple[str, ...]
+    pod_ips: tuple[str, ...]
+    allocatable: Mapping[str, str]
+
+
+class Environment(msgspec.Struct, frozen=True):
+    """Bytes of a Secret that are no UTF-8 are in the values as ``surrogateescape`` has them."""
+
+    values: dict[str, str]
+    skipped: tuple[str, ...] = ()
+
+
+Lookup = Callable[[str, str], meta.Object | None]
+"""(kind, name) -> the ConfigMap or Secret of the pod's namespace, None where there is none."""
+FileValue = Callable[[str, str, str], str]
+"""(volume, path, key) -> the variable that a file of a volume has, empty where there is none."""
+
+
+def make(
+    pod: meta.Object,
+    container: meta.Object,
+    facts: Facts,
+    services: Iterable[meta.Object],
+    lookup: Lookup,
+    file_value: FileValue,
+) -> Environment:
+    """Raises EnvironmentFault: something referred to is missing and not optional; TooLarge."""
+    links = pod_util.spec_of(pod).get("enableServiceLinks") is not False
+    service_values = service_environment(services, meta.namespace_of(pod), links)
+    values: dict[str, str] = {}
+    skipped: list[str] = []
+    length = 0
+
+    def assign(name: str, value: str) -> None:
+        nonlocal length
+        length += len(name) + len(value)
+        if length > limits.EXPANDED_LENGTH:
+            raise pod_util.TooLarge
+        values[name] = value
+
+    for source in container.get("envFrom") or ():
+        given: dict[str, str] = {}
+        skipped += _from_source(pod, source, lookup, given)
+        for name, text in given.items():
+            assign(name, text)
+    known = ChainMap(values, service_values)
+    for entry in container.get("env") or ():
+        if not entry.get("valueFrom"):
+            assign(entry["name"], pod_util.expand(str(entry.get("value") or ""), known))
+        elif (
+            value := _value_from(pod, container, entry["valueFrom"], facts, lookup, file_value)
+        ) is not None:
+            assign(entry["name"], value)
+    for name, value in service_values.items():
+        values.setdefault(name, value)
+    return Environment(values, tuple(skipped))
+
+
+def service_environment(services: Iterable[meta.Object], namespace: str, links: bool) -> dict[str, str]:
+    """Variables of the namespace's services (``links``), and always of default/kubernetes."""
+    chosen: dict[str, meta.Object] = {}
+    for service in services:
+        name, home = meta.name_of(service), meta.namespace_of(service)
+        master = home == "default" and name == "kubernetes"
+        address = (service.get("spec") or {}).get("clusterIP")
+        if not address or address == "None" or not (master or (links and home == namespace)):
+            continue
+        if master and name in chosen:
+            continue
+        chosen[name] = service
+    values: dict[str, str] = {}
+    for service in chosen.values():
+        values.update(_variables_of(service))
+    return values
+
+
+def _variables_of(service: meta.Object) -> dict[str, str]:
+    spec = service["spec"]
+    address, ports = spec["clusterIP"], spec.get("ports") or []
+    if not ports:
+        return {}
+    stem = _variable(meta.name_of(service))
+    host = f"[{address}]" if ":" in address else address
+    first = ports[0]
+    values = {f"{stem}_SERVICE_HOST": address, f"{stem}_SERVICE_PORT": str(first["port"])}
+    for port in ports:
+        if port.get("name"):
+            values[f"{stem}_SERVICE_PORT_{_variable(port['name'])}"] = str(port["port"])
+    values[f"{stem}_PORT"] = f"{(first.get('protocol') or 'TCP').lower()}://{host}:{first['port']}"
+    for port in ports:
+        protocol = port.get("protocol") or "TCP"
+        prefix = f"{stem}_PORT_{port['port']}_{protocol.upper()}"
+        values[prefix] = f"{protocol.lower()}://{host}:{port['port']}"
+        values[f"{prefix}_PROTO"] = protocol.lower()
+        values[f"{prefix}_PORT"] = str(port["port"])
+        values[f"{prefix}_ADDR"] = address
+    return values
+
+
+def _variable(name: str) -> str:
+    return name.replace("-", "_").upper()
+
+
+def _from_source(pod: meta.Object, source: meta.Object, lookup: Lookup, values: dict[str, str]) -> list[str]:
+    prefix = source.get("prefix") or ""
+    skipped: list[str] = []
+    for field, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
+        reference = source.get(field)
+        if not reference:
+            continue
+        obj = lookup(kind, reference["name"])
+        if obj is None:
+            if reference.get("optional"):
+                continue
+            raise EnvironmentFault(f'{kind.lower()} "{reference["name"]}" not found')
+        for key, value in data_of(kind, obj).items():
+            if validation_names.is_relaxed_env_var_name(prefix + key):
+                skipped.append(key)
+            else:
+                values[prefix + key] = value
+    return skipped
+
+
+def data_of(kind: str, obj: meta.Object) -> dict[str, str]:
+    """Text values by key: a ConfigMap's ``data``, a Secret's decoded."""
+    data: dict[str, str] = obj.get("data") or {}
+    if kind == "ConfigMap":
+        return data
+    return {key: base64.b64decode(value).decode("utf-8", "surrogateescape") for key, value in data.items()}
+
+
+def _value_from(
+    pod: meta.Object,
+    container: meta.Object,
+    source: meta.Object,
+    facts: Facts,
+    lookup: Lookup,
+    file_value: FileValue,
+) -> str | None:
+    if "fieldRef" in source:
+        return field_value(pod, source["fieldRef"]["fieldPath"], facts)
+    if "resourceFieldRef" in source:
+        reference = source["resourceFieldRef"]
+        owner = container
+        if reference.get("containerName"):
+            owner = pod_util.find_container(pod, reference["containerName"]) or container
+        return resource_value(owner, reference, {**facts.allocatable, **resources.shared_limits(pod)})
+    if "fileKeyRef" in source:
+        return _from_file(source["fileKeyRef"], file_value)
+    for field, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
+        reference = source.get(field)
+        if reference:
+            return _key_value(pod, kind, reference, lookup)
+    raise EnvironmentFault(f"environment source {', '.join(source)} is not supported by this kubelet")
+
+
+def _from_file(reference: meta.Object, file_value: FileValue) -> str | None:
+    path, key = reference["path"], reference["key"]
+    value = file_value(reference["volumeName"], path, key)
+    if not value and not reference.get("optional"):
+        raise EnvironmentFault(f'environment variable key "{key}" not found in file "{path}"')
+    return value or None
+
+
+def _key_value(pod: meta.Object, kind: str, reference: meta.Object, lookup: Lookup) -> str | None:
+    name, key, optional = reference["name"], reference["key"], reference.get("optional")
+    obj = lookup(kind, name)
+    if obj is None:
+        if optional:
+            return None
+        raise EnvironmentFault(f'{kind.lower()} "{name}" not found')
+    data = data_of(kind, obj)
+    if key not in data:
+        if optional:
+            return None
+        raise EnvironmentFault(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
+    return data[key]
+
+
+def field_value(pod: meta.Object, path: str, facts: Facts) -> str:
+    """A downward API field as text. Raises EnvironmentFault for a path that is not one."""
+    subscript = _SUBSCRIPT.match(path)
+    if subscript:
+        owner = meta.labels_of(pod) if subscript[1] == "metadata.labels" else meta.annotations_of(pod)
+        return str(owner.get(subscript[2], ""))
+    spec = pod_util.spec_of(pod)
+    fields: dict[str, Callable[[], str]] = {
+        "metadata.name": lambda: meta.name_of(pod),
+        "metadata.namespace": lambda: meta.namespace_of(pod),
+        "metadata.uid": lambda: meta.uid_of(pod),
+        "metadata.labels": lambda: _format_map(meta.labels_of(pod)),
+        "metadata.annotations": lambda: _format_map(meta.annotations_of(pod)),
+        "spec.nodeName": lambda: facts.node_name,
+        "spec.serviceAccountName": lambda: str(spec.get("serviceAccountName") or ""),
+        "status.hostIP": lambda: facts.host_ips[0] if facts.host_ips else "",
+        "status.hostIPs": lambda: ",".join(facts.host_ips),
+        "status.podIP": lambda: facts.pod_ips[0] if facts.pod_ips else "",
+        "status.podIPs": lambda: ",".join(facts.pod_ips),
+    }
+    if path not in fields:
+        raise EnvironmentFault(f"unsupported fieldPath: {path}")
+    return fields[path]()
+
+
+def _format_map(values: Mapping[str, str]) -> str:
+    return "\n".join(
+        f"{key}={json.dumps(value, ensure_ascii=False)}" for key, value in sorted(values.items())
+    )
+
+
+def resource_value(container: meta.Object, reference: meta.Object, most: Mapping[str, str]) -> str:
+    """A request or limit in units of the divisor, rounded up; a missing limit is the ``most`` there is."""
+    kind, _, name = str(reference["resource"]).partition(".")
+    amount = ((container.get("resources") or {}).get(kind) or {}).get(name)
+    if amount is None and kind == "limits":
+        amount = most.get(name)
+    divisor = str(reference.get("divisor") or "0")
+    unit = quantity.parse(divisor) if quantity.parse(divisor) else quantity.parse("1")
+    return str(math.ceil(quantity.parse(amount or "0") / unit))

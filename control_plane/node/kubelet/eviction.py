@@ -1,0 +1,296 @@
+"""Keeps the node alive: watches memory, disks and processes, and evicts pods before the kernel must act.
+
+One pod a pass, the least deserving first; soft thresholds wait for their grace. Pods that use more local
+storage than they may are evicted whatever the node's state.
+
+Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta, quantity
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import config as kubelet_config
+from control_plane.node.kubelet import (
+    eviction_thresholds,
+    local_storage,
+    machine,
+    metrics,
+    pod_util,
+    resources,
+)
+from control_plane.node.kubelet.cri import client as cri_client
+from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.runtime import cgroups
+
+log = logging.getLogger(__name__)
+
+_INTERVAL: Final = 10.0
+_AFTER_EVICTION: Final = 1.0
+_CLEANUP: Final = 30.0
+#: Seconds that a pod has for its end when the node cannot wait; Source: immediateEvictionGracePeriodSeconds.
+_IMMEDIATE: Final = 1
+
+
+class Effects(msgspec.Struct, frozen=True, kw_only=True):
+    """What eviction may do to the node.
+
+    ``evict``: uid, message, seconds of grace, and whether the pod is disrupted: it goes for the node's sake,
+    not for a limit of its own.
+    """
+
+    active: Callable[[], Sequence[meta.Object]]
+    evict: Callable[[str, str, int, bool], None]
+    record: Callable[[meta.Object, str, str, str, str], None]
+    record_node: Callable[[str, str, str], None]
+    reclaim_disk: Callable[[], Awaitable[None]]
+    disk_usage: Callable[[meta.Object], Mapping[str, local_storage.Used]]
+    running: Callable[[str], Sequence[state.ContainerStatus]]
+    on_pressure: Callable[[], None]
+
+
+class EvictionManager:
+    """``image_fs``: a path on the disk of the images; ``container_fs``: of writable layers, if different."""
+
+    def __init__(
+        self,
+        config: kubelet_config.KubeletConfiguration,
+        root_dir: str,
+        image_fs: str,
+        clock: Clock,
+        cgroup_manager: cgroups.CgroupManager | None,
+        effects: Effects,
+        container_fs: str = "",
+    ) -> None:
+        self._config = config
+        self._paths = {"nodefs": root_dir, "imagefs": image_fs, "containerfs": container_fs or image_fs}
+        self._clock = clock
+        self._cgroups = cgroup_manager
+        self._effects = effects
+        self._thresholds = eviction_thresholds.parse(
+            config.eviction_hard,
+            config.eviction_soft,
+            config.eviction_soft_grace_period,
+            config.eviction_minimum_reclaim,
+        )
+        if cgroup_manager is not None and "pods" in config.enforce_node_allocatable:
+            self._thresholds += tuple(eviction_thresholds.of_pods(self._thresholds))
+        self._first_met: dict[eviction_thresholds.Threshold, float] = {}
+        self._due: list[eviction_thresholds.Threshold] = []
+        self._last_under: dict[str, float] = {}
+        self.pressure: dict[str, bool] = {}
+        self.node_disk_capacity = machine.disk(root_dir).capacity
+        self._devices = {name: os.stat(path).st_dev for name, path in self._paths.items()}
+
+    def _is_about(self, signal: str, file_system: str) -> bool:
+        """Whether a disk signal is about the disk that holds ``file_system``."""
+        return self._devices[signal.partition(".")[0]] == self._devices[file_system]
+
+    @property
+    def reserved(self) -> dict[str, str]:
+        """What pods cannot have: kube and system reservations and the hard eviction thresholds."""
+        total: dict[str, str] = {}
+        for part in (self._config.kube_reserved, self._config.system_reserved, self._hard_reserve()):
+            for name, amount in part.items():
+                total[name] = quantity.add(total[name], amount) if name in total else amount
+        return total
+
+    def _hard_reserve(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        capacities = {
+            "memory.available": machine.meminfo()["MemTotal"],
+            "nodefs.available": self.node_disk_capacity,
+        }
+        for threshold in self._thresholds:
+            if threshold.hard and threshold.signal in capacities:
+                name = "memory" if threshold.signal == "memory.available" else "ephemeral-storage"
+                found[name] = str(threshold.limit(capacities[threshold.signal]))
+        return found
+
+    async def run(self) -> None:
+        while True:
+            evicted: list[str] = []
+            try:
+                evicted = await self.check()
+            except (OSError, cri_client.RuntimeCallError) as error:
+                log.warning("the eviction manager failed to check or reclaim resources: %s", error)
+            await (self._until_gone(evicted) if evicted else self._clock.sleep(_INTERVAL))
+
+    async def _until_gone(self, evicted: Sequence[str]) -> None:
+        """What they had is not free before; one more pod would go for nothing."""
+        deadline = self._clock.monotonic() + _CLEANUP
+        while self._clock.monotonic() < deadline:
+            await self._clock.sleep(_AFTER_EVICTION)
+            if not any(meta.uid_of(pod) in evicted for pod in self._effects.active()):
+                return
+
+    def observe(self) -> dict[str, eviction_thresholds.Observation]:
+        disks = {name: machine.disk(path) for name, path in self._paths.items()}
+        memory = machine.memory()
+        most, running = machine.pids()
+        made = eviction_thresholds.Observation
+        pods = self._memory_of_pods()
+        return {
+            **({"allocatableMemory.available": pods} if pods is not None else {}),
+            "memory.available": made(memory.available, memory.capacity),
+            **{f"{name}.available": made(disk.available, disk.capacity) for name, disk in disks.items()},
+            **{f"{name}.inodesFree": made(disk.inodes_free, disk.inodes) for name, disk in disks.items()},
+            "pid.available": made(most - running, most),
+        }
+
+    def _memory_of_pods(self) -> eviction_thresholds.Observation | None:
+        """Of the cgroup that holds all pods, where it has a limit."""
+        if self._cgroups is None:
+            return None
+        found = cgroups.memory(functools.partial(self._cgroups.file, ("kubepods",)), self._cgroups.v2)
+        if found.limit is None:
+            return None
+        return eviction_thresholds.Observation(found.limit - found.working_set, found.limit)
+
+    async def check(self) -> list[str]:
+        """One pass; the uids of pods that were evicted."""
+        seen, now = self.observe(), self._clock.monotonic()
+        met = eviction_thresholds.met(self._thresholds, seen, self._due)
+        self._first_met = {threshold: self._first_met.get(threshold, now) for threshold in met}
+        self._due = [one for one, since in self._first_met.items() if now - since >= one.grace]
+        self._set_pressure(met, now)
+        evicted = self._evict_by_local_storage()
+        if evicted or not self._due:
+            return evicted
+        first = min(self._due, key=lambda one: eviction_thresholds.SIGNALS[one.signal][1] != "memory")
+        resource = eviction_thresholds.SIGNALS[first.signal][1]
+        self._effects.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
+        # Images that lie elsewhere make no room here.
+        if resource in ("ephemeral-storage", "inodes") and self._is_about(first.signal, "imagefs"):
+            try:
+                await self._effects.reclaim_disk()
+            except cri_client.RuntimeCallError as error:
+                log.warning("cannot reclaim unused disk space: %s", error)
+            seen = self.observe()
+            if not eviction_thresholds.met([first], seen, [first]):
+                return []
+        return self._evict_one(first, resource, seen[first.signal])
+
+    def _set_pressure(self, met: Sequence[eviction_thresholds.Threshold], now: float) -> None:
+        for threshold in met:
+            self._last_under[eviction_thresholds.SIGNALS[threshold.signal][0]] = now
+        period = self._config.eviction_pressure_transition_period
+        fresh = {kind: now - moment < period or moment == now for kind, moment in self._last_under.items()}
+        if fresh != self.pressure:
+            self.pressure = fresh
+            self._effects.on_pressure()
+
+    def _evict_one(
+        self, threshold: eviction_thresholds.Threshold, resource: str, seen: eviction_thresholds.Observation
+    ) -> list[str]:
+        pods = [pod for pod in self._effects.active() if not meta.is_deleting(pod)]
+        candidates = [pod for pod in pods if not pod_util.is_critical(pod)]
+        usage = {meta.uid_of(pod): self._usage(pod, threshold.signal) for pod in candidates}
+        ranked = eviction_thresholds.rank(candidates, usage, resource)
+        if not ranked:
+            log.warning("the node is low on %s and there is no pod to evict", resource)
+            return []
+        pod = ranked[0]
+        text = eviction_thresholds.message(resource, threshold, seen)
+        text += eviction_thresholds.offenders(pod, resource, self._by_container(pod, resource))
+        own = pod_util.spec_of(pod).get("terminationGracePeriodSeconds")
+        most = self._config.eviction_max_pod_grace_period
+        grace = _IMMEDIATE if threshold.hard else most if own is None else min(most, int(own))
+        return [self._evict(pod, text, grace, threshold.signal)]
+
+    def _usage(self, pod: meta.Object, signal: str) -> int:
+        """What the pod has of the thing that a signal tells the want of."""
+        resource = eviction_thresholds.SIGNALS[signal][1]
+        if resource == "memory":
+            return self.memory_usage(pod)
+        if resource == "pids":
+            return int(self._read(pod)("pids", "pids.current") or 0)
+        total = 0
+        for part, used in self._effects.disk_usage(pod).items():
+            if self._is_about(signal, "containerfs" if part.startswith("container/") else "nodefs"):
+                total += used.inodes if resource == "inodes" else used.size
+        return total
+
+    def _by_container(self, pod: meta.Object, resource: str) -> dict[str, int]:
+        if resource == "ephemeral-storage":
+            used = self._effects.disk_usage(pod)
+            return {part.partition("/")[2]: one.size for part, one in used.items() if part[:2] == "co"}
+        if resource == "memory" and self._cgroups is not None:
+            name, running = cgroups.pod_name(pod), self._effects.running(meta.uid_of(pod))
+            return {one.name: self._working_set(self._cgroups.reader(name, one.id)) for one in running}
+        return {}
+
+    def _read(self, pod: meta.Object) -> Callable[[str, str], str]:
+        """(controller, file) of the pod's cgroup to text."""
+        if self._cgroups is None:
+            return lambda _controller, _file: ""
+        return functools.partial(self._cgroups.file, cgroups.pod_name(pod))
+
+    def memory_usage(self, pod: meta.Object) -> int:
+        """Working set of the pod's cgroup in bytes."""
+        return self._working_set(self._read(pod))
+
+    def _working_set(self, read: Callable[[str, str], str]) -> int:
+        return cgroups.memory(read, self._cgroups is not None and self._cgroups.v2).working_set
+
+    def _evict(self, pod: meta.Object, text: str, grace: int, signal: str) -> str:
+        metrics.EVICTIONS.labels(signal).inc()
+        self._effects.record(pod, "Warning", "Evicted", text, "")
+        self._effects.evict(meta.uid_of(pod), text, grace, signal in eviction_thresholds.SIGNALS)
+        return meta.uid_of(pod)
+
+    def _evict_by_local_storage(self) -> list[str]:
+        """Pods over their emptyDir, container or pod limits for local storage."""
+        if not self._config.local_storage_capacity_isolation:
+            return []
+        evicted = []
+        for pod in self._effects.active():
+            if meta.is_deleting(pod) or pod_util.is_critical(pod) or not _has_storage_limit(pod):
+                continue
+            violation = storage_violation(pod, self._effects.disk_usage(pod))
+            if violation is not None:
+                signal, text = violation
+                evicted.append(self._evict(pod, text, _IMMEDIATE, signal))
+        return evicted
+
+
+def _has_storage_limit(pod: meta.Object) -> bool:
+    if any(
+        (volume.get("emptyDir") or {}).get("sizeLimit")
+        for volume in pod_util.spec_of(pod).get("volumes") or ()
+    ):
+        return True
+    return any("ephemeral-storage" in resources.container_limits(one) for one in pod_util.all_containers(pod))
+
+
+def storage_violation(pod: meta.Object, usage: Mapping[str, local_storage.Used]) -> tuple[str, str] | None:
+    """Signal and message of the limit that the pod is over; ``usage`` as ``LocalStorage`` has it."""
+
+    def used(part: str) -> int:
+        return usage[part].size if part in usage else 0
+
+    for volume in pod_util.spec_of(pod).get("volumes") or ():
+        limit = (volume.get("emptyDir") or {}).get("sizeLimit")
+        name = volume["name"]
+        if limit and 0 < quantity.value(limit) < used(f"volume/{name}"):
+            return "emptydirfs.limit", f'Usage of EmptyDir volume "{name}" exceeds the limit "{limit}". '
+    limits = resources.pod_limits(pod).get("ephemeral-storage")
+    if limits is not None and sum(one.size for one in usage.values()) > limits:
+        most = quantity.render(limits, quantity.Format.BINARY_SI)
+        text = f"Pod ephemeral local storage usage exceeds the total limit of containers {most}. "
+        return "ephemeralpodfs.limit", text
+    for container in pod_util.containers(pod):
+        own = resources.container_limits(container).get("ephemeral-storage")
+        if own is not None and used(f"container/{container['name']}") > own:
+            most = container["resources"]["limits"]["ephemeral-storage"]
+            text = f'Container {container["name"]} exceeded its local ephemeral storage limit "{most}". '
+            return "ephemeralcontainerfs.limit", text
+    return None

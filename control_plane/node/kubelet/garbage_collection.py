@@ -1,0 +1,143 @@
+"""Removes what nobody needs: images above the disk threshold, containers of pods that are over.
+
+Source: kubernetes pkg/kubelet/images/image_gc_manager.go, pkg/kubelet/kuberuntime/kuberuntime_gc.go.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterable
+from datetime import datetime
+from typing import Final
+
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import config as kubelet_config
+from control_plane.node.kubelet import machine
+from control_plane.node.kubelet.cri import client, state
+from control_plane.node.kubelet.runtime import cache
+
+log = logging.getLogger(__name__)
+
+_CONTAINER_SECONDS: Final = 60.0
+_IMAGE_EVERY: Final = 5
+
+RecordNode = Callable[[str, str, str], None]
+
+
+class GarbageCollector:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        status: cache.RuntimeCache,
+        clock: Clock,
+        config: kubelet_config.KubeletConfiguration,
+        image_fs: str,
+        record_node: RecordNode,
+        on_freed: Callable[[Collection[str], datetime], None],
+    ) -> None:
+        """``on_freed`` is told which images (ids) are left, and since when that may have changed."""
+        self._runtime = runtime
+        self._cache = status
+        self._clock = clock
+        self._config = config
+        self._image_fs = image_fs
+        self._record_node = record_node
+        self._on_freed = on_freed
+        self._first_seen: dict[str, float] = {}
+        self._last_used: dict[str, float] = {}
+        #: No container has it, and no registry either, but every new pod.
+        self._sandbox_image = ""
+
+    async def run(self) -> None:
+        rounds = 0
+        while True:
+            try:
+                await self._mark()
+                if rounds % _IMAGE_EVERY == 0:
+                    await self.collect_images()
+            except (client.RuntimeCallError, OSError) as error:
+                log.warning("image garbage collection will be retried: %s", error)
+            rounds += 1
+            await self._clock.sleep(_CONTAINER_SECONDS)
+
+    async def _mark(self) -> set[str]:
+        """Notes which images are there and which are in use; ids of those in use."""
+        now = self._clock.monotonic()
+        used = set(_used(self._cache.all()))
+        images = await self._runtime.list_images()
+        present = set()
+        for image in images:
+            present.add(image.id)
+            self._first_seen.setdefault(image.id, now)
+            if (
+                image.id in used
+                or used.intersection(image.repo_digests)
+                or used.intersection(image.repo_tags)
+            ):
+                used.add(image.id)
+                self._last_used[image.id] = now
+        for table in (self._first_seen, self._last_used):
+            for gone in set(table) - present:
+                del table[gone]
+        return used
+
+    async def collect_images(self) -> None:
+        """Frees disk when it is fuller than the high threshold, down to the low one."""
+        await self._free_old()
+        disk = machine.disk(self._image_fs)
+        percent = 100 - disk.available * 100 // max(disk.capacity, 1)
+        if percent < self._config.image_gc_high_threshold_percent:
+            return
+        wanted = disk.capacity * (100 - self._config.image_gc_low_threshold_percent) // 100 - disk.available
+        freed = await self.free(wanted)
+        if freed < wanted:
+            text = (
+                f"Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, "
+                f"but only found {freed} bytes eligible to free."
+            )
+            self._record_node("Warning", "FreeDiskSpaceFailed", text)
+
+    async def _free_old(self) -> None:
+        """Removes images that nobody has used for the maximum age, as far as this kubelet can tell."""
+        age = self._config.image_maximum_gc_age
+        if age:
+            await self.free(1 << 62, unused_for=age)
+
+    async def free(self, wanted: int, unused_for: float = 0.0) -> int:
+        """Removes unused images, the longest unused first, until ``wanted`` bytes are free; bytes freed."""
+        used = await self._mark()
+        if not self._sandbox_image:
+            self._sandbox_image = await self._runtime.sandbox_image()
+        now, started = self._clock.monotonic(), self._clock.now()
+        freed = 0
+        images = sorted(
+            await self._runtime.list_images(), key=lambda image: self._last_used.get(image.id, 0.0)
+        )
+        left = {image.id for image in images}
+        for image in images:
+            if freed >= wanted:
+                break
+            seen = self._first_seen.get(image.id, now)
+            young = now - seen < self._config.image_minimum_gc_age
+            young = young or now - max(seen, self._last_used.get(image.id, seen)) < unused_for
+            if image.id in used or image.pinned or young or self._sandbox_image in image.repo_tags:
+                continue
+            try:
+                await self._runtime.remove_image(image.id)
+            except client.RuntimeCallError as error:
+                log.warning("image %s cannot be removed: %s", image.id, error)
+                continue
+            left.discard(image.id)
+            freed += int(image.size)
+        self._on_freed(left, started)
+        return freed
+
+    async def free_everything(self) -> None:
+        """For disk pressure: dead containers are the workers' matter, unused images go all."""
+        await self.free(1 << 62)
+
+
+def _used(pods: Iterable[state.PodRuntimeStatus]) -> Iterable[str]:
+    for pod in pods:
+        for container in pod.containers:
+            yield from (container.image_id, container.image_ref, container.image, *container.mounted_images)

@@ -1,0 +1,33 @@
+"""Puts together what pulls images, as the kubelet's settings have it."""
+
+from __future__ import annotations
+
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.cri import client as cri_client
+from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.runtime import credential_providers, images, pull_policy, pull_records
+
+
+def build(
+    options: Options,
+    runtime: cri_client.RuntimeClient,
+    clock: Clock,
+    accounts: credential_providers.Accounts | None,
+) -> tuple[images.ImageManager, pull_records.PullRecords]:
+    config = options.config
+    verifier = pull_policy.verifier(
+        config.image_pull_credentials_verification_policy, config.preloaded_images_verification_allowlist
+    )
+    records = pull_records.PullRecords(options.root_dir, clock, verifier)
+    keyring = credential_providers.keyring_of(
+        options.root_dir, options.credential_providers, options.credential_provider_dir, clock, accounts
+    )
+    manager = images.ImageManager(
+        runtime,
+        clock,
+        keyring,
+        records,
+        serialize=config.serialize_image_pulls,
+        max_parallel=config.max_parallel_image_pulls,
+    )
+    return manager, records

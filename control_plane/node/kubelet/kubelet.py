@@ -1,0 +1,104 @@
+"""Runs a kubelet: one task group owns every task.
+
+Order at start: runtime answers -> client certificate (both in ``startup``) -> the parts are made
+(``assembly``) -> what runs already is read -> sources, node and server start. Static pods need no API server.
+
+Source: kubernetes pkg/kubelet/kubelet.go (NewMainKubelet, Run).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+
+from control_plane.client import rest
+from control_plane.component_base import app, tasks
+from control_plane.lib.clock import RealClock
+from control_plane.node.kubelet import machine, metrics, startup, tracing
+from control_plane.node.kubelet.assembly import loops, parts
+from control_plane.node.kubelet.assembly.base import Host
+from control_plane.node.kubelet.cri.client import RuntimeClient
+from control_plane.node.kubelet.node import enforcement
+from control_plane.node.kubelet.node.status import VERSION
+from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.volumes import mounts
+
+log = logging.getLogger(__name__)
+
+
+class _Stopped(Exception):
+    """Ends the task group in the ordinary way."""
+
+
+async def serve(options: Options, stop: asyncio.Event) -> None:
+    """Runs until ``stop`` is set. Raises: UsageError."""
+    config, clock = options.config, RealClock()
+    startup.check_host(config)
+    os.makedirs(options.root_dir, mode=0o750, exist_ok=True)
+    mounts.make_shared(options.root_dir)
+    spans = tracing.build(config.tracing, options.node_name)
+    runtime = RuntimeClient(
+        config.container_runtime_endpoint,
+        image_endpoint=config.image_service_endpoint,
+        timeout=config.runtime_request_timeout,
+        spans=spans,
+    )
+    addresses = startup.node_addresses(options)
+    try:
+        # On a slow machine the controller manager, which signs the certificate, may come much later.
+        async with app.start_extended(clock):
+            identity = await startup.runtime_identity(runtime, config.container_runtime_endpoint, clock, stop)
+            if identity is None or stop.is_set():
+                return
+            credentials = await startup.credentials(options, clock, stop)
+            if stop.is_set():
+                return
+        client = rest.Client(credentials, f"kubelet/{VERSION}") if credentials else None
+        try:
+            host = Host(
+                options=options,
+                clock=clock,
+                machine=machine.discover(),
+                addresses=addresses,
+                runtime=runtime,
+                identity=identity,
+                cgroup_driver=await startup.cgroup_driver(runtime, config.cgroup_driver),
+                image_fs=await startup.image_folder(runtime, options.root_dir),
+                container_fs=await startup.container_folder(runtime),
+                spans=spans,
+            )
+            await _run(host, client, stop)
+        finally:
+            if client is not None:
+                await client.close()
+    finally:
+        await runtime.close()
+        await asyncio.to_thread(spans.close)
+
+
+async def _run(host: Host, client: rest.Client | None, stop: asyncio.Event) -> None:
+    try:
+        async with contextlib.AsyncExitStack() as afterwards, tasks.EnduringGroup() as group:
+            made = parts.build(host, client, group)
+            base = made.base
+            made.node.facts.check()
+            await base.cache.relist()
+            await made.storage.pull_records.recover(host.runtime.list_images)
+            await base.health.check()
+            if base.cgroups is not None:
+                await base.cgroups.ensure_classes()
+                await enforcement.limit_services(host.options.config, base.cgroups, base.report.node)
+            for name, work in loops.of(made).items():
+                group.create_task(tasks.forever(name, work, host.clock), name=name)
+            afterwards.push_async_callback(made.listener.stop)
+            await made.listener.start()
+            metrics.NODE_NAME.labels(host.options.node_name).set(1)
+            base.report.node("Normal", "Starting", "Starting kubelet.")
+            app.notify("READY=1")
+            await stop.wait()
+            # Pods go on without a kubelet; only our own tasks end.
+            raise _Stopped
+    except* _Stopped:
+        log.info("stopped")

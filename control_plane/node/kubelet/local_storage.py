@@ -1,0 +1,111 @@
+"""What each pod uses of the node's disks: measured now and then, as walking directories is dear.
+
+Source: kubernetes pkg/kubelet/stats/cri_stats_provider.go, volume_stat_calculator.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import safe_remove
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri import client, labels
+from control_plane.node.kubelet.runtime import translate
+
+log = logging.getLogger(__name__)
+
+_SECONDS: Final = 60.0
+
+
+class Used(msgspec.Struct, frozen=True):
+    """``size`` in bytes."""
+
+    size: int = 0
+    inodes: int = 0
+
+
+def tree(path: str) -> Used:
+    """Disk usage below ``path``, without following symlinks or entering other mounts."""
+    size = inodes = 0
+    try:
+        for entry in safe_remove.walk(path):
+            inodes += 1
+            if entry.kind is safe_remove.Kind.OTHER:
+                with contextlib.suppress(FileNotFoundError):
+                    size += os.lstat(entry.name, dir_fd=entry.parent).st_blocks * 512
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        log.info("the disk usage of %s is incomplete: %s", path, error)
+    return Used(size, inodes)
+
+
+def _trees(paths: Mapping[str, str]) -> dict[str, Used]:
+    return {part: tree(path) for part, path in paths.items()}
+
+
+class LocalStorage:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        clock: Clock,
+        *,
+        log_root: str,
+        pods: Callable[[], Sequence[meta.Object]],
+        pod_dir: Callable[[str], str],
+    ) -> None:
+        self._runtime = runtime
+        self._clock = clock
+        self._log_root = log_root
+        self._pods = pods
+        self._pod_dir = pod_dir
+        self._used: dict[str, dict[str, Used]] = {}
+        self._measured_at = -_SECONDS
+
+    async def run(self) -> None:
+        while True:
+            await self.measure()
+            await self._clock.sleep(_SECONDS)
+
+    def of(self, pod: meta.Object) -> Mapping[str, Used]:
+        """By ``volume/<name>``, ``container/<name>`` and ``logs``, as last measured."""
+        return self._used.get(meta.uid_of(pod), {})
+
+    async def refresh(self) -> None:
+        if self._clock.monotonic() - self._measured_at > _SECONDS:
+            await self.measure()
+
+    async def measure(self) -> None:
+        layers: dict[str, dict[str, Used]] = {}
+        try:
+            for stats in await self._runtime.list_container_stats():
+                uid, layer = stats.attributes.labels.get(labels.POD_UID, ""), stats.writable_layer
+                used = Used(layer.used_bytes.value, layer.inodes_used.value)
+                layers.setdefault(uid, {})[f"container/{stats.attributes.metadata.name}"] = used
+        except client.RuntimeCallError:
+            layers = {}
+        measured: dict[str, dict[str, Used]] = {}
+        for pod in self._pods():
+            paths, uid = self._paths(pod), meta.uid_of(pod)
+            found = await asyncio.to_thread(_trees, paths)
+            measured[uid] = {**found, **layers.get(uid, {})}
+        self._used = measured
+        self._measured_at = self._clock.monotonic()
+
+    def _paths(self, pod: meta.Object) -> dict[str, str]:
+        volumes = os.path.join(self._pod_dir(meta.uid_of(pod)), "volumes", "kubernetes.io~empty-dir")
+        paths = {
+            f"volume/{volume['name']}": os.path.join(volumes, volume["name"])
+            for volume in pod_util.spec_of(pod).get("volumes") or ()
+            if "emptyDir" in volume and not (volume["emptyDir"] or {}).get("medium")
+        }
+        return {**paths, "logs": translate.log_directory(pod, self._log_root)}

@@ -1,0 +1,212 @@
+"""Facts about the machine: processors, memory, disks, system, addresses.
+
+Source: kubernetes pkg/kubelet/nodestatus/setters.go, google/cadvisor machine/info.go.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import shutil
+import socket
+from fractions import Fraction
+from typing import Final
+
+import msgspec
+
+from control_plane.api import quantity
+
+_ARCHITECTURES: Final = {
+    "x86_64": "amd64",
+    "aarch64": "arm64",
+    "arm64": "arm64",
+    "armv7l": "arm",
+    "ppc64le": "ppc64le",
+    "s390x": "s390x",
+}
+#: For cgroup v2 and v1: the file, and its names for anonymous, file-backed and inactive file-backed memory.
+_ROOT_STATS: Final = (
+    ("memory.stat", ("anon", "file", "inactive_file")),
+    ("memory/memory.stat", ("total_rss", "total_cache", "total_inactive_file")),
+)
+
+
+class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    """``selinux``: see ``volumes.selinux.files_context``."""
+
+    cpus: int
+    memory: int
+    swap: int
+    architecture: str
+    kernel: str
+    os_image: str
+    machine_id: str
+    system_uuid: str
+    boot_id: str
+    apparmor: bool = False
+    selinux: str | None = None
+    huge_pages: dict[str, int] = {}
+    in_user_namespace: bool = False
+
+
+class Disk(msgspec.Struct, frozen=True, kw_only=True):
+    """A file system's figures: bytes and inodes."""
+
+    capacity: int
+    available: int
+    used: int
+    inodes: int
+    inodes_free: int
+
+
+class Memory(msgspec.Struct, frozen=True, kw_only=True):
+    """``working_set`` is what counts against eviction: used memory without inactive file pages.
+
+    ``huge_pages`` are set aside: no cgroup accounts for them, and no ordinary allocation can use them.
+    """
+
+    capacity: int
+    usage: int
+    working_set: int
+    rss: int = 0
+    huge_pages: int = 0
+
+    @property
+    def available(self) -> int:
+        return max(0, self.capacity - self.working_set - self.huge_pages)
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as stream:
+            return stream.read().strip()
+    except OSError:
+        return ""
+
+
+def meminfo() -> dict[str, int]:
+    """/proc/meminfo in bytes."""
+    values = {}
+    for line in _read("/proc/meminfo").splitlines():
+        name, _, rest = line.partition(":")
+        values[name] = int(rest.split()[0]) * 1024
+    return values
+
+
+def architecture() -> str:
+    """In Go's words."""
+    return _ARCHITECTURES.get(platform.machine(), platform.machine())
+
+
+def huge_pages(folder: str = "/sys/kernel/mm/hugepages") -> dict[str, int]:
+    """Bytes in pages of each size that the processor knows, by resource: ``hugepages-2Mi``."""
+    found = {}
+    for name in sorted(os.listdir(folder)) if os.path.isdir(folder) else ():
+        size = int(name.removeprefix("hugepages-").removesuffix("kB")) * 1024
+        resource = f"hugepages-{quantity.render(Fraction(size), quantity.Format.BINARY_SI)}"
+        found[resource] = int(_read(os.path.join(folder, name, "nr_hugepages")) or 0) * size
+    return found
+
+
+def discover() -> Machine:
+    memory = meminfo()
+    release = {}
+    for line in _read("/etc/os-release").splitlines():
+        key, _, value = line.partition("=")
+        release[key] = value.strip().strip('"')
+    return Machine(
+        cpus=len(os.sched_getaffinity(0)),
+        memory=memory.get("MemTotal", 0),
+        swap=memory.get("SwapTotal", 0),
+        architecture=architecture(),
+        kernel=platform.release(),
+        os_image=release.get("PRETTY_NAME", "Linux"),
+        machine_id=_read("/etc/machine-id"),
+        system_uuid=_read("/sys/class/dmi/id/product_uuid") or _read("/etc/machine-id"),
+        boot_id=_read("/proc/sys/kernel/random/boot_id"),
+        huge_pages=huge_pages(),
+        apparmor=_read("/sys/module/apparmor/parameters/enabled").startswith("Y"),
+        selinux=_selinux(),
+        in_user_namespace=_read("/proc/self/uid_map").split() not in ([], ["0", "0", "4294967295"]),
+    )
+
+
+def _selinux() -> str | None:
+    if not os.path.exists("/sys/fs/selinux/enforce"):
+        return None
+    # Few machines have it.
+    from control_plane.node.kubelet.volumes import selinux
+
+    return selinux.files_context()
+
+
+def disk(path: str) -> Disk:
+    """Raises OSError."""
+    figures = os.statvfs(path)
+    usage = shutil.disk_usage(path)
+    return Disk(
+        capacity=usage.total,
+        available=figures.f_bavail * figures.f_frsize,
+        used=usage.used,
+        inodes=figures.f_files,
+        inodes_free=figures.f_ffree,
+    )
+
+
+def memory(cgroup_root: str = "/sys/fs/cgroup") -> Memory:
+    """The node's memory according to the root cgroup. Kernel caches, such as dentries, do not count as used.
+
+    Source: github.com/opencontainers/cgroups fs2/memory.go (rootStatsFromMeminfo), cadvisor (setMemoryStats).
+    """
+    values = meminfo()
+    for file, names in _ROOT_STATS:
+        stats = dict(line.split() for line in _read(os.path.join(cgroup_root, file)).splitlines())
+        if all(name in stats for name in names):
+            anonymous, cached, inactive = (int(stats[name]) for name in names)
+            break
+    else:
+        # Before Linux 5.8 the root of cgroup v2 has no memory.stat.
+        anonymous, inactive = values.get("AnonPages", 0), values.get("Inactive(file)", 0)
+        cached = values.get("Cached", 0) + values.get("Buffers", 0)
+    return Memory(
+        capacity=values.get("MemTotal", 0),
+        usage=anonymous + cached,
+        working_set=max(0, anonymous + cached - inactive),
+        rss=anonymous,
+        huge_pages=values.get("Hugetlb", 0),
+    )
+
+
+def pids() -> tuple[int, int]:
+    """(most there can be, running now)."""
+    maximum = int(_read("/proc/sys/kernel/pid_max") or 32768)
+    threads = _read("/proc/sys/kernel/threads-max")
+    if threads:
+        maximum = min(maximum, int(threads))
+    fields = _read("/proc/loadavg").split()
+    running = int(fields[3].partition("/")[2]) if len(fields) > 3 else 0
+    return maximum, running
+
+
+def default_address() -> str:
+    """The address that packets to the default gateway leave from; empty where there is no route."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            # Connecting a datagram socket only asks for the route: nothing is sent.
+            probe.connect(("192.0.2.1", 9))
+        except OSError:
+            return ""
+        return str(probe.getsockname()[0])
+
+
+def address_of_name(name: str) -> str:
+    """The first address that is not loopback that a host name resolves to, empty for none."""
+    try:
+        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except OSError:
+        return ""
+    for entry in found:
+        address = str(entry[4][0])
+        if not address.startswith("127.") and address != "::1":
+            return address
+    return ""

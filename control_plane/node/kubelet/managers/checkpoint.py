@@ -1,0 +1,182 @@
+"""The files ``cpu_manager_state`` and ``memory_manager_state``: what is whose survives the kubelet.
+
+They have upstream's form and its checksums, so that either kubelet goes on with what the other has left. A
+checksum is taken of how Go would print the value: names of fields and types are part of it.
+
+Source: kubernetes pkg/kubelet/cm/{cpumanager,memorymanager}/state, pkg/kubelet/checkpointmanager/checksum,
+k8s.io/utils/dump.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet import cpuset
+from control_plane.node.kubelet.devices.placement import Block
+from control_plane.node.kubelet.managers import cpus, memory
+from control_plane.node.kubelet.managers.errors import StateMismatch
+
+CPU_FILE: Final = "cpu_manager_state"
+MEMORY_FILE: Final = "memory_manager_state"
+_CORRUPT: Final = "checkpoint is corrupted"
+
+
+class _CpuFile(msgspec.Struct, rename="camel", omit_defaults=True, kw_only=True):
+    """``data`` is the same once more, as text: what counts for kubelets since 1.37."""
+
+    policy_name: str
+    default_cpu_set: str = msgspec.field(name="defaultCpuSet")
+    entries: dict[str, dict[str, str]] = {}
+    checksum: int = 0
+    data: str = ""
+    data_checksum: int = 0
+
+
+class _MemoryFile(msgspec.Struct, rename="camel", kw_only=True):
+    policy_name: str
+    machine_state: memory.Nodes
+    entries: memory.Given = {}
+    checksum: int = 0
+
+
+def checksum(text: str) -> int:
+    """FNV-1a with 32 bits."""
+    found = 0x811C9DC5
+    for byte in text.encode():
+        found = (found ^ byte) * 0x01000193 & 0xFFFFFFFF
+    return found
+
+
+def _map(values: Mapping[Any, Any], show: Callable[[Any], str]) -> str:
+    return f"map[{' '.join(f'{key}:{show(value)}' for key, value in sorted(values.items()))}]"
+
+
+def _cpu_text(file: _CpuFile) -> str:
+    entries = _map(file.entries, lambda pod: _map(pod, str))
+    return (
+        f"(*state.CPUManagerCheckpoint){{PolicyName:(string){file.policy_name} "
+        f"DefaultCPUSet:(string){file.default_cpu_set} Entries:(map[string]map[string]string){entries} "
+        "Checksum:(checksum.Checksum)0}"
+    )
+
+
+def _memory_text(file: _MemoryFile) -> str:
+    def numbers(values: list[int]) -> str:
+        return f"[{' '.join(map(str, values))}]"
+
+    def table(one: memory.Table) -> str:
+        return (
+            f"<*>{{TotalMemSize:(uint64){one.total} SystemReserved:(uint64){one.system_reserved} "
+            f"Allocatable:(uint64){one.allocatable} Reserved:(uint64){one.reserved} Free:(uint64){one.free}}}"
+        )
+
+    def node(one: memory.NodeState) -> str:
+        return (
+            f"<*>{{NumberOfAssignments:(int){one.number_of_assignments} "
+            f"MemoryMap:(map[v1.ResourceName]*state.MemoryTable){_map(one.memory_map, table)} "
+            f"Cells:([]int){numbers(one.cells)}}}"
+        )
+
+    def blocks(given: list[Block]) -> str:
+        shown = (
+            f"{{NUMAAffinity:([]int){numbers(one.nodes)} Type:(v1.ResourceName){one.type} "
+            f"Size:(uint64){one.size}}}"
+            for one in given
+        )
+        return f"[{' '.join(shown)}]"
+
+    entries = _map(file.entries, lambda pod: _map(pod, blocks))
+    return (
+        f"(*state.MemoryManagerCheckpoint){{PolicyName:(string){file.policy_name} "
+        f"MachineState:(state.NUMANodeMap){_map(file.machine_state, node)} "
+        f"Entries:(state.ContainerMemoryAssignments){entries} Checksum:(checksum.Checksum)0}}"
+    )
+
+
+# ---- reading
+
+
+def check_policy(path: str, kind: str, configured: str) -> None:
+    """Raises: StateMismatch: the file is of a kubelet with another policy."""
+    try:
+        with open(path, "rb") as stream:
+            found = msgspec.json.decode(stream.read(), type=dict[str, Any]).get("policyName")
+    except FileNotFoundError:
+        return
+    except msgspec.DecodeError as error:
+        raise _lost(path, kind, str(error)) from error
+    if found != configured:
+        text = f'configured policy "{configured}" differs from state checkpoint policy "{found}"'
+        raise _lost(path, kind, text)
+
+
+def _lost(path: str, kind: str, why: str) -> StateMismatch:
+    return StateMismatch(
+        f"could not restore state from checkpoint: {why}, please drain this node and delete the {kind} "
+        f'manager checkpoint file "{path}" before restarting Kubelet'
+    )
+
+
+def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
+    """What is shared, and what is given. Raises: StateMismatch."""
+    check_policy(path, "CPU", "static")
+    try:
+        with open(path, "rb") as stream:
+            file = msgspec.json.decode(stream.read(), type=_CpuFile)
+        if file.data or file.data_checksum:
+            if file.data_checksum != checksum(f"(string){file.data}"):
+                raise _lost(path, "CPU", _CORRUPT)
+            file = msgspec.json.decode(file.data, type=_CpuFile)
+        elif file.checksum and file.checksum != checksum(_cpu_text(file)):
+            raise _lost(path, "CPU", _CORRUPT)
+        given = {
+            uid: {name: cpuset.parse(cpus_) for name, cpus_ in containers.items()}
+            for uid, containers in file.entries.items()
+        }
+        return cpuset.parse(file.default_cpu_set), given
+    except FileNotFoundError:
+        return frozenset(), {}
+    except (msgspec.DecodeError, ValueError) as error:
+        raise _lost(path, "CPU", str(error)) from error
+
+
+def read_memory(path: str) -> tuple[memory.Nodes, memory.Given]:
+    """Raises: StateMismatch."""
+    check_policy(path, "memory", "Static")
+    try:
+        with open(path, "rb") as stream:
+            file = msgspec.json.decode(stream.read(), type=_MemoryFile)
+    except FileNotFoundError:
+        return {}, {}
+    except msgspec.DecodeError as error:
+        raise _lost(path, "memory", str(error)) from error
+    if file.checksum and file.checksum != checksum(_memory_text(file)):
+        raise _lost(path, "memory", _CORRUPT)
+    return file.machine_state, file.entries
+
+
+# ---- writing
+
+
+def write_cpus(path: str, manager: cpus.CpuManager) -> None:
+    """Raises: OSError."""
+    entries = {
+        uid: {name: cpuset.text(given) for name, given in sorted(containers.items())}
+        for uid, containers in sorted(manager.given.items())
+    }
+    file = _CpuFile(policy_name="static", default_cpu_set=cpuset.text(manager.shared), entries=entries)
+    file.data = msgspec.json.encode(file).decode()
+    file.data_checksum = checksum(f"(string){file.data}")
+    file.checksum = checksum(_cpu_text(file))
+    atomic_write.write(path, msgspec.json.encode(file))
+
+
+def write_memory(path: str, manager: memory.MemoryManager) -> None:
+    """Raises: OSError."""
+    file = _MemoryFile(policy_name="Static", machine_state=manager.nodes, entries=manager.given)
+    file.checksum = checksum(_memory_text(file))
+    atomic_write.write(path, msgspec.json.encode(file))

@@ -1,0 +1,62 @@
+"""Where the devices of plug-ins can be had.
+
+Source: kubernetes pkg/kubelet/cm/devicemanager/topology_hints.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.devices.manager import DeviceManager, nodes_mask
+from control_plane.node.kubelet.managers.hints import Hint, Hints
+from control_plane.node.kubelet.managers.topology import masks
+
+
+def wanted(devices: DeviceManager, pod: meta.Object) -> dict[str, int]:
+    """Of each resource, what a pod needs at any one time."""
+    total: dict[str, int] = {}
+    for container in pod_util.containers(pod):
+        for name, count in devices.wanted(container).items():
+            total[name] = total.get(name, 0) + count
+    for container in pod_util.init_containers(pod):
+        for name, count in devices.wanted(container).items():
+            total[name] = max(total.get(name, 0), count)
+    return total
+
+
+def of(
+    devices: DeviceManager,
+    counts: Mapping[str, int],
+    reusable: Mapping[str, Collection[str]],
+    nodes: Collection[int],
+) -> Hints:
+    """``reusable``: the pod's own that it can have once more."""
+    found: dict[str, list[Hint] | None] = {}
+    for name, count in counts.items():
+        near = {device: nodes_mask(one) for device, one in devices.all_devices()[name].items()}
+        if not any(near.values()):
+            found[name] = None
+            continue
+        own = [near.get(device, 0) for device in reusable.get(name, ())]
+        free = [near[device] for device in devices.free(name)]
+        found[name] = _hints(count, list(near.values()), own, free, nodes)
+    return found
+
+
+def _hints(
+    count: int, every: Collection[int], own: Collection[int], free: Collection[int], nodes: Collection[int]
+) -> list[Hint]:
+    """Devices are masks of the nodes that they are near to."""
+    if len(own) + len(free) < count:
+        return []
+    least, found = len(nodes), []
+    for mask in masks(nodes):
+        if sum(bool(one & mask) for one in every) >= count:
+            least = min(least, mask.bit_count())
+        if any(one and not one & mask for one in own):
+            continue
+        if sum(bool(one & mask) for one in (*own, *free)) >= count:
+            found.append(mask)
+    return [Hint(mask, mask.bit_count() == least) for mask in found]

@@ -1,0 +1,273 @@
+"""The static memory manager: containers of guaranteed pods have their memory from as few nodes as can be.
+
+A node gives either to containers that need no other, or to those that share it with the same others: its
+``cells``. Pure: ``placement`` writes it down and tells the runtime.
+
+Source: kubernetes pkg/kubelet/cm/memorymanager/policy_static.go, KEP-1769.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet.devices.placement import Block
+from control_plane.node.kubelet.managers import cpus
+from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
+from control_plane.node.kubelet.managers.hints import Hint
+from control_plane.node.kubelet.managers.topology import Topology, mask_of, masks, nodes_of
+
+Reserved = Mapping[int, Mapping[str, int]]
+"""Bytes for the system, by node and by resource."""
+
+
+class Table(msgspec.Struct, rename="camel"):
+    """Bytes of one resource of one node."""
+
+    total: int
+    system_reserved: int
+    allocatable: int
+    reserved: int
+    free: int
+
+
+class NodeState(msgspec.Struct, rename="camel"):
+    """``cells``: the node, with those that it gives memory together with."""
+
+    number_of_assignments: int
+    memory_map: dict[str, Table]
+    cells: list[int]
+
+
+Nodes = dict[int, NodeState]
+Given = dict[str, dict[str, list[Block]]]
+
+
+def wanted(pod: meta.Object, container: meta.Object) -> dict[str, int]:
+    if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
+        return {}
+    requests = resources.container_requests(container)
+    return {
+        name: resources.whole(amount)
+        for name, amount in sorted(requests.items())
+        if name == "memory" or name.startswith("hugepages-")
+    }
+
+
+def wanted_by_pod(pod: meta.Object) -> dict[str, int]:
+    """At any one time, of what its main containers have."""
+    names = {name for container in pod_util.containers(pod) for name in wanted(pod, container)}
+
+    def total(name: str) -> int:
+        return cpus.pod_total(pod, lambda container: wanted(pod, container).get(name, 0))
+
+    return {name: total(name) for name in sorted(names)}
+
+
+def fresh(machine: Topology, reserved: Reserved) -> Nodes:
+    """A machine that has given nothing yet."""
+    nodes = {}
+    for number, node in machine.nodes.items():
+        kept = reserved.get(number, {})
+        tables = {
+            name: Table(size, kept.get(name, 0), size - kept.get(name, 0), 0, size - kept.get(name, 0))
+            for name, size in node.pages.items()
+        }
+        free = node.memory - kept.get("memory", 0) - sum(node.pages.values())
+        tables["memory"] = Table(node.memory, kept.get("memory", 0), free, 0, free)
+        nodes[number] = NodeState(0, tables, [number])
+    return nodes
+
+
+def _charge(nodes: Nodes, block: Block, size: int) -> None:
+    for number in block.nodes:
+        nodes[number].number_of_assignments += 1
+        nodes[number].cells = list(block.nodes)
+        table = nodes[number].memory_map[block.type]
+        part = min(size, max(table.free, 0))
+        table.reserved += part
+        table.free -= part
+        size -= part
+
+
+def _give_back(nodes: Nodes, block: Block) -> None:
+    size = block.size
+    for number in block.nodes:
+        node = nodes[number]
+        node.number_of_assignments -= 1
+        if not node.number_of_assignments:
+            node.cells = [number]
+        table = node.memory_map[block.type]
+        part = min(size, table.reserved)
+        table.reserved -= part
+        table.free += part
+        size -= part
+
+
+class MemoryManager:
+    def __init__(self, machine: Topology, reserved: Reserved) -> None:
+        self._fresh = fresh(machine, reserved)
+        self.nodes = fresh(machine, reserved)
+        self.given: Given = {}
+        self._reusable: dict[tuple[int, str], int] = {}
+
+    def restore(self, nodes: Nodes, given: Given) -> None:
+        """What an earlier kubelet has given. Raises: StateMismatch."""
+        if not nodes and not given:
+            return
+        if not nodes:
+            raise StateMismatch("machine state can not be empty when it has memory assignments")
+        expected = self._fresh
+        for uid, containers in given.items():
+            for name, blocks in containers.items():
+                for block in blocks:
+                    if any(one not in expected for one in block.nodes):
+                        raise StateMismatch(
+                            f"(pod: {uid}, container: {name}) the memory assignment uses the NUMA that does "
+                            "not exist"
+                        )
+                    if any(block.type not in expected[one].memory_map for one in block.nodes):
+                        raise StateMismatch(
+                            f"(pod: {uid}, container: {name}) the memory assignment uses memory resource "
+                            "that does not exist"
+                        )
+                    _charge(expected, block, block.size)
+        if _summary(nodes) != _summary(expected):
+            raise StateMismatch("the expected machine state is different from the real one")
+        self.nodes, self.given = nodes, given
+
+    # ---- pods
+
+    def keep(self, uids: Collection[str]) -> None:
+        for uid in [uid for uid in self.given if uid not in uids]:
+            for name in list(self.given[uid]):
+                self.release(uid, name)
+
+    def release(self, uid: str, name: str) -> None:
+        for block in self.given.get(uid, {}).pop(name, ()):
+            _give_back(self.nodes, block)
+        if not self.given.get(uid, True):
+            del self.given[uid]
+
+    def begin(self, uid: str) -> None:
+        self.keep([one for one in self.given if one != uid])
+        self._reusable = {}
+
+    def hints(self, sizes: Mapping[str, int]) -> Mapping[str, list[Hint]]:
+        """The same for every kind of memory."""
+        least, found = len(self.nodes), []
+        for mask in masks(self.nodes) if sizes else ():
+            tables = {name: self._tables(mask, name) for name in sizes}
+            if any(sum(one.allocatable for one in tables[name]) < size for name, size in sizes.items()):
+                continue
+            least = min(least, mask.bit_count())
+            if not self._mixes(mask) and all(
+                sum(one.free for one in tables[name]) + self._reusable.get((mask, name), 0) >= size
+                for name, size in sizes.items()
+            ):
+                found.append(mask)
+        return {name: [Hint(mask, mask.bit_count() == least) for mask in found] for name in sizes if found}
+
+    def _tables(self, mask: int, name: str) -> list[Table]:
+        maps = (self.nodes[number].memory_map for number in nodes_of(mask))
+        return [one[name] for one in maps if name in one]
+
+    def _mixes(self, mask: int) -> bool:
+        """Whether a node of them already gives in another way."""
+        group = nodes_of(mask)
+        if len(group) == 1:
+            return len(self.nodes[group[0]].cells) > 1
+        return any(
+            node.number_of_assignments > 0 and sorted(node.cells) != group
+            for node in (self.nodes[number] for number in group)
+        )
+
+    def give(
+        self,
+        uid: str,
+        name: str,
+        sizes: Mapping[str, int],
+        near: Hint,
+        earlier: Sequence[str],
+        *,
+        lasting: bool,
+    ) -> None:
+        """``earlier``: init containers that are over when this one starts. Raises: Refused."""
+        if not sizes:
+            return
+        mask = self._place(sizes, near)
+        blocks = [Block(nodes_of(mask), kind, size) for kind, size in sizes.items()]
+        for block in blocks:
+            _charge(self.nodes, block, max(0, block.size - self._reusable.get((mask, block.type), 0)))
+            self._reuse(mask, block, lasting=lasting)
+            self._take_over(uid, block, earlier)
+        self.given.setdefault(uid, {})[name] = blocks
+
+    def _place(self, sizes: Mapping[str, int], near: Hint) -> int:
+        """The nodes near the container's other things, and more of them where those have too little."""
+        hints, preferred, mask = self.hints(sizes).get("memory", []), near.preferred, near.nodes
+        if mask is None:
+            best = _best(hints)
+            if best is None:
+                raise Refused(
+                    "[memorymanager] failed to get the default NUMA affinity, no NUMA nodes with enough "
+                    "memory is available"
+                )
+            if preferred and not best.preferred:
+                raise Refused("[memorymanager] failed to find the default preferred hint")
+            mask, preferred = best.nodes or 0, best.preferred
+        if any(sum(one.free for one in self._tables(mask, name)) < size for name, size in sizes.items()):
+            wider = _best(hint for hint in hints if hint.nodes is not None and hint.nodes & mask == mask)
+            if wider is None:
+                raise Refused("[memorymanager] failed to find NUMA nodes to extend the current topology hint")
+            if preferred and not wider.preferred:
+                raise Refused("[memorymanager] failed to find the extended preferred hint")
+            mask = wider.nodes or 0
+        if mask.bit_count() > 1 and self._mixes(mask):
+            raise Refused("[memorymanager] preferred hint violates NUMA node allocation")
+        return mask
+
+    def _reuse(self, mask: int, block: Block, *, lasting: bool) -> None:
+        there = self._reusable.get((mask, block.type), 0)
+        self._reusable[mask, block.type] = max(0, there - block.size) if lasting else max(there, block.size)
+
+    def _take_over(self, uid: str, block: Block, earlier: Iterable[str]) -> None:
+        """What a container has of earlier ones is written down once: the sum is what the pod has."""
+        left = block.size
+        for name in earlier:
+            for other in self.given.get(uid, {}).get(name, ()):
+                if other.type == block.type and mask_of(other.nodes) == mask_of(block.nodes):
+                    part = min(left, other.size)
+                    other.size -= part
+                    left -= part
+
+
+def _best(hints: Iterable[Hint]) -> Hint | None:
+    """A preferred one, on few nodes with low numbers."""
+
+    def key(hint: Hint) -> tuple[bool, int, int]:
+        return not hint.preferred, (hint.nodes or 0).bit_count(), hint.nodes or 0
+
+    return min(hints, key=key, default=None)
+
+
+def _summary(nodes: Nodes) -> dict[int, object]:
+    """What must be as expected: within a group of nodes it may lie otherwise."""
+    found: dict[int, object] = {}
+    for number, node in nodes.items():
+        group = [nodes[one].memory_map for one in node.cells if one in nodes]
+        tables = {
+            name: (
+                table.total,
+                table.system_reserved,
+                table.allocatable,
+                sum(one[name].free for one in group if name in one),
+                sum(one[name].reserved for one in group if name in one),
+            )
+            for name, table in node.memory_map.items()
+        }
+        found[number] = node.number_of_assignments, sorted(node.cells), tables
+    return found

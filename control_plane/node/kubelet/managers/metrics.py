@@ -1,0 +1,67 @@
+"""Upstream's metrics of the managers. Source: kubernetes pkg/kubelet/metrics/metrics.go."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from prometheus_client import Counter, Gauge
+
+from control_plane.node.kubelet.managers.errors import Refused
+
+ADMISSIONS: Final = Counter(
+    "kubelet_topology_manager_admission_requests",
+    "The number of admission requests where resources have to be aligned.",
+)
+REFUSALS: Final = Counter(
+    "kubelet_topology_manager_admission_errors",
+    "The number of admission request failures where resources could not be aligned.",
+)
+Pinning = tuple[Counter, Counter]
+CPUS: Final[Pinning] = (
+    Counter(
+        "kubelet_cpu_manager_pinning_requests", "The number of cpu core allocations which required pinning."
+    ),
+    Counter(
+        "kubelet_cpu_manager_pinning_errors",
+        "The number of cpu core allocations which required pinning failed.",
+    ),
+)
+MEMORY: Final[Pinning] = (
+    Counter(
+        "kubelet_memory_manager_pinning_requests",
+        "The number of memory pages allocations which required pinning.",
+    ),
+    Counter(
+        "kubelet_memory_manager_pinning_errors",
+        "The number of memory pages allocations which required pinning that failed.",
+    ),
+)
+_SHARED: Final = Gauge(
+    "kubelet_cpu_manager_shared_pool_size_millicores",
+    "The size of the shared CPU pool for non-guaranteed QoS pods, in millicores.",
+)
+_EXCLUSIVE: Final = Gauge(
+    "kubelet_cpu_manager_exclusive_cpu_allocation_count",
+    "The total number of CPUs exclusively allocated to containers running on this node",
+)
+
+
+def show_cpus(shared: int, given: Mapping[str, Mapping[str, Collection[int]]]) -> None:
+    _SHARED.set(shared * 1000)
+    _EXCLUSIVE.set(
+        sum(len({cpu for cpus in containers.values() for cpu in cpus}) for containers in given.values())
+    )
+
+
+@contextlib.contextmanager
+def pinning(counters: Pinning, wanted: object) -> Iterator[None]:
+    """Around the giving of something that is then a container's alone, if anything is ``wanted``."""
+    if wanted:
+        counters[0].inc()
+    try:
+        yield
+    except Refused:
+        counters[1].inc()
+        raise

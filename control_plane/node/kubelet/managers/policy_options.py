@@ -1,0 +1,118 @@
+"""What the configuration says of the managers, read with upstream's rules.
+
+Source: kubernetes pkg/kubelet/cm/{cpumanager,topologymanager}/policy_options.go,
+pkg/kubelet/cm/memorymanager/memory_manager.go (validateReservedMemory).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from control_plane.api import quantity
+from control_plane.node.kubelet.config import KubeletConfiguration
+from control_plane.node.kubelet.managers import hints, memory
+from control_plane.node.kubelet.managers.topology import Topology
+
+_CPUS: Final = (
+    "full-pcpus-only",
+    "strict-cpu-reservation",
+    "prefer-align-cpus-by-uncorecache",
+    "distribute-cpus-across-numa",
+)
+_CPUS_ALPHA: Final = ("align-by-socket", "distribute-cpus-across-cores")
+_MOST_NODES: Final = 8
+_BOOLEANS: Final = {
+    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
+}
+
+
+def _switch(name: str, text: str) -> bool:
+    if text not in _BOOLEANS:
+        raise ValueError(f'bad value for option "{name}": {text!r} is neither true nor false')
+    return _BOOLEANS[text]
+
+
+def of_cpus(given: Mapping[str, str]) -> frozenset[str]:
+    """Those that are switched on. Raises: ValueError."""
+    for name in given:
+        if name in _CPUS_ALPHA:
+            raise ValueError(
+                f'CPU Manager Policy Alpha-level Options not enabled, but option "{name}" provided'
+            )
+        if name not in _CPUS:
+            raise ValueError(f'unknown CPU Manager Policy option: "{name}"; known: {", ".join(_CPUS)}')
+    on = frozenset(name for name, text in given.items() if _switch(name, text))
+    if on >= {"prefer-align-cpus-by-uncorecache", "distribute-cpus-across-numa"}:
+        raise ValueError(
+            "static policy options prefer-align-cpus-by-uncorecache and distribute-cpus-across-numa can not "
+            "be used at the same time"
+        )
+    return on
+
+
+def merger(config: KubeletConfiguration, machine: Topology) -> hints.Merger | None:
+    """None: no policy asks for things to be near each other. Raises: ValueError."""
+    if config.topology_manager_policy == "none":
+        return None
+    closest, most = False, _MOST_NODES
+    for name, text in config.topology_manager_policy_options.items():
+        if name == "prefer-closest-numa-nodes":
+            closest = _switch(name, text)
+        elif name == "max-allowable-numa-nodes":
+            if not text.isdecimal() or int(text) < _MOST_NODES:
+                raise ValueError(
+                    f'bad value for option "{name}": {text!r} is not a number of at least {_MOST_NODES}'
+                )
+            most = int(text)
+        else:
+            raise ValueError(f'unknown Topology Manager Policy option: "{name}"')
+    if len(machine.nodes) > most:
+        raise ValueError(f"unsupported on machines with more than {most} NUMA Nodes")
+    return hints.Merger(machine, config.topology_manager_policy, closest=closest)
+
+
+def reserved_memory(
+    config: KubeletConfiguration, machine: Topology, reserved: Mapping[str, str]
+) -> memory.Reserved:
+    """``reserved``: in all, which must be what the nodes keep back together. Raises: ValueError."""
+    kept: dict[int, dict[str, int]] = {}
+    total = {name: "0" for name in reserved if _is_memory(name)}
+    for node, name, amount in _reservations(config):
+        if node not in machine.nodes:
+            raise ValueError(
+                f"the reserved memory configuration references a NUMA node {node} that does not exist on "
+                "this machine"
+            )
+        if name in kept.setdefault(node, {}):
+            raise ValueError(
+                f'the reserved memory has a duplicate value for NUMA node {node} and resource "{name}"'
+            )
+        kept[node][name] = quantity.value(amount)
+        total[name] = quantity.add(total.get(name, "0"), amount)
+    for name, amount in total.items():
+        wanted = reserved.get(name, "0")
+        if quantity.parse(amount) != quantity.parse(wanted):
+            raise ValueError(
+                f'the total amount "{amount}" of type "{name}" is not equal to the value "{wanted}" '
+                "determined by Node Allocatable feature (kubeReserved + systemReserved + evictionHard): "
+                "change reservedMemory"
+            )
+    if not quantity.parse(total.get("memory", "0")):
+        raise ValueError("you should specify the system reserved memory")
+    return kept
+
+
+def _is_memory(name: str) -> bool:
+    return name == "memory" or name.startswith("hugepages-")
+
+
+def _reservations(config: KubeletConfiguration) -> Iterator[tuple[int, str, str]]:
+    for reservation in config.reserved_memory:
+        for name, amount in reservation.limits.items():
+            if not _is_memory(name):
+                raise ValueError(
+                    f'the limit type "{name}" for NUMA node {reservation.numa_node} is not supported'
+                )
+            yield reservation.numa_node, name, amount

@@ -1,0 +1,128 @@
+"""The machine as its processors and its memory lie: read once from ``/sys/devices/system``.
+
+A *node* is a part of the memory with the processors that are near to it (NUMA). Sets of nodes are bit masks.
+
+Source: google/cadvisor utils/sysinfo/sysinfo.go, kubernetes pkg/kubelet/cm/cpumanager/topology/topology.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+from collections.abc import Iterable, Iterator, Mapping
+from fractions import Fraction
+from itertools import combinations
+from typing import Final, Literal
+
+import msgspec
+
+from control_plane.api import quantity
+from control_plane.node.kubelet import cpuset
+from control_plane.node.kubelet.cpuset import CpuSet
+
+ROOT: Final = "/sys/devices/system"
+Level = Literal["node", "socket", "core", "cache"]
+
+
+class Cpu(msgspec.Struct, frozen=True):
+    """``core``: the lowest number of the processors that share one; ``cache``: the last one before memory."""
+
+    core: int
+    socket: int
+    node: int
+    cache: int = 0
+
+
+class Node(msgspec.Struct, frozen=True, kw_only=True):
+    """``memory`` and ``pages``, which are huge ones by the resource's name, in bytes."""
+
+    memory: int = 0
+    pages: Mapping[str, int] = {}
+    distances: tuple[int, ...] = ()
+
+
+class Topology(msgspec.Struct, frozen=True):
+    cpus: Mapping[int, Cpu]
+    nodes: Mapping[int, Node]
+
+    @property
+    def all(self) -> CpuSet:
+        return frozenset(self.cpus)
+
+    @property
+    def cpus_per_core(self) -> int:
+        return len(self.cpus) // len(self.groups("core", self.cpus))
+
+    def groups(self, level: Level, cpus: Iterable[int]) -> dict[int, set[int]]:
+        """Processors by what they belong to."""
+        found: dict[int, set[int]] = {}
+        for cpu in cpus:
+            found.setdefault(getattr(self.cpus[cpu], level), set()).add(cpu)
+        return found
+
+    def near(self, mask: int, cpus: Iterable[int]) -> CpuSet:
+        """Those that belong to one of the nodes."""
+        return frozenset(cpu for cpu in cpus if mask >> self.cpus[cpu].node & 1)
+
+
+def mask_of(nodes: Iterable[int]) -> int:
+    return sum(1 << node for node in set(nodes))
+
+
+def nodes_of(mask: int) -> list[int]:
+    return [node for node in range(mask.bit_length()) if mask >> node & 1]
+
+
+def masks(nodes: Iterable[int]) -> Iterator[int]:
+    """All sets of nodes but the empty one, small ones first."""
+    known = sorted(nodes)
+    for size in range(1, len(known) + 1):
+        yield from map(mask_of, combinations(known, size))
+
+
+def read(memory: int, root: str = ROOT) -> Topology:
+    """``memory`` in bytes, for a kernel that does not part it."""
+    system = pathlib.Path(root)
+    near: dict[int, int] = {}
+    nodes: dict[int, Node] = {}
+    for folder in (system / "node").glob("node[0-9]*"):
+        number = int(folder.name[4:])
+        nodes[number] = _node(folder)
+        near |= dict.fromkeys(cpuset.parse(_read(folder / "cpulist")), number)
+    online = cpuset.online(str(system / "cpu/online"))
+    cpus = {}
+    for cpu in sorted(online):
+        folder = system / f"cpu/cpu{cpu}"
+        siblings = cpuset.parse(_read(folder / "topology/thread_siblings_list")) & online
+        socket = max(0, int(_read(folder / "topology/physical_package_id") or 0))
+        cpus[cpu] = Cpu(min(siblings, default=cpu), socket, near.get(cpu, 0), _cache(folder, socket))
+    return Topology(cpus, dict(sorted(nodes.items())) or {0: Node(memory=memory, distances=(10,))})
+
+
+def _node(folder: pathlib.Path) -> Node:
+    total = 0
+    for line in _read(folder / "meminfo").splitlines():
+        words = line.split()
+        if "MemTotal:" in words:
+            total = int(words[3]) * 1024
+    pages = {}
+    for size in (folder / "hugepages").glob("hugepages-*kB"):
+        amount = int(size.name.removeprefix("hugepages-").removesuffix("kB")) * 1024
+        name = f"hugepages-{quantity.render(Fraction(amount), quantity.Format.BINARY_SI)}"
+        pages[name] = amount * int(_read(size / "nr_hugepages") or 0)
+    distances = tuple(map(int, _read(folder / "distance").split()))
+    return Node(memory=total, pages=pages, distances=distances)
+
+
+def _cache(folder: pathlib.Path, socket: int) -> int:
+    for cache in sorted((folder / "cache").glob("index[0-9]*")):
+        if _read(cache / "level") == "3":
+            return int(_read(cache / "id") or socket)
+    return socket
+
+
+def _read(path: pathlib.Path) -> str:
+    """Empty where the kernel does not tell."""
+    with contextlib.suppress(OSError):
+        return path.read_text(encoding="ascii", errors="replace").strip()
+    return ""

@@ -1,0 +1,60 @@
+"""Memory that the kernel leaves to pods, and the mark from which it slows them down (cgroup v2). Pure.
+
+Source: KEP-2570, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux.go,
+pkg/kubelet/cm/{helpers_linux,qos_container_manager_linux}.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fractions import Fraction
+from typing import Final, NamedTuple
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util, resources
+
+_PAGE: Final = 4096
+
+
+class Protection(NamedTuple):
+    """Bytes: ``least`` are never taken back, ``low`` only when nothing else is left."""
+
+    least: int
+    low: int
+
+
+def _request(container: meta.Object) -> int:
+    return resources.whole(resources.container_requests(container).get("memory", Fraction(0)))
+
+
+def of_container(
+    pod: meta.Object, container: meta.Object, *, factor: float | None, tiered: bool, allocatable: int
+) -> dict[str, str]:
+    """Control files. ``factor``: where between request and limit it is slowed down, None for never;
+    ``allocatable``: the node's memory for pods, for containers without a limit."""
+    request = _request(container)
+    limit = resources.whole(resources.container_limits(container).get("memory", Fraction(0)))
+    guaranteed = pod_util.qos_class(pod) == "Guaranteed"
+    found = {
+        "memory.min": str(request if tiered and guaranteed else 0),
+        "memory.low": str(request if tiered and not guaranteed else 0),
+    }
+    if not limit and "memory" in resources.shared_limits(pod):
+        # The pod's own cgroup slows it down.
+        return found
+    if factor is not None and (request != limit or not request):
+        high = int(request + ((limit or allocatable) - request) * factor) // _PAGE * _PAGE
+        if high > request:
+            found["memory.high"] = str(high)
+    return found
+
+
+def of_pod(pod: meta.Object) -> Protection:
+    request = resources.whole(resources.pod_requests(pod).get("memory", Fraction(0)))
+    return Protection(request, 0) if pod_util.qos_class(pod) == "Guaranteed" else Protection(0, request)
+
+
+def of_all(pods: Iterable[meta.Object]) -> Protection:
+    """What the cgroups above those of pods need, as nobody is protected more than what it lies in."""
+    found = [of_pod(pod) for pod in pods]
+    return Protection(sum(one.least for one in found), sum(one.low for one in found))

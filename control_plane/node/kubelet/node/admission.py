@@ -1,0 +1,194 @@
+"""Whether a pod bound to this node may run here. Pure.
+
+Source: kubernetes pkg/kubelet/lifecycle/predicate.go, pkg/kubelet/eviction/eviction_manager.go (Admit),
+pkg/kubelet/sysctl (allowlist.go, safe_sysctls.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from fractions import Fraction
+
+from control_plane.api import meta, node_affinity, quantity, tolerations
+from control_plane.node.kubelet import pod_util, resources
+
+Rejection = tuple[str, str]
+"""reason, message"""
+
+#: Kernel settings that one pod can have of its own without harm to others.
+SAFE_SYSCTLS = (
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+)
+_IPC_SYSCTLS = ("kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue.")
+
+
+def check(
+    pod: meta.Object,
+    node: meta.Object | None,
+    others: Sequence[meta.Object],
+    allocatable: Mapping[str, str],
+    pressure: Mapping[str, bool],
+    unsafe_sysctls: Sequence[str] = (),
+) -> Rejection | None:
+    """None for yes. ``others``: the pods that already run here; ``unsafe_sysctls``: names, or beginnings with
+    a ``*``, that are allowed beside the safe ones."""
+    critical = pod_util.is_critical(pod)
+    chosen_by = None if pod_util.is_static(pod) else node
+    return (
+        _pressure(pod, pressure)
+        or _sysctls(pod, unsafe_sysctls)
+        or _system(pod)
+        or (None if critical else _fits(pod, others, allocatable))
+        or (affinity(pod, chosen_by) if chosen_by else None)
+        or _ports(pod, others)
+        or (_taints(pod, chosen_by) if chosen_by else None)
+    )
+
+
+def lacking(pod: meta.Object, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
+    """Protection that a pod asks for, and that runtime or kernel would leave out without a word."""
+    context = pod_util.spec_of(pod).get("securityContext") or {}
+    if context.get("supplementalGroupsPolicy") == "Strict" and not strict_groups:
+        text = "SupplementalGroupsPolicy=Strict is not supported in this node"
+        return "SupplementalGroupsPolicyNotSupported", text
+    for container in () if apparmor else pod_util.all_containers(pod):
+        own = (container.get("securityContext") or {}).get("appArmorProfile")
+        if (own or context.get("appArmorProfile") or {}).get("type", "Unconfined") != "Unconfined":
+            return "AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host"
+    return None
+
+
+def resize(
+    pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str], problem: str = ""
+) -> Rejection | None:
+    """Whether a running pod may have the resources it asks for now; ``problem``: why it may have none.
+
+    Source: allocation/handlers.go.
+    """
+    if pod_util.is_static(pod):
+        return "Infeasible", "In-place resize of static-pods is not supported"
+    if problem:
+        return "Infeasible", problem
+    room = {name: quantity.parse(text) for name, text in allocatable.items()}
+    wanted = resources.pod_requests(pod)
+    for name in ("memory", "cpu"):
+        scale = 1000 if name == "cpu" else 1
+        if wanted.get(name, Fraction(0)) > room.get(name, Fraction(0)):
+            numbers = f"requested: {int(wanted[name] * scale)}, capacity: {int(room[name] * scale)}"
+            return "Infeasible", f"Node didn't have enough capacity: {name}, {numbers}"
+    short = _fits(pod, others, allocatable)
+    return ("Deferred", short[1]) if short is not None else None
+
+
+def _pressure(pod: meta.Object, pressure: Mapping[str, bool]) -> Rejection | None:
+    conditions = [kind for kind, under in pressure.items() if under]
+    if not conditions or pod_util.is_critical(pod):
+        return None
+    taint = {"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"}
+    bearable = pod_util.qos_class(pod) != "BestEffort" or _tolerates(pod, taint)
+    if conditions == ["MemoryPressure"] and bearable:
+        return None
+    return "Evicted", f"The node had condition: [{' '.join(conditions)}]. "
+
+
+def _sysctls(pod: meta.Object, unsafe: Sequence[str]) -> Rejection | None:
+    spec = pod_util.spec_of(pod)
+    for sysctl in (spec.get("securityContext") or {}).get("sysctls") or ():
+        name = str(sysctl.get("name") or "").replace("/", ".")
+        problem = ""
+        if not any(_covers(allowed, name) for allowed in (*SAFE_SYSCTLS, *unsafe)):
+            problem = "not allowlisted"
+        elif spec.get("hostNetwork") and name.startswith("net."):
+            problem = "not allowed with host net enabled"
+        elif spec.get("hostIPC") and name.startswith(_IPC_SYSCTLS):
+            problem = "not allowed with host ipc enabled"
+        if problem:
+            return "SysctlForbidden", f'forbidden sysctl: "{name}" {problem}'
+    return None
+
+
+def _covers(allowed: str, name: str) -> bool:
+    return name.startswith(allowed[:-1]) if allowed.endswith("*") else name == allowed
+
+
+def _system(pod: meta.Object) -> Rejection | None:
+    if meta.labels_of(pod).get("kubernetes.io/os", "linux") != "linux":
+        text = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label"
+        return "PodOSSelectorNodeLabelDoesNotMatch", text
+    if (pod_util.spec_of(pod).get("os") or {}).get("name", "linux") != "linux":
+        return "PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS"
+    return None
+
+
+def affinity(pod: meta.Object, node: meta.Object) -> Rejection | None:
+    if node_affinity.matches(pod_util.spec_of(pod), node):
+        return None
+    return "NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector"
+
+
+def _tolerates(pod: meta.Object, taint: Mapping[str, str]) -> bool:
+    return tolerations.any_tolerates(pod_util.spec_of(pod).get("tolerations") or (), dict(taint))
+
+
+def _taints(pod: meta.Object, node: meta.Object) -> Rejection | None:
+    for taint in (node.get("spec") or {}).get("taints") or ():
+        if taint.get("effect") == "NoExecute" and not _tolerates(pod, taint):
+            text = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate"
+            return "TaintToleration", text
+    return None
+
+
+def _fits(
+    pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str]
+) -> Rejection | None:
+    room = {name: quantity.parse(text) for name, text in allocatable.items()}
+    if len(others) + 1 > room.get("pods", Fraction(110)):
+        return _out_of("pods", Fraction(1), Fraction(len(others)), room.get("pods", Fraction(110)))
+    used: dict[str, Fraction] = {}
+    for other in others:
+        for name, amount in resources.pod_requests(pod_util.without_claimed(other)).items():
+            used[name] = used.get(name, Fraction(0)) + amount
+    for name, amount in resources.pod_requests(pod_util.without_claimed(pod)).items():
+        # What the node does not know (an extended resource of the cluster's) is not its to refuse.
+        if name in room and amount > 0 and amount + used.get(name, Fraction(0)) > room[name]:
+            return _out_of(name, amount, used.get(name, Fraction(0)), room[name])
+    return None
+
+
+def _out_of(name: str, wanted: Fraction, used: Fraction, room: Fraction) -> Rejection:
+    scale = 1000 if name == "cpu" else 1
+    numbers = f"requested: {int(wanted * scale)}, used: {int(used * scale)}, capacity: {int(room * scale)}"
+    return f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}"
+
+
+def _ports(pod: meta.Object, others: Sequence[meta.Object]) -> Rejection | None:
+    taken = {port for other in others for port in _host_ports(other)}
+    for protocol, address, number in _host_ports(pod):
+        for other_protocol, other_address, other_number in taken:
+            same = (protocol, number) == (other_protocol, other_number)
+            if same and (address == other_address or "0.0.0.0" in (address, other_address)):
+                text = (
+                    "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"
+                )
+                return "NodePorts", text
+    return None
+
+
+def _host_ports(pod: meta.Object) -> set[tuple[str, str, int]]:
+    return {
+        (port.get("protocol") or "TCP", port.get("hostIP") or "0.0.0.0", port["hostPort"])
+        for container in pod_util.lasting_containers(pod)
+        for port in container.get("ports") or ()
+        if port.get("hostPort")
+    }

@@ -1,0 +1,99 @@
+"""Keeps within what the node has for them (``enforceNodeAllocatable``) all pods together, the services of the
+system, and Kubernetes' own.
+
+Without the first, pods get no more of busy processors than any one service of the system, and memory that is
+reserved for the system is theirs until eviction begins.
+
+Source: kubernetes pkg/kubelet/cm/node_container_manager_linux.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from fractions import Fraction
+from typing import Final
+
+from control_plane.api import quantity
+from control_plane.component_base.flags import UsageError
+from control_plane.component_base.kubelet_configuration import KubeletConfiguration
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import resources
+from control_plane.node.kubelet.runtime import cgroups
+
+_RETRY_SECONDS: Final = 60.0
+_PODS: Final = ("kubepods",)
+
+
+def limits(
+    cpus: int, memory: int, reserved: Mapping[str, Fraction], *, enforced: bool
+) -> resources.CgroupLimits:
+    """``reserved``: for the system and the kubelet; eviction keeps memory beyond that free."""
+    kept = reserved if enforced else {}
+    milli = resources.milli(cpus - kept.get("cpu", Fraction(0)))
+    left = resources.whole(memory - kept.get("memory", Fraction(0)))
+    return resources.CgroupLimits(cpu_shares=resources.cpu_shares(milli), memory=max(left, 1))
+
+
+def reserved(*parts: Mapping[str, str]) -> dict[str, Fraction]:
+    names = {name for part in parts for name in part}
+    return {
+        name: sum((quantity.parse(part[name]) for part in parts if name in part), Fraction(0))
+        for name in names
+    }
+
+
+def of_services(kept: Mapping[str, str], *, compressible: bool) -> resources.CgroupLimits:
+    """What is reserved, as limits. ``compressible``: of processors alone, for whose want nobody dies."""
+    amounts = {name: quantity.parse(text) for name, text in kept.items()}
+    shares = resources.cpu_shares(resources.milli(amounts["cpu"])) if "cpu" in amounts else None
+    memory, pids = (
+        resources.whole(amounts[name]) if name in amounts and not compressible else None
+        for name in ("memory", "pid")
+    )
+    return resources.CgroupLimits(cpu_shares=shares, memory=memory, pids=pids)
+
+
+async def limit_services(
+    config: KubeletConfiguration, manager: cgroups.CgroupManager, record: Callable[[str, str, str], None]
+) -> None:
+    """Raises: UsageError: a cgroup is not there, or cannot be limited."""
+    manager = manager.on_top()
+    for kind, kept, path in (
+        ("system", config.system_reserved, config.system_reserved_cgroup),
+        ("kube", config.kube_reserved, config.kube_reserved_cgroup),
+    ):
+        chosen = [name for name in config.enforce_node_allocatable if name.startswith(kind)]
+        if not chosen:
+            continue
+        name = manager.absolute(path)
+        try:
+            if not manager.exists(name):
+                raise cgroups.CgroupError("the cgroup does not exist")
+            await manager.ensure(name, of_services(kept, compressible=chosen[0].endswith("-compressible")))
+        except cgroups.CgroupError as error:
+            text = f'Failed to enforce {kind.title()} Reserved Cgroup Limits on "{path}": {error}'
+            record("Warning", "FailedNodeAllocatableEnforcement", text)
+            raise UsageError(f"kubelet: {text}") from error
+        record("Normal", "NodeAllocatableEnforced", f"Updated limits on {kind} reserved cgroup {path}")
+
+
+async def enforce(
+    manager: cgroups.CgroupManager,
+    wanted: resources.CgroupLimits,
+    clock: Clock,
+    record: Callable[[str, str, str], None],
+) -> None:
+    """Returns when it is done. Pods that use more than they shall have are evicted first."""
+    told = ""
+    while True:
+        try:
+            await manager.ensure(_PODS, wanted)
+        except cgroups.CgroupError as error:
+            if str(error) != told:
+                told = str(error)
+                text = f"Failed to update Node Allocatable Limits {list(_PODS)}: {error}"
+                record("Warning", "FailedNodeAllocatableEnforcement", text)
+            await clock.sleep(_RETRY_SECONDS)
+        else:
+            record("Normal", "NodeAllocatableEnforced", "Updated Node Allocatable limit across pods")
+            return

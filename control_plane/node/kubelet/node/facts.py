@@ -1,0 +1,118 @@
+"""Gathers what the node is and can give from the parts of the kubelet that know it.
+
+Source: kubernetes pkg/kubelet/kubelet_node_status.go (defaultNodeStatusFuncs).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import eviction
+from control_plane.node.kubelet import machine as machines
+from control_plane.node.kubelet.cri import client as cri_client
+from control_plane.node.kubelet.node import status
+from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.runtime.health import RuntimeHealth
+
+log = logging.getLogger(__name__)
+
+_MAX_NAMES: Final = 5
+#: A runtime that says nothing is a reason to tell of the node, and not to be silent too.
+_IMAGES_SECONDS: Final = 10.0
+
+
+class NodeFacts:
+    """``problems``: why the node is not ready; ``own_node``: its object as last seen."""
+
+    def __init__(
+        self,
+        options: Options,
+        machine: machines.Machine,
+        addresses: tuple[str, ...],
+        runtime: cri_client.RuntimeClient,
+        clock: Clock,
+        *,
+        problems: Callable[[], Sequence[str]],
+        eviction_manager: eviction.EvictionManager,
+        volumes_in_use: Callable[[], Sequence[str]],
+        own_node: Callable[[], meta.Object | None],
+        devices: Callable[[], Mapping[str, tuple[int, int]]],
+        health: RuntimeHealth,
+    ) -> None:
+        self._options = options
+        self._machine = machine
+        self._addresses = addresses
+        self._runtime = runtime
+        self._clock = clock
+        self._problems = problems
+        self._eviction = eviction_manager
+        self._volumes_in_use = volumes_in_use
+        self._own_node = own_node
+        self._devices, self._health = devices, health
+        self._images: tuple[status.Image, ...] = ()
+
+    def _now(self, old_conditions: Sequence[meta.Object]) -> status.Input:
+        options, config = self._options, self._options.config
+        most = config.max_pods
+        if config.pods_per_core > 0:
+            most = min(most, config.pods_per_core * self._machine.cpus)
+        return status.Input(
+            name=options.node_name,
+            # Which of them a cloud's machine goes by is its controller's to say, or the operator's.
+            addresses=self._addresses if options.node_ips or not options.external_cloud else (),
+            hostname=options.node_name,
+            machine=self._machine,
+            max_pods=most,
+            ephemeral_storage=self._eviction.node_disk_capacity,
+            reserved=self._eviction.reserved,
+            runtime_version=self._health.version,
+            kubelet_version=status.VERSION,
+            port=config.port,
+            images=self._images,
+            pressure=self._eviction.pressure,
+            ready_problems=self._problems(),
+            now=self._clock.now(),
+            old_conditions=old_conditions,
+            external_cloud=options.external_cloud,
+            provider_id=config.provider_id,
+            volumes_in_use=self._volumes_in_use(),
+            extended=status.extended(self._own_node()),
+            devices=self._devices(),
+            runtime_handlers=status.handlers(self._health.handlers),
+            strict_groups=self._health.features.supplemental_groups_policy,
+        )
+
+    def check(self) -> None:
+        """Raises: UsageError: more is reserved than there is."""
+        if excess := status.excess(self._now(())):
+            raise UsageError(f"kubelet: invalid Node Allocatable configuration. {excess}")
+
+    def allocatable(self) -> dict[str, str]:
+        return status.allocatable(self._now(()))
+
+    async def with_images(self, old_conditions: Sequence[meta.Object]) -> status.Input:
+        """All that the node's status tells."""
+        most = self._options.config.node_status_max_images
+        try:
+            async with asyncio.timeout(_IMAGES_SECONDS):
+                self._images = await _largest_images(self._runtime, most)
+        except (cri_client.RuntimeCallError, TimeoutError) as error:
+            log.info("cannot update the images in the node's status: %s", error or "no response")
+        return self._now(old_conditions)
+
+
+async def _largest_images(runtime: cri_client.RuntimeClient, limit: int) -> tuple[status.Image, ...]:
+    images = sorted(await runtime.list_images(), key=lambda image: image.size, reverse=True)
+    if limit >= 0:
+        images = images[:limit]
+    return tuple(
+        status.Image((*image.repo_digests, *image.repo_tags)[:_MAX_NAMES], int(image.size))
+        for image in images
+        if image.repo_digests or image.repo_tags
+    )

@@ -1,0 +1,87 @@
+"""The node's Lease in kube-node-lease: the heartbeat that the control plane looks at.
+
+Source: k8s.io/component-helpers/apimachinery/lease/controller.go.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+
+log = logging.getLogger(__name__)
+
+NAMESPACE = "kube-node-lease"
+_RETRIES = 5
+_FIRST_RETRY = 0.2
+_MAX_RETRY = 7.0
+
+
+class LeaseKeeper:
+    """Renews every quarter of the duration; ``node_uid`` gives the owner's uid once it is known."""
+
+    def __init__(
+        self, client: rest.Client, clock: Clock, name: str, duration_seconds: int, node_uid: Callable[[], str]
+    ) -> None:
+        self._client = client
+        self._clock = clock
+        self._name = name
+        self._duration = duration_seconds
+        self._node_uid = node_uid
+        self._lease: meta.Object | None = None
+
+    async def run(self) -> None:
+        while True:
+            await self.renew()
+            await self._clock.sleep(self._duration * 0.25 * random.uniform(1.0, 1.04))
+
+    async def renew(self) -> None:
+        """As often as it takes."""
+        pause = _FIRST_RETRY
+        while True:
+            try:
+                await self._write()
+            except errors.StatusError as error:
+                if errors.is_conflict(error) or errors.is_not_found(error) or errors.is_already_exists(error):
+                    self._lease = None
+                else:
+                    log.warning("the node lease update was rejected: %s", error)
+            except rest.Unavailable as error:
+                log.info("node lease cannot be renewed: %s", error)
+            else:
+                return
+            await self._clock.sleep(pause)
+            pause = min(pause * 2, _MAX_RETRY)
+
+    async def _write(self) -> None:
+        if self._lease is None:
+            try:
+                self._lease = await self._client.get(resources.LEASES, self._name, NAMESPACE)
+            except errors.StatusError as error:
+                if not errors.is_not_found(error):
+                    raise
+                self._lease = await self._client.create(resources.LEASES, self._renewed(self._new()))
+                return
+        self._lease = await self._client.update(resources.LEASES, self._renewed(self._lease))
+
+    def _new(self) -> meta.Object:
+        return {
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {"name": self._name, "namespace": NAMESPACE},
+            "spec": {"holderIdentity": self._name, "leaseDurationSeconds": self._duration},
+        }
+
+    def _renewed(self, lease: meta.Object) -> meta.Object:
+        spec = {**(lease.get("spec") or {}), "renewTime": meta.format_micro_time(self._clock.now())}
+        spec["holderIdentity"], spec["leaseDurationSeconds"] = self._name, self._duration
+        fresh = {**lease, "spec": spec}
+        uid = self._node_uid()
+        if uid and not meta.owner_references(lease):
+            reference = {"apiVersion": "v1", "kind": "Node", "name": self._name, "uid": uid}
+            fresh = meta.with_metadata(fresh, ownerReferences=[reference])
+        return fresh

@@ -1,0 +1,87 @@
+"""Delays a shutdown of the machine, and learns of it, through systemd-logind.
+
+Source: systemd's inhibitor locks (org.freedesktop.login1(5)), kubernetes pkg/kubelet/nodeshutdown/systemd.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pathlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.node import dbus, systemd
+
+_LOGIND: Final = dbus.Object(
+    "org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"
+)
+_PROPERTIES: Final = dbus.Object(_LOGIND.destination, _LOGIND.path, "org.freedesktop.DBus.Properties")
+#: logind reads drop-ins in the order of their names, and the last value wins. Upstream's 99-kubelet.conf
+#: loses to unattended-upgrades-logind-maxdelay.conf, which Debian and Ubuntu install.
+_DROP_IN: Final = "/etc/systemd/logind.conf.d/zz-kubelet.conf"
+_TRIES, _PAUSE = 20, 0.1
+
+
+class Logind:
+    """Each method raises OSError; a connection that has failed is closed."""
+
+    def __init__(self, clock: Clock, *, bus: str = "", drop_in: str = _DROP_IN) -> None:
+        self._clock, self._drop_in = clock, drop_in
+        self._bus = dbus.Bus(bus)
+        self._lock = -1
+
+    async def open(self) -> None:
+        await self._bus.open()
+        match = (
+            f"type='signal',sender='{_LOGIND.destination}',interface='{_LOGIND.interface}',"
+            f"member='PrepareForShutdown',path='{_LOGIND.path}'"
+        )
+        await self._bus.call(dbus.BUS, "AddMatch", "s", dbus.strings(match))
+
+    async def longest(self) -> float:
+        """Seconds that logind waits for locks at most."""
+        arguments = dbus.strings(_LOGIND.interface, "InhibitDelayMaxUSec")
+        answer = await self._bus.call(_PROPERTIES, "Get", "ss", arguments)
+        _, microseconds = answer.values[0]
+        return float(microseconds) / 1e6
+
+    async def allow(self, seconds: float) -> float:
+        """Asks logind to wait this long. Returns how long it will: less, if another file overrides ours."""
+        if (longest := await self.longest()) >= seconds:
+            return longest
+        path = pathlib.Path(self._drop_in)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        text = f"# Written by the kubelet\n[Login]\nInhibitDelayMaxSec={seconds:.0f}\n"
+        atomic_write.write(path, text.encode(), mode=0o644)
+        await systemd.Manager().hang_up("systemd-logind.service")
+        for _ in range(_TRIES):
+            if (longest := await self.longest()) >= seconds:
+                break
+            await self._clock.sleep(_PAUSE)
+        return longest
+
+    async def hold(self) -> None:
+        """From now on a shutdown waits for ``let_go``."""
+        arguments = dbus.strings("shutdown", "kubelet", "Kubelet needs time to handle node shutdown", "delay")
+        await self._bus.call(_LOGIND, "Inhibit", "ssss", arguments)
+        self.let_go()
+        self._lock = self._bus.descriptor()
+
+    def let_go(self) -> None:
+        if self._lock >= 0:
+            with contextlib.suppress(OSError):
+                os.close(self._lock)
+            self._lock = -1
+
+    async def shutdowns(self) -> AsyncIterator[bool]:
+        """True: the machine goes down; False: it does not any more."""
+        async for signal in self._bus.signals():
+            if signal.member == "PrepareForShutdown":
+                yield bool(signal.values[0])
+
+    def close(self) -> None:
+        self.let_go()
+        self._bus.close()

@@ -1,0 +1,87 @@
+"""Which pods must end for a critical one that has no room. Pure.
+
+As few as will do, and with as small requests; BestEffort pods before Burstable ones, Guaranteed ones last.
+
+Source: kubernetes pkg/kubelet/preemption/preemption.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from fractions import Fraction
+from typing import Final
+
+from control_plane.api import meta, quantity
+from control_plane.node.kubelet import pod_util, resources
+
+MESSAGE: Final = "Preempted in order to admit critical pod"
+_CLASSES: Final = ("Guaranteed", "Burstable", "BestEffort")
+
+Amounts = dict[str, Fraction]
+
+
+class NoVictims(Exception):
+    """Whoever ended, there would be no room."""
+
+
+def _requests(pod: meta.Object) -> Amounts:
+    return {**resources.pod_requests(pod_util.without_claimed(pod)), "pods": Fraction(1)}
+
+
+def missing(pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str]) -> Amounts:
+    """How much of each resource the node has too little for the pod beside the others."""
+    used = [_requests(other) for other in others]
+    found = {}
+    for name, wanted in _requests(pod).items():
+        if name in allocatable and wanted:
+            taken = sum((one.get(name, Fraction(0)) for one in used), wanted)
+            found[name] = taken - quantity.parse(allocatable[name])
+    return {name: amount for name, amount in found.items() if amount > 0}
+
+
+def victims(pod: meta.Object, others: Sequence[meta.Object], short: Amounts) -> list[meta.Object]:
+    """``short``: what is ``missing``. Raises: NoVictims."""
+    weaker = [other for other in others if _may_end_for(pod, other)]
+    if left := _after(short, weaker):
+        raise NoVictims(f"no set of running pods found to reclaim resources: {', '.join(left)}")
+    chosen: list[meta.Object] = []
+    for rank, qos in enumerate(_CLASSES):
+        # Only what the lesser classes cannot give together.
+        lesser = [other for other in weaker if pod_util.qos_class(other) in _CLASSES[rank + 1 :]]
+        mine = [other for other in weaker if pod_util.qos_class(other) == qos]
+        chosen += _nearest(mine, _after(short, [*lesser, *chosen]))
+    return chosen
+
+
+def _may_end_for(pod: meta.Object, other: meta.Object) -> bool:
+    if not pod_util.is_critical(other):
+        return True
+    mine, its = (pod_util.spec_of(one).get("priority") for one in (pod, other))
+    return mine is not None and its is not None and int(mine) > int(its)
+
+
+def _after(short: Amounts, gone: Sequence[meta.Object]) -> Amounts:
+    """What is still missing when these pods have ended."""
+    freed = [_requests(one) for one in gone]
+    left = {
+        name: amount - sum((one.get(name, Fraction(0)) for one in freed), Fraction(0))
+        for name, amount in short.items()
+    }
+    return {name: amount for name, amount in left.items() if amount > 0}
+
+
+def _nearest(pods: Sequence[meta.Object], short: Amounts) -> list[meta.Object]:
+    """Those that come nearest to what is missing, one after the other until nothing is."""
+    left, chosen = list(pods), []
+
+    def distance(pod: meta.Object) -> tuple[Fraction, Fraction, Fraction]:
+        has, zero = _requests(pod), Fraction(0)
+        parts = (max(zero, amount - has.get(name, zero)) / amount for name, amount in short.items())
+        return sum((part * part for part in parts), zero), has.get("memory", zero), has.get("cpu", zero)
+
+    while short:
+        best = min(left, key=distance)
+        left.remove(best)
+        chosen.append(best)
+        short = _after(short, [best])
+    return chosen

@@ -1,0 +1,267 @@
+"""The Node object: computed (pure) from facts, registered once, its status sent when it changes and now and
+then.
+
+Source: kubernetes pkg/kubelet/kubelet_node_status.go, pkg/kubelet/nodestatus/setters.go.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from fractions import Fraction
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import meta, quantity, validation_names
+from control_plane.node.kubelet import machine as machines
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+
+VERSION: Final = "v1.37.0"
+#: What this kubelet can do beyond the oldest one that its cluster may have (KEP-5328).
+DECLARED_FEATURES: Final = (
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+)
+_MAX_LABEL: Final = 63
+_HEARTBEAT_FIELDS: Final = ("lastHeartbeatTime",)
+
+
+class Image(msgspec.Struct, frozen=True):
+    names: tuple[str, ...]
+    size: int
+
+
+class Input(msgspec.Struct, frozen=True, kw_only=True):
+    """All that a node's status says. ``devices``: of each resource, how many there are, and can be had.
+    ``strict_groups``: whether the runtime knows pods' ``supplementalGroupsPolicy``."""
+
+    name: str
+    addresses: tuple[str, ...]
+    hostname: str
+    machine: machines.Machine
+    max_pods: int
+    ephemeral_storage: int
+    reserved: Mapping[str, str]
+    runtime_version: str
+    kubelet_version: str
+    port: int
+    images: Sequence[Image]
+    pressure: Mapping[str, bool]
+    ready_problems: Sequence[str]
+    now: datetime
+    old_conditions: Sequence[meta.Object]
+    runtime_handlers: Sequence[meta.Object] = ()
+    strict_groups: bool = False
+    external_cloud: bool = False
+    provider_id: str = ""
+    volumes_in_use: Sequence[str] = ()
+    extended: Mapping[str, str] = {}
+    devices: Mapping[str, tuple[int, int]] = {}
+
+
+_PRESSURES: Final = (
+    ("MemoryPressure", "KubeletHasInsufficientMemory", "KubeletHasSufficientMemory", "memory available"),
+    ("DiskPressure", "KubeletHasDiskPressure", "KubeletHasNoDiskPressure", "disk pressure"),
+    ("PIDPressure", "KubeletHasInsufficientPID", "KubeletHasSufficientPID", "PID available"),
+)
+_PRESSURE_TEXT: Final = {
+    "MemoryPressure": (
+        "kubelet has insufficient memory available",
+        "kubelet has sufficient memory available",
+    ),
+    "DiskPressure": ("kubelet has disk pressure", "kubelet has no disk pressure"),
+    "PIDPressure": ("kubelet has insufficient PID available", "kubelet has sufficient PID available"),
+}
+
+
+def capacity(given: Input) -> dict[str, str]:
+    return {
+        "cpu": str(given.machine.cpus),
+        "memory": f"{given.machine.memory // 1024}Ki",
+        "ephemeral-storage": f"{given.ephemeral_storage // 1024}Ki",
+        **{
+            name: quantity.render(Fraction(amount), quantity.Format.BINARY_SI)
+            for name, amount in given.machine.huge_pages.items()
+        },
+        "pods": str(given.max_pods),
+        **given.extended,
+        **{name: str(there) for name, (there, _) in given.devices.items()},
+    }
+
+
+def extended(node: meta.Object | None) -> dict[str, str]:
+    """Resources that somebody has written into the node's capacity: what they say stands."""
+    capacity_ = ((node or {}).get("status") or {}).get("capacity") or {}
+    return {name: amount for name, amount in capacity_.items() if validation_names.is_extended_resource(name)}
+
+
+def excess(given: Input) -> str:
+    """What is reserved and not there."""
+    there = capacity(given)
+    return " ".join(
+        f'Resource "{name}" has a reservation of {kept} but capacity of {there[name]}. '
+        "Expected capacity >= reservation."
+        for name, kept in given.reserved.items()
+        if name in there and quantity.parse(kept) > quantity.parse(there[name])
+    )
+
+
+def allocatable(given: Input) -> dict[str, str]:
+    """Capacity less what is reserved for the system, the kubelet and hard eviction; never below 0."""
+    result = {}
+    pages = sum(given.machine.huge_pages.values())
+    for name, amount in capacity(given).items():
+        reserved = given.reserved.get(name)
+        if name == "memory" and pages:
+            # Nobody else can have it, used or not.
+            reserved = str(math.ceil(quantity.parse(reserved or "0")) + pages)
+        if reserved is None:
+            result[name] = amount
+            continue
+        left = max(quantity.parse("0"), quantity.parse(amount) - quantity.parse(reserved))
+        result[name] = f"{int(left * 1000)}m" if name == "cpu" and left * 1000 % 1000 else str(int(left))
+        if name == "memory" and int(left) % 1024 == 0:
+            result[name] = f"{int(left) // 1024}Ki"
+    return result | {name: str(healthy) for name, (_, healthy) in given.devices.items()}
+
+
+def status(given: Input) -> meta.Object:
+    addresses = [{"type": "InternalIP", "address": address} for address in given.addresses]
+    addresses.append({"type": "Hostname", "address": given.hostname})
+    machine = given.machine
+    result: meta.Object = {
+        "addresses": addresses,
+        "capacity": capacity(given),
+        "allocatable": allocatable(given),
+        "conditions": conditions(given),
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": given.port}},
+        "nodeInfo": {
+            "machineID": machine.machine_id,
+            "systemUUID": machine.system_uuid,
+            "bootID": machine.boot_id,
+            "kernelVersion": machine.kernel,
+            "osImage": machine.os_image,
+            "containerRuntimeVersion": given.runtime_version,
+            "kubeletVersion": given.kubelet_version,
+            "kubeProxyVersion": "",
+            "operatingSystem": "linux",
+            "architecture": machine.architecture,
+            "swap": {"capacity": machine.swap},
+            "runningInUserNamespace": machine.in_user_namespace,
+        },
+        "images": [{"names": list(image.names), "sizeBytes": image.size} for image in given.images],
+        "declaredFeatures": list(DECLARED_FEATURES),
+        # None takes the field away.
+        "volumesInUse": list(given.volumes_in_use) or None,
+    }
+    result["features"] = {"supplementalGroupsPolicy": given.strict_groups}
+    if given.runtime_handlers:
+        result["runtimeHandlers"] = list(given.runtime_handlers)
+    return result
+
+
+def handlers(found: Mapping[str, cri.RuntimeHandlerFeatures]) -> tuple[meta.Object, ...]:
+    """What the runtime tells of its handlers; the default one has no name."""
+    return tuple(
+        {
+            "name": name,
+            "features": {
+                "recursiveReadOnlyMounts": features.recursive_read_only_mounts,
+                "userNamespaces": features.user_namespaces,
+            },
+        }
+        for name, features in sorted(found.items())
+    )
+
+
+def conditions(given: Input) -> list[meta.Object]:
+    wanted = []
+    for kind, bad, good, _ in _PRESSURES:
+        under = given.pressure.get(kind, False)
+        wanted.append(
+            {
+                "type": kind,
+                "status": "True" if under else "False",
+                "reason": bad if under else good,
+                "message": _PRESSURE_TEXT[kind][0 if under else 1],
+            }
+        )
+    problems = list(given.ready_problems)
+    wanted.append(
+        {
+            "type": "Ready",
+            "status": "False" if problems else "True",
+            "reason": "KubeletNotReady" if problems else "KubeletReady",
+            "message": _problem_text(problems) if problems else "kubelet is posting ready status",
+        }
+    )
+    stamp = meta.format_time(given.now)
+    known = {condition["type"]: condition for condition in given.old_conditions}
+    result = []
+    for condition in wanted:
+        before = known.pop(condition["type"], None)
+        same = before is not None and before.get("status") == condition["status"]
+        moment = before["lastTransitionTime"] if same and before is not None else stamp
+        result.append({**condition, "lastHeartbeatTime": stamp, "lastTransitionTime": moment})
+    return [*known.values(), *result]
+
+
+def _problem_text(problems: Sequence[str]) -> str:
+    return problems[0] if len(problems) == 1 else f"[{', '.join(problems)}]"
+
+
+def changed(old: meta.Object, new: meta.Object) -> bool:
+    """Whether anything but heartbeats differs."""
+
+    def bare(value: meta.Object) -> Any:
+        conditions_ = [
+            {key: item for key, item in condition.items() if key not in _HEARTBEAT_FIELDS}
+            for condition in value.get("conditions") or ()
+        ]
+        rest = {key: item for key, item in value.items() if key in new and key != "conditions"}
+        return rest, conditions_
+
+    return not meta.equivalent(bare(old), bare(new))
+
+
+def label_of_host(name: str) -> str:
+    """Scheduling tells nodes by this label. Its value has at most 63 characters, a node's name 253."""
+    if len(name) <= _MAX_LABEL:
+        return name
+    digest = hashlib.sha256(name.encode()).hexdigest()[:8]
+    return f"{name[: _MAX_LABEL - 9].rstrip('-.')}-{digest}"
+
+
+def node_object(
+    given: Input, labels: Mapping[str, str], taints: Sequence[meta.Object], annotations: Mapping[str, str]
+) -> meta.Object:
+    """What this node registers as."""
+    base = {
+        "beta.kubernetes.io/arch": given.machine.architecture,
+        "beta.kubernetes.io/os": "linux",
+        "kubernetes.io/arch": given.machine.architecture,
+        "kubernetes.io/os": "linux",
+        "kubernetes.io/hostname": label_of_host(given.hostname),
+    }
+    all_taints = [dict(taint) for taint in taints]
+    if given.external_cloud:
+        all_taints.append(
+            {"key": "node.cloudprovider.kubernetes.io/uninitialized", "value": "true", "effect": "NoSchedule"}
+        )
+    spec: meta.Object = {"taints": all_taints} if all_taints else {}
+    if given.provider_id:
+        spec["providerID"] = given.provider_id
+    node: meta.Object = {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {"name": given.name, "labels": {**base, **labels}},
+        "spec": spec,
+        "status": {key: value for key, value in status(given).items() if value is not None},
+    }
+    if annotations:
+        node["metadata"]["annotations"] = dict(annotations)
+    return node

@@ -1,0 +1,212 @@
+"""Registers the node and keeps its status in the API true.
+
+The status is computed every few seconds, at once when something important changes, and sent when it differs
+from what was sent last or when the report is due.
+
+Source: kubernetes pkg/kubelet/kubelet_node_status.go (registerWithAPIServer, tryUpdateNodeStatus).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.node import status as node_status
+
+log = logging.getLogger(__name__)
+
+_FIRST_RETRY: Final = 0.2
+_MAX_RETRY: Final = 2.0
+#: Reasons of the events that tell of a condition's new status.
+_EVENTS: Final = {
+    ("MemoryPressure", "True"): "NodeHasInsufficientMemory",
+    ("MemoryPressure", "False"): "NodeHasSufficientMemory",
+    ("DiskPressure", "True"): "NodeHasDiskPressure",
+    ("DiskPressure", "False"): "NodeHasNoDiskPressure",
+    ("PIDPressure", "True"): "NodeHasInsufficientPID",
+    ("PIDPressure", "False"): "NodeHasSufficientPID",
+    ("Ready", "True"): "NodeReady",
+    ("Ready", "False"): "NodeNotReady",
+}
+
+
+class NodeKeeper:
+    """``compute`` gathers the facts; ``changed`` is set when something that the status shows is different.
+    ``provided_ips``: what a cloud's controller shall take for the node's first addresses."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        clock: Clock,
+        *,
+        name: str,
+        compute: Callable[[Sequence[meta.Object]], Awaitable[node_status.Input]],
+        labels: dict[str, str],
+        taints: Sequence[meta.Object],
+        register: bool,
+        update_seconds: float,
+        report_seconds: float,
+        provided_ips: Sequence[str],
+        changed: asyncio.Event,
+        on_registered: Callable[[meta.Object], None],
+        record: Callable[[str, str, str], None],
+    ) -> None:
+        self._client = client
+        self._clock = clock
+        self._name = name
+        self._compute = compute
+        self._labels = labels
+        self._taints = taints
+        self._register = register
+        self._update_seconds = update_seconds
+        self._report_seconds = report_seconds
+        self._on_registered = on_registered
+        self._record = record
+        self._sent: meta.Object = {}
+        self._sent_at = 0.0
+        self._annotations = _annotations(provided_ips)
+        self._changed = changed
+        self.registered = False
+        self.uid = ""
+        """The Node object's, as last registered."""
+
+    def updated(self, old: meta.Object, new: meta.Object) -> None:
+        """The Node object has changed in the API."""
+        if node_status.extended(old) != node_status.extended(new):
+            self._changed.set()
+
+    def deleted(self, _: meta.Object) -> None:
+        """The Node object has gone from the API: register again."""
+        self.registered = False
+        self._changed.set()
+
+    async def run(self) -> None:
+        while True:
+            if not self.registered:
+                await self._register_until_done()
+            self._changed.clear()
+            try:
+                await self._update()
+            except errors.StatusError as error:
+                if errors.is_not_found(error):
+                    self.registered = False
+                    continue
+                log.warning("the node status update was rejected: %s", error)
+            except rest.Unavailable as error:
+                log.info("node status cannot be sent: %s", error)
+            try:
+                async with asyncio.timeout(self._update_seconds):
+                    await self._changed.wait()
+            except TimeoutError:
+                continue
+
+    async def _register_until_done(self) -> None:
+        pause = _FIRST_RETRY
+        while True:
+            try:
+                await self._register_once()
+            except errors.StatusError as error:
+                log.warning("the node cannot be registered: %s", error)
+            except rest.Unavailable as error:
+                log.info("the node cannot be registered yet: %s", error)
+            else:
+                return
+            await self._clock.sleep(pause)
+            pause = min(pause * 2, _MAX_RETRY)
+
+    async def _register_once(self) -> None:
+        try:
+            node = await self._client.get(resources.NODES, self._name)
+        except errors.StatusError as error:
+            if not errors.is_not_found(error):
+                raise
+            if not self._register:
+                raise
+            facts = await self._compute(())
+            given = {key: value for key, value in self._annotations.items() if value is not None}
+            fresh = node_status.node_object(facts, self._labels, self._taints, given)
+            node = await self._client.create(resources.NODES, fresh)
+            log.info("registered node %s", self._name)
+        else:
+            await self._fix_metadata(node)
+        self._sent = node.get("status") or {}
+        self._sent_at = 0.0
+        self.registered = True
+        self.uid = meta.uid_of(node)
+        self._on_registered(node)
+
+    async def _fix_metadata(self, node: meta.Object) -> None:
+        """What follows from the machine is put right on a node that is there already."""
+        facts = await self._compute(())
+        wanted = node_status.node_object(facts, {}, (), {})["metadata"]["labels"]
+        patch = {
+            "labels": _missing(wanted, meta.labels_of(node)),
+            "annotations": _missing(self._annotations, meta.annotations_of(node)),
+        }
+        if any(patch.values()):
+            await self._client.patch(resources.NODES, self._name, {"metadata": patch})
+
+    async def _update(self) -> None:
+        facts = await self._compute(self._sent.get("conditions") or ())
+        fresh = node_status.status(facts)
+        if facts.external_cloud and self._sent.get("addresses"):
+            # The cloud's controller knows them better.
+            fresh["addresses"] = self._sent["addresses"]
+        now = self._clock.monotonic()
+        due = now - self._sent_at >= self._report_seconds or not self._sent_at
+        if not due and not node_status.changed(self._sent, fresh):
+            return
+        patch: dict[str, Any] = {
+            key: value for key, value in fresh.items() if key != "conditions" and self._sent.get(key) != value
+        }
+        for name in ("capacity", "allocatable"):
+            # An extended resource that was taken from the capacity goes from both.
+            gone = (self._sent.get(name) or {}).keys() - fresh[name].keys()
+            if gone:
+                patch[name] = {**fresh[name], **dict.fromkeys(gone)}
+        if "addresses" in patch:
+            patch["addresses"] = [*patch["addresses"], {"$patch": "replace"}]
+        patch["conditions"] = [
+            condition for condition in fresh["conditions"] if condition.get("lastHeartbeatTime")
+        ]
+        answer = await self._client.patch(
+            resources.NODES, self._name, {"status": patch}, patch_type=rest.STRATEGIC, subresource="status"
+        )
+        for event in news(self._name, self._sent, fresh):
+            self._record(*event)
+        self._sent = {
+            **(answer.get("status") or {}),
+            **{key: fresh[key] for key in fresh if key != "conditions"},
+        }
+        self._sent_at = now
+
+
+def news(name: str, before: meta.Object, now: meta.Object) -> list[tuple[str, str, str]]:
+    """Events (type, reason, message) for what two statuses of the node tell differently."""
+    found = []
+    boot_id, known = now["nodeInfo"]["bootID"], (before.get("nodeInfo") or {}).get("bootID")
+    if known and known != boot_id:
+        found.append(("Warning", "Rebooted", f"Node {name} has been rebooted, boot id: {boot_id}"))
+    old = {one["type"]: one.get("status") for one in before.get("conditions") or ()}
+    for one in now["conditions"]:
+        reason = _EVENTS.get((one["type"], one["status"]))
+        if reason and old.get(one["type"]) != one["status"]:
+            found.append(("Normal", reason, f"Node {name} status is now: {reason}"))
+    return found
+
+
+def _annotations(provided_ips: Sequence[str]) -> dict[str, str | None]:
+    """None takes one away."""
+    return {
+        "volumes.kubernetes.io/controller-managed-attach-detach": "true",
+        "alpha.kubernetes.io/provided-node-ip": ",".join(provided_ips) or None,
+    }
+
+
+def _missing(wanted: Mapping[str, str | None], present: Mapping[str, str]) -> dict[str, str | None]:
+    return {key: value for key, value in wanted.items() if present.get(key) != value}

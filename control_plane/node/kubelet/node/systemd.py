@@ -1,0 +1,89 @@
+"""Starts and stops slices through systemd's private D-Bus socket.
+
+Source: org.freedesktop.systemd1(5).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from typing import Final
+
+from control_plane.node.kubelet.node import dbus
+
+_SOCKET: Final = "/run/systemd/private"
+_MANAGER: Final = dbus.Object(
+    "org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"
+)
+_START: Final = "ssa(sv)a(sa(sv))"
+_SET: Final = "sba(sv)"
+_SLICE: Final = (
+    ("DefaultDependencies", ("b", False)),
+    ("MemoryAccounting", ("b", True)),
+    ("CPUAccounting", ("b", True)),
+    ("TasksAccounting", ("b", True)),
+)
+
+
+def method_call(serial: int, member: str, signature: str, body: bytes) -> bytes:
+    """A complete message for systemd's manager object."""
+    return dbus.call(serial, _MANAGER, member, signature, body)
+
+
+def slice_body(name: str, properties: dict[str, int]) -> bytes:
+    """Arguments of StartTransientUnit."""
+    return dbus.arguments(_START, name, "replace", [*_SLICE, *_limits(properties)], [])
+
+
+def properties_body(name: str, properties: dict[str, int]) -> bytes:
+    """Arguments of SetUnitProperties; runtime only."""
+    return dbus.arguments(_SET, name, True, _limits(properties))
+
+
+def _limits(properties: dict[str, int]) -> list[tuple[str, tuple[str, int]]]:
+    # The largest number means "no limit" to systemd.
+    return [(key, ("t", min(value, (1 << 64) - 1))) for key, value in properties.items()]
+
+
+class SystemdError(OSError):
+    """systemd rejected a call, or did not respond."""
+
+
+class Manager:
+    """Uses one connection per call: calls are few, and systemd may be restarted at any time.
+
+    Every method raises SystemdError.
+    """
+
+    def __init__(self, path: str = _SOCKET) -> None:
+        self._path = path
+        self._started: dict[str, dict[str, int]] = {}
+
+    async def start_slice(self, name: str, properties: dict[str, int]) -> None:
+        """Starts the slice, or changes its limits if it exists."""
+        if self._started.get(name) == properties:
+            return
+        created = await self._call("StartTransientUnit", _START, slice_body(name, properties), "UnitExists")
+        if not created and properties:
+            await self._call("SetUnitProperties", _SET, properties_body(name, properties))
+        self._started[name] = dict(properties)
+
+    async def stop_slice(self, name: str) -> None:
+        self._started.pop(name, None)
+        await self._call("StopUnit", "ss", dbus.strings(name, "replace"), "NoSuchUnit")
+
+    async def hang_up(self, unit: str) -> None:
+        """Makes a unit's processes reload their configuration."""
+        await self._call("KillUnit", "ssi", dbus.arguments("ssi", unit, "all", int(signal.SIGHUP)))
+
+    async def _call(self, member: str, signature: str, body: bytes, tolerated: str = "") -> bool:
+        """Returns False if systemd responds with the error ``tolerated``."""
+        with contextlib.closing(dbus.Bus(self._path, direct=True)) as connection:
+            try:
+                await connection.open()
+                await connection.call(_MANAGER, member, signature, body)
+            except dbus.DBusError as error:
+                if error.name != f"{_MANAGER.destination}.{tolerated}":
+                    raise SystemdError(f"systemd: {error}") from error
+                return False
+        return True

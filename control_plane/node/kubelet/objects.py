@@ -1,0 +1,123 @@
+"""ConfigMaps and Secrets that pods of this node refer to: read once, then watched one by one.
+
+Each object has its own informer (list and watch by name), which is all that the Node authorizer allows.
+Informers of objects nobody refers to linger a minute, so that a stream of like pods does not list again for
+each.
+
+Source: kubernetes pkg/kubelet/util/manager/watch_based_manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from control_plane.api import meta, resources
+from control_plane.client import informer, rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.volumes import payload
+
+_RESOURCES: Final = {"ConfigMap": resources.CONFIG_MAPS, "Secret": resources.SECRETS}
+_LINGER_SECONDS: Final = 60.0
+_SYNC_SECONDS: Final = 10.0
+
+Reference = tuple[str, str, str]
+"""kind, namespace, name"""
+
+
+class CacheTimeout(Exception):
+    """The object could not be read in time."""
+
+
+class _Entry:
+    def __init__(self, source: informer.Informer, task: asyncio.Task[None]) -> None:
+        self.informer = source
+        self.task = task
+        self.users: set[str] = set()
+        self.idle_since: float | None = None
+
+
+class ObjectCache:
+    """``on_change`` is called with the uids of the pods that refer to a changed object."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        group: asyncio.TaskGroup,
+        clock: Clock,
+        on_change: Callable[[set[str]], None],
+    ) -> None:
+        self._client = client
+        self._group = group
+        self._clock = clock
+        self._on_change = on_change
+        self._entries: dict[Reference, _Entry] = {}
+
+    def register(self, pod: meta.Object) -> None:
+        """Starts to watch what the pod refers to; calling it again after a change of the pod is right."""
+        uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
+        wanted = {(kind, namespace, name) for kind, name in payload.references(pod)}
+        for reference in wanted:
+            self._entry(reference).users.add(uid)
+        for reference, entry in self._entries.items():
+            if uid in entry.users and reference not in wanted:
+                self._leave(entry, uid)
+
+    def unregister(self, uid: str) -> None:
+        for entry in self._entries.values():
+            if uid in entry.users:
+                self._leave(entry, uid)
+
+    def _leave(self, entry: _Entry, uid: str) -> None:
+        entry.users.discard(uid)
+        if not entry.users:
+            entry.idle_since = self._clock.monotonic()
+
+    def _entry(self, reference: Reference) -> _Entry:
+        entry = self._entries.get(reference)
+        if entry is None:
+            kind, namespace, name = reference
+            source = informer.Informer(
+                self._client,
+                _RESOURCES[kind],
+                namespace=namespace,
+                field_selector=f"metadata.name={name}",
+                clock=self._clock,
+            )
+            task = self._group.create_task(source.run(), name=f"watch-{kind}-{namespace}/{name}")
+            entry = self._entries[reference] = _Entry(source, task)
+            source.on_change(lambda _: self._changed(reference))
+        entry.idle_since = None
+        return entry
+
+    def _changed(self, reference: Reference) -> None:
+        entry = self._entries.get(reference)
+        if entry is not None and entry.users:
+            self._on_change(set(entry.users))
+
+    async def get(self, kind: str, namespace: str, name: str, uid: str = "") -> meta.Object | None:
+        """The object, None where there is none. Raises CacheTimeout."""
+        entry = self._entry((kind, namespace, name))
+        if uid:
+            entry.users.add(uid)
+        try:
+            async with asyncio.timeout(_SYNC_SECONDS):
+                await entry.informer.wait_for_sync()
+        except TimeoutError as error:
+            raise CacheTimeout(
+                f"failed to sync {kind.lower()} cache: timed out waiting for the condition"
+            ) from error
+        return entry.informer.lister.get(name, namespace)
+
+    def collect(self) -> None:
+        """Stops watching what nobody has referred to for a while."""
+        now = self._clock.monotonic()
+        for reference, entry in list(self._entries.items()):
+            if entry.users:
+                entry.idle_since = None
+            elif entry.idle_since is None:
+                entry.idle_since = now
+            elif now - entry.idle_since > _LINGER_SECONDS:
+                entry.task.cancel()
+                del self._entries[reference]

@@ -1,0 +1,152 @@
+"""How the kubelet's flags go over its configuration files.
+
+Source: kubernetes cmd/kubelet/app/options/options.go.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.component_base import configfile, flags
+from control_plane.component_base.flag_tables import kubelet as command_line
+from control_plane.node.kubelet import config, cpuset
+from control_plane.node.kubelet.runtime import cgroups, provider_config
+
+FLAGS: Final = command_line.FLAG_SET
+
+
+class Options(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything a kubelet is started with."""
+
+    config: config.KubeletConfiguration
+    node_name: str
+    kubeconfig: str = ""
+    bootstrap_kubeconfig: str = ""
+    cert_dir: str = "/var/lib/kubelet/pki"
+    root_dir: str = "/var/lib/kubelet"
+    node_ips: tuple[str, ...] = ()
+    node_labels: dict[str, str] = {}
+    taints: tuple[dict[str, Any], ...] = ()
+    external_cloud: bool = False
+    legacy_container_hash: bool = False
+    flags: dict[str, str] = {}
+    credential_providers: tuple[provider_config.Provider, ...] = ()
+    credential_provider_dir: str = ""
+
+
+def parse_taint(text: str) -> dict[str, str]:
+    """``key=value:effect`` or ``key:effect``. Raises UsageError."""
+    head, _, effect = text.rpartition(":")
+    if effect not in ("NoSchedule", "PreferNoSchedule", "NoExecute") or not head:
+        raise flags.UsageError(f"kubelet: invalid taint {text!r}: expected key=value:effect")
+    key, separator, value = head.partition("=")
+    taint = {"key": key, "effect": effect}
+    if separator and value:
+        taint["value"] = value
+    return taint
+
+
+def _drop_ins(folder: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """The files of ``--config-dir`` in the order of their names, each with its path. Raises UsageError."""
+    try:
+        names = sorted(name for name in os.listdir(folder) if name.endswith(".conf"))
+    except OSError as error:
+        raise flags.UsageError(f"cannot read {folder} (--config-dir): {error.strerror}") from error
+    for name in names:
+        path = os.path.join(folder, name)
+        yield path, configfile.mapping(flags.read_file(path, "config-dir"), path)
+
+
+def _merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
+    """Mappings are joined, everything else is replaced.
+
+    Source: cmd/kubelet/app/server.go (mergeKubeletConfigurations).
+    """
+    result = dict(base)
+    for key, value in over.items():
+        before = result.get(key)
+        joined = isinstance(value, Mapping) and isinstance(before, Mapping)
+        result[key] = _merged(before, value) if joined else value  # type: ignore[arg-type]
+    return result
+
+
+def _with_flags(document: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """A flag's whole value takes the place of the files', be it a mapping; only sections are joined."""
+    sections = {path.partition(".")[0] for path, _ in command_line.KEYS if "." in path}
+    joined = {name: _merged(document.get(name) or {}, given[name]) for name in sections & given.keys()}
+    return {**document, **given, **joined}
+
+
+def _configuration(values: flags.Values) -> config.KubeletConfiguration:
+    """The file, then those of the folder, then flags. Raises UsageError naming who says what cannot be."""
+    document: dict[str, Any] = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}
+    found = config.decode(document, "kubelet")
+    path = values.string("config")
+    if path:
+        parsed = configfile.parse(flags.read_file(path, "config"), path)
+        found = config.decode(parsed, path)
+        document = parsed
+    for source, part in _drop_ins(values.string("config-dir")) if values.string("config-dir") else ():
+        document = _merged(document, part)
+        found = config.decode(document, source)
+    given = command_line.configuration(values)
+    return config.decode(_with_flags(document, given), "kubelet: flags") if given else found
+
+
+def _reserve_cpus(merged: config.KubeletConfiguration) -> config.KubeletConfiguration:
+    """Processors that are named go over the amounts that are reserved. Raises UsageError."""
+    if not merged.reserved_system_cpus:
+        return merged
+    try:
+        cpus = cpuset.parse(merged.reserved_system_cpus)
+        online = cpuset.online()
+    except ValueError as error:
+        text = f"unable to parse reservedSystemCPUs (--reserved-cpus) {merged.reserved_system_cpus}"
+        raise flags.UsageError(f"kubelet: {text}: {error}") from error
+    if not cpus <= online:
+        text = f"{cpuset.text(cpus)} is not a subset of online-cpus: {cpuset.text(online)}"
+        raise flags.UsageError(f"kubelet: reserved-cpus: {text}")
+    kube = {name: amount for name, amount in merged.kube_reserved.items() if name != "cpu"}
+    system = {**merged.system_reserved, "cpu": str(len(cpus))}
+    return msgspec.structs.replace(merged, kube_reserved=kube, system_reserved=system)
+
+
+def _masked(values: flags.Values) -> dict[str, str]:
+    """Flags whose values may be secrets."""
+    return {name: config.MASKED for name in ("manifest-url-header",) if values[name]}
+
+
+def build(values: flags.Values) -> Options:
+    """Raises UsageError for files that cannot be read and values that cannot be used."""
+    merged = _configuration(values)
+    if merged.cgroup_driver not in ("cgroupfs", "systemd"):
+        raise flags.UsageError(f"kubelet: invalid cgroupDriver {merged.cgroup_driver!r}: cgroupfs or systemd")
+    if merged.system_cgroups and not (merged.cgroup_root and cgroups.name_of(merged.system_cgroups)):
+        text = "systemCgroups (--system-cgroups) cannot be / and needs cgroupRoot (--cgroup-root)"
+        raise flags.UsageError(f"kubelet: {text}")
+    merged = _reserve_cpus(merged)
+    providers, programs = (
+        values.string(f"image-credential-provider-{name}") for name in ("config", "bin-dir")
+    )
+    taints = [*merged.register_with_taints, *map(parse_taint, values.strings("register-with-taints"))]
+    return Options(
+        config=merged,
+        flags=values.texts() | _masked(values),
+        node_name=values.node_name(),
+        kubeconfig=values.string("kubeconfig"),
+        bootstrap_kubeconfig=values.string("bootstrap-kubeconfig"),
+        cert_dir=values.string("cert-dir"),
+        # Symlinks stay: CSI drivers are given paths below it, and their pods mount it under this name.
+        root_dir=os.path.abspath(values.string("root-dir")),
+        node_ips=values.strings("node-ip"),
+        node_labels=values.mapping("node-labels"),
+        taints=tuple(taints),
+        legacy_container_hash=values.boolean("legacy-container-hash"),
+        external_cloud=values.string("cloud-provider") == "external",
+        credential_providers=provider_config.load(providers, programs) if providers or programs else (),
+        credential_provider_dir=programs,
+    )

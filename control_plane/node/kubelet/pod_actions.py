@@ -1,0 +1,335 @@
+"""Decides what must happen to a pod now: the sandbox to make, containers to start and to kill. Pure, level-
+triggered.
+
+The pod worker asks again after every action, so a decision need only be right for the moment it was made.
+
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (computePodActions),
+kuberuntime_container.go (computeInitContainerActions), pkg/kubelet/container/helpers.go
+(ShouldContainerBeRestarted).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
+
+
+class Health(msgspec.Struct, frozen=True):
+    """Latest probe results by container id; a missing id means that nothing is known yet.
+
+    ``resized``: ids of containers that come to their new resources by a restart.
+    """
+
+    liveness: Mapping[str, bool]
+    startup: Mapping[str, bool]
+    resized: Collection[str] = ()
+
+
+class Kill(msgspec.Struct, frozen=True):
+    """Why a container must stop; ``message`` becomes the Killing event."""
+
+    container_id: str
+    name: str
+    message: str
+    liveness: bool = False
+    startup: bool = False
+
+
+class PodActions(msgspec.Struct, frozen=True, kw_only=True):
+    """``restart_all``: all containers go, for the pod to begin anew in its sandbox; nothing else then."""
+
+    restart_all: bool = False
+    kill_pod: bool = False
+    create_sandbox: bool = False
+    sandbox_id: str = ""
+    attempt: int = 0
+    init_to_start: tuple[str, ...] = ()
+    ephemeral_to_start: tuple[str, ...] = ()
+    to_start: tuple[str, ...] = ()
+    to_kill: tuple[Kill, ...] = ()
+
+    @property
+    def starts(self) -> bool:
+        """Whether something is started, which needs volumes and all else that the pod refers to."""
+        return bool(self.create_sandbox or self.init_to_start or self.ephemeral_to_start or self.to_start)
+
+    @property
+    def idle(self) -> bool:
+        return not (
+            self.restart_all
+            or self.kill_pod
+            or self.create_sandbox
+            or self.init_to_start
+            or self.ephemeral_to_start
+            or self.to_start
+            or self.to_kill
+        )
+
+
+class _InitPlan(msgspec.Struct, frozen=True, kw_only=True):
+    initialized: bool
+    kill_pod: bool = False
+    start: tuple[str, ...] = ()
+    kill: tuple[Kill, ...] = ()
+
+
+def sandbox_changed(pod: meta.Object, status: PodRuntimeStatus) -> tuple[bool, int, str]:
+    """Whether a new sandbox is needed, the attempt number of the one to use, the id of the present one."""
+    if not status.sandboxes:
+        return True, 0, ""
+    newest: SandboxStatus = status.sandboxes[0]
+    ready = sum(sandbox.ready for sandbox in status.sandboxes)
+    if ready > 1 or not newest.ready:
+        return True, newest.attempt + 1, newest.id
+    if newest.host_network != pod_util.is_host_network(pod):
+        return True, newest.attempt + 1, ""
+    if not newest.host_network and not newest.ips:
+        return True, newest.attempt + 1, newest.id
+    return False, newest.attempt, newest.id
+
+
+def should_restart(pod: meta.Object, container: meta.Object, status: ContainerStatus | None) -> bool:
+    """Whether a main container that does not run should be started."""
+    if meta.is_deleting(pod):
+        return False
+    if status is None or status.state in (State.UNKNOWN, State.CREATED):
+        return True
+    if status.state is State.RUNNING:
+        return False
+    return pod_util.restarts_after(pod, container, status.exit_code)
+
+
+def restart_askers(pod: meta.Object, status: PodRuntimeStatus) -> set[str]:
+    """Containers whose exit asks, by a rule of theirs, for a new start of all (KEP-5532)."""
+    found = set()
+    for container in (*pod_util.init_containers(pod), *pod_util.containers(pod)):
+        current = status.find(container["name"])
+        if current is None or current.state is not State.EXITED:
+            continue
+        if pod_util.restart_action(container, current.exit_code) == "RestartAllContainers":
+            found.add(container["name"])
+    return found
+
+
+def compute(pod: meta.Object, status: PodRuntimeStatus, health: Health) -> PodActions:
+    """What to do now for a pod that shall run."""
+    if restart_askers(pod, status):
+        return PodActions(restart_all=True)
+    changed, attempt, sandbox_id = sandbox_changed(pod, status)
+    if changed:
+        return _with_new_sandbox(pod, status, attempt, sandbox_id)
+    ephemeral = tuple(
+        container["name"]
+        for container in pod_util.ephemeral_containers(pod)
+        if status.find(container["name"]) is None
+    )
+    plan = _plan_init(pod, status, health, sandbox_id)
+    if not plan.initialized:
+        return PodActions(
+            kill_pod=plan.kill_pod,
+            sandbox_id=sandbox_id,
+            attempt=attempt,
+            init_to_start=() if plan.kill_pod else plan.start,
+            ephemeral_to_start=ephemeral,
+            to_kill=plan.kill,
+        )
+    starts, kills, kept = _plan_main(pod, status, health)
+    nothing_left = kept == 0 and not starts
+    return PodActions(
+        kill_pod=nothing_left,
+        sandbox_id=sandbox_id,
+        attempt=attempt,
+        init_to_start=() if nothing_left else plan.start,
+        ephemeral_to_start=ephemeral,
+        to_start=starts,
+        to_kill=(*plan.kill, *kills),
+    )
+
+
+def _with_new_sandbox(
+    pod: meta.Object, status: PodRuntimeStatus, attempt: int, sandbox_id: str
+) -> PodActions:
+    nothing = PodActions(kill_pod=True, sandbox_id=sandbox_id, attempt=attempt)
+    if pod_util.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
+        return nothing
+    starts = tuple(
+        container["name"]
+        for container in pod_util.containers(pod)
+        if not _stays_ended(pod, container, status.find(container["name"]))
+    )
+    if not starts:
+        return nothing
+    inits = pod_util.init_containers(pod)
+    return PodActions(
+        kill_pod=True,
+        create_sandbox=True,
+        sandbox_id=sandbox_id,
+        attempt=attempt,
+        init_to_start=(inits[0]["name"],) if inits else (),
+        to_start=() if inits else starts,
+    )
+
+
+def _stays_ended(pod: meta.Object, container: meta.Object, status: ContainerStatus | None) -> bool:
+    """A container that has done its work under OnFailure (or its own Never) does not run again in a new
+    sandbox.
+    """
+    if status is None or status.state is not State.EXITED:
+        return False
+    return not pod_util.restarts_after(pod, container, status.exit_code)
+
+
+def _plan_main(
+    pod: meta.Object, status: PodRuntimeStatus, health: Health
+) -> tuple[tuple[str, ...], list[Kill], int]:
+    starts: list[str] = []
+    kills: list[Kill] = []
+    kept = 0
+    for container in pod_util.containers(pod):
+        name = container["name"]
+        current = status.find(name)
+        if current is None or current.state is not State.RUNNING:
+            if should_restart(pod, container, current):
+                starts.append(name)
+                if current is not None and current.state is State.UNKNOWN:
+                    # A container nobody can tell the state of must be gone before its successor starts.
+                    kills.append(
+                        Kill(current.id, name, f'Container is in "{current.state}" state, try killing it')
+                    )
+            continue
+        kill, restart = _sick(pod, container, current, health)
+        if kill is None:
+            kept += 1
+            continue
+        if restart:
+            starts.append(name)
+            kill = msgspec.structs.replace(kill, message=f"{kill.message}, will be restarted")
+        kills.append(kill)
+    return tuple(starts), kills, kept
+
+
+def _sick(
+    pod: meta.Object, container: meta.Object, current: ContainerStatus, health: Health
+) -> tuple[Kill | None, bool]:
+    """Why a running main container must be killed, and whether it then starts again."""
+    name = container["name"]
+    policy = container.get("restartPolicy") or pod_util.restart_policy(pod)
+    restart = policy != "Never"
+    if labels.has_changed(container, current.hash):
+        return Kill(current.id, name, f"Container {name} definition changed"), True
+    if health.liveness.get(current.id) is False:
+        return Kill(current.id, name, f"Container {name} failed liveness probe", liveness=True), restart
+    if health.startup.get(current.id) is False:
+        return Kill(current.id, name, f"Container {name} failed startup probe", startup=True), restart
+    if current.id in health.resized:
+        return Kill(current.id, name, f"Container {name} resize requires restart"), True
+    return None, restart
+
+
+def is_initialized(pod: meta.Object, status: PodRuntimeStatus) -> bool:
+    """Whether a main container has been made in the present sandbox: then init containers are over."""
+    sandbox_id = status.sandboxes[0].id if status.sandboxes else ""
+    mains = {container["name"] for container in pod_util.containers(pod)}
+    return any(
+        found.name in mains
+        and found.sandbox_id == sandbox_id
+        and found.state in (State.RUNNING, State.EXITED)
+        for found in status.containers
+    )
+
+
+def _plan_init(pod: meta.Object, status: PodRuntimeStatus, health: Health, sandbox_id: str) -> _InitPlan:
+    inits = pod_util.init_containers(pod)
+    if not inits:
+        return _InitPlan(initialized=True)
+    latest = {
+        container["name"]: next(
+            (
+                found
+                for found in status.containers
+                if found.name == container["name"] and found.sandbox_id == sandbox_id
+            ),
+            None,
+        )
+        for container in inits
+    }
+    initialized = is_initialized(pod, status)
+    reached = max((index for index, container in enumerate(inits) if latest[container["name"]]), default=-1)
+    starts: list[str] = []
+    kills: list[Kill] = []
+    for index, container in enumerate(inits):
+        name = container["name"]
+        current = latest[name]
+        if pod_util.is_sidecar(container):
+            if initialized or index <= reached:
+                kill, start = _sidecar(container, current, health)
+                kills += [kill] if kill else []
+                starts += [name] if start else []
+            if initialized or index < reached:
+                continue
+            if (
+                index == reached
+                and current is not None
+                and not kills
+                and _sidecar_started(container, current, health)
+            ):
+                continue
+            if index == reached + 1:
+                starts.append(name)
+            return _InitPlan(initialized=False, start=tuple(starts), kill=tuple(kills))
+        if initialized or index < reached:
+            continue
+        if current is None:
+            return _InitPlan(initialized=False, start=(*starts, name), kill=tuple(kills))
+        outcome = _init_container(pod, container, current)
+        if outcome == "done":
+            continue
+        if outcome == "failed":
+            return _InitPlan(initialized=False, kill_pod=True, kill=tuple(kills))
+        starts += [name] if outcome == "again" else []
+        return _InitPlan(initialized=False, start=tuple(starts), kill=tuple(kills))
+    return _InitPlan(initialized=True, start=tuple(starts), kill=tuple(kills))
+
+
+def _init_container(pod: meta.Object, container: meta.Object, current: ContainerStatus) -> str:
+    """done, wait, again or failed."""
+    if current.state is State.RUNNING:
+        return "wait"
+    if current.state is State.EXITED and current.exit_code == 0:
+        return "done"
+    if current.state is State.CREATED:
+        return "again"
+    return "again" if pod_util.restarts_after(pod, container, current.exit_code) else "failed"
+
+
+def _sidecar(
+    container: meta.Object, current: ContainerStatus | None, health: Health
+) -> tuple[Kill | None, bool]:
+    name = container["name"]
+    if current is None or current.state in (State.EXITED, State.CREATED):
+        return None, True
+    if current.state is State.UNKNOWN:
+        return Kill(
+            current.id, name, f'Init container is in "{current.state}" state, try killing it before restart'
+        ), True
+    if health.startup.get(current.id) is False:
+        return Kill(current.id, name, f"Init container {name} failed startup probe", startup=True), True
+    if labels.has_changed(container, current.hash):
+        return Kill(current.id, name, f"Init container {name} definition changed"), True
+    if health.liveness.get(current.id) is False:
+        return Kill(current.id, name, f"Init container {name} failed liveness probe", liveness=True), True
+    if current.id in health.resized:
+        return Kill(current.id, name, f"Init container {name} resize requires restart"), True
+    return None, False
+
+
+def _sidecar_started(container: meta.Object, current: ContainerStatus, health: Health) -> bool:
+    if current.state is not State.RUNNING:
+        return False
+    return not container.get("startupProbe") or health.startup.get(current.id) is True

@@ -1,0 +1,249 @@
+"""Keys and certificates of pods, for projected volumes: asked for by PodCertificateRequest, renewed in time.
+
+A pod's sync asks for the credentials of each podCertificate source of its volumes, and that moves the source
+on: a request is made, its answer read, a new request made when it is time. The answer wakes the pod. Nothing
+is kept over a restart: all pods get new certificates then.
+
+Source: kubernetes pkg/kubelet/podcertificate/podcertificatemanager.go, KEP-4317.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import logging
+import random
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+from prometheus_client import Gauge
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import informer, rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.certificates import keys, pem
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+_SYNC_SECONDS: Final = 10.0
+_MAX_JITTER: Final = 300.0
+_LOST_SECONDS: Final = 600.0
+"""A request that is not seen for so long has been deleted."""
+_OVERDUE_SECONDS: Final = 600.0
+_STATES: Final = Gauge(
+    "kubelet_podcertificate_states",
+    "Gauge vector reporting the number of pod certificate projected volume sources, faceted by signer_name "
+    "and state.",
+    ["signer_name", "state"],
+)
+
+Record = Callable[[meta.Object, str, str, str, str], None]
+
+
+class Credentials(msgspec.Struct, frozen=True, kw_only=True):
+    """PEM texts; the moments are seconds since 1970."""
+
+    key: str
+    chain: str
+    begin_refresh: float
+    not_after: float
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """The signer's last word: ``kind`` is Denied or Failed."""
+
+    kind: str
+    reason: str
+    message: str
+
+
+def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refusal | None:
+    """What a PodCertificateRequest has led to; None while it waits for its signer.
+
+    ``jitter``: seconds added to the beginning of renewal, so that pods that started together part.
+    """
+    status = request.get("status") or {}
+    for condition in status.get("conditions") or ():
+        if condition["type"] in ("Denied", "Failed"):
+            return Refusal(condition["type"], condition.get("reason") or "", condition.get("message") or "")
+        if condition["type"] == "Issued":
+            return Credentials(
+                key=key,
+                chain=pem.certificates(pem.contents(status["certificateChain"])),
+                begin_refresh=meta.parse_time(status["beginRefreshAt"]).timestamp() + jitter,
+                not_after=meta.parse_time(status["notAfter"]).timestamp(),
+            )
+    return None
+
+
+def complaints(held: Credentials, now: float) -> dict[str, str]:
+    """Events, message by reason, about credentials that should have been renewed by now."""
+    found = {}
+    if now > held.begin_refresh + _OVERDUE_SECONDS:
+        found["CertificateOverdueForRefresh"] = "PodCertificate refresh overdue"
+    if now > held.not_after:
+        found["CertificateExpired"] = "PodCertificate expired"
+    return found
+
+
+class _Pending(msgspec.Struct, frozen=True):
+    name: str
+    key: str
+    lost_at: float
+
+
+class _Source(msgspec.Struct):
+    """How far one podCertificate source of one pod is."""
+
+    signer: str
+    held: Credentials | None = None
+    pending: _Pending | None = None
+    refusal: Refusal | None = None
+    told: set[str] = msgspec.field(default_factory=set)
+
+    def state(self, now: float) -> str:
+        """As the metric has it."""
+        if self.refusal is not None:
+            return self.refusal.kind.lower()
+        if self.held is None:
+            return "not_yet_issued"
+        late = complaints(self.held, now)
+        return "expired" if "CertificateExpired" in late else "overdue_for_refresh" if late else "fresh"
+
+
+class PodCertificates:
+    """``wake`` is called with the uids of pods whose request has changed; ``node`` gives the own Node."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        group: asyncio.TaskGroup,
+        clock: Clock,
+        *,
+        node_name: str,
+        node: Callable[[], meta.Object | None],
+        wake: Callable[[set[str]], None],
+        record: Record,
+    ) -> None:
+        self._client = client
+        self._group = group
+        self._clock = clock
+        self._node_name = node_name
+        self._node = node
+        self._record = record
+        self._requests = informer.Informer(
+            client,
+            resources.POD_CERTIFICATE_REQUESTS,
+            field_selector=f"spec.nodeName={node_name}",
+            clock=clock,
+        )
+        self._requests.on_change(lambda request: wake({request["spec"]["podUID"]}))
+        self._task: asyncio.Task[None] | None = None
+        self._sources: dict[tuple[str, str, int], _Source] = {}
+
+    async def credentials(
+        self, pod: meta.Object, volume: str, index: int, source: Mapping[str, Any]
+    ) -> Credentials:
+        """Of the podCertificate ``source`` that stands at ``index`` in a projected volume.
+
+        Raises VolumeError: there are none yet, or there never will be.
+        """
+        await self._watch()
+        key = (meta.uid_of(pod), volume, index)
+        state = self._sources.setdefault(key, _Source(source["signerName"]))
+        now = self._clock.now().timestamp()
+        try:
+            return await self._proceed(pod, source, state, now)
+        finally:
+            self._measure(now)
+
+    async def _proceed(
+        self, pod: meta.Object, source: Mapping[str, Any], state: _Source, now: float
+    ) -> Credentials:
+        if state.pending is not None:
+            self._look(pod, state, state.pending, now)
+        if state.refusal is not None:
+            kind, reason, message = msgspec.structs.astuple(state.refusal)
+            text = f'was permanently {kind.lower()}: reason="{reason}" message="{message}"'
+            raise VolumeError(f"PodCertificateRequest {text}")
+        if state.held is not None:
+            for reason, message in complaints(state.held, now).items():
+                if reason not in state.told:
+                    state.told.add(reason)
+                    self._record(pod, "Warning", reason, message, "")
+        if state.pending is None and (state.held is None or now >= state.held.begin_refresh):
+            try:
+                state.pending = await self._ask(pod, source, now)
+            except (errors.StatusError, rest.Unavailable, keys.KeyFault) as error:
+                if state.held is None:
+                    raise VolumeError(f"while creating initial PodCertificateRequest: {error}") from error
+                log.warning("%s: while creating refresh PodCertificateRequest: %s", meta.name_of(pod), error)
+        if state.held is None:
+            raise VolumeError("credential bundle is not issued yet")
+        return state.held
+
+    async def _watch(self) -> None:
+        if self._task is None:
+            self._task = self._group.create_task(self._requests.run(), name="watch-podcertificaterequests")
+        try:
+            async with asyncio.timeout(_SYNC_SECONDS):
+                await self._requests.wait_for_sync()
+        except TimeoutError as error:
+            raise VolumeError("PodCertificateRequest informer has not yet synced") from error
+
+    def _look(self, pod: meta.Object, state: _Source, pending: _Pending, now: float) -> None:
+        """Takes over what the signer has answered."""
+        request = self._requests.lister.get(pending.name, meta.namespace_of(pod))
+        if request is None:
+            if now > pending.lost_at:
+                state.pending = None
+            return
+        match answer(request, pending.key, random.uniform(0, _MAX_JITTER)):
+            case Credentials() as issued:
+                state.held, state.pending, state.told = issued, None, set()
+            case Refusal(kind, reason, message) as refusal:
+                shown = f"{meta.namespace_of(pod)}/{pending.name}"
+                verb = "was denied" if kind == "Denied" else "failed"
+                text = f'PodCertificateRequest {shown} {verb}, reason="{reason}", message="{message}"'
+                self._record(pod, "Warning", kind, text, "")
+                state.refusal, state.pending = refusal, None
+
+    async def _ask(self, pod: meta.Object, source: Mapping[str, Any], now: float) -> _Pending:
+        """Makes a key and a request. Raises StatusError, Unavailable, KeyFault."""
+        namespace = meta.namespace_of(pod)
+        account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
+        found = await self._client.get(resources.SERVICE_ACCOUNTS, account, namespace)
+        pair = await keys.stub_request(source["keyType"])
+        spec = {
+            "signerName": source["signerName"],
+            "podName": meta.name_of(pod),
+            "podUID": meta.uid_of(pod),
+            "serviceAccountName": account,
+            "serviceAccountUID": meta.uid_of(found),
+            "nodeName": self._node_name,
+            "nodeUID": meta.uid_of(self._node() or {}),
+            "maxExpirationSeconds": source.get("maxExpirationSeconds"),
+            "stubPKCS10Request": base64.b64encode(pem.contents(pair.document)[0]).decode(),
+            "unverifiedUserAnnotations": source.get("userAnnotations"),
+        }
+        owner = {"apiVersion": "v1", "kind": "Pod", "name": meta.name_of(pod), "uid": meta.uid_of(pod)}
+        request = {
+            "apiVersion": "certificates.k8s.io/v1",
+            "kind": "PodCertificateRequest",
+            "metadata": {"generateName": "req-", "namespace": namespace, "ownerReferences": [owner]},
+            "spec": {key: value for key, value in spec.items() if value is not None},
+        }
+        made = await self._client.create(resources.POD_CERTIFICATE_REQUESTS, request, namespace)
+        return _Pending(meta.name_of(made), pair.key, now + _LOST_SECONDS + random.uniform(0, _MAX_JITTER))
+
+    def forget(self, uid: str) -> None:
+        for key in [key for key in self._sources if key[0] == uid]:
+            del self._sources[key]
+        self._measure(self._clock.now().timestamp())
+
+    def _measure(self, now: float) -> None:
+        _STATES.clear()
+        for state in self._sources.values():
+            _STATES.labels(state.signer, state.state(now)).inc()

@@ -1,0 +1,218 @@
+"""What resources a pod has been given on this node, and how its running containers come to them.
+
+Three stages, each of which may lag behind the one before: the spec *asks*, the node *allocates* when there
+is room, and containers *get* it: in place, or by a restart where their resizePolicy says so. The last two
+survive a restart of the kubelet in a file of the pod's folder. Pods without resources cannot be resized and
+have no such file.
+
+Source: kubernetes pkg/kubelet/allocation (allocation_manager.go, state), pkg/kubelet/kuberuntime
+(computePodResizeAction, doPodResizeAction), pkg/apis/core/types.go (PodResizePending, PodResizeInProgress).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta, quantity
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.node import admission
+
+log = logging.getLogger(__name__)
+
+_FILE: Final = "allocation.json"
+POD: Final = ""
+"""The key of the pod's own resources; the others are containers' names."""
+
+Resources = dict[str, meta.Object]
+Fits = Callable[[meta.Object], admission.Rejection | None]
+"""Why a pod, as it wants to be, cannot be had now: (Deferred or Infeasible, message)."""
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True):
+    """``allocated`` is promised by the node, ``actuated`` is what the containers have.
+
+    ``bounds``: the pod's own resources that a container goes by already, while others have those before."""
+
+    allocated: Resources
+    actuated: Resources
+    bounds: Resources = {}
+
+
+def resources_of(pod: meta.Object) -> Resources:
+    found = {POD: pod_util.spec_of(pod).get("resources") or {}}
+    for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
+        found[container["name"]] = container.get("resources") or {}
+    return found
+
+
+def _reported(pod: meta.Object) -> Resources:
+    """The resources of the running containers according to the pod's status, else to its spec."""
+    found, status = resources_of(pod), pod.get("status") or {}
+    for one in (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())):
+        if one["name"] in found:
+            found[one["name"]] = {**found[one["name"]], **(one.get("resources") or {})}
+    if not pod_util.spec_of(pod).get("overhead"):  # the status would include it
+        shown = status.get("resources") or {}
+        found[POD] = {
+            side: {name: (shown.get(side) or {}).get(name, amount) for name, amount in amounts.items()}
+            for side, amounts in found[POD].items()
+            if side in ("requests", "limits")
+        }
+    return found
+
+
+def with_resources(pod: meta.Object, given: Resources) -> meta.Object:
+    """The pod with other resources than its spec asks for."""
+    spec = dict(pod_util.spec_of(pod))
+    for field in ("containers", "initContainers"):
+        if spec.get(field):
+            spec[field] = [
+                {**container, "resources": given.get(container["name"], container.get("resources") or {})}
+                for container in spec[field]
+            ]
+    if given.get(POD):
+        spec["resources"] = given[POD]
+    return {**pod, "spec": spec}
+
+
+def same(left: meta.Object, right: meta.Object) -> bool:
+    """Whether two resources are equal by amount: 1000m of CPU are 1."""
+    return _amounts(left) == _amounts(right)
+
+
+def _amounts(given: meta.Object) -> dict[tuple[str, str], object]:
+    return {
+        (side, name): quantity.parse(text)
+        for side in ("requests", "limits")
+        for name, text in (given.get(side) or {}).items()
+    }
+
+
+def needs_restart(container: meta.Object, before: meta.Object, after: meta.Object) -> bool:
+    """Whether a resource changes that the container's resizePolicy wants a restart for."""
+    old, new = _amounts(before), _amounts(after)
+    changed = {
+        name for side, name in old.keys() | new.keys() if old.get((side, name)) != new.get((side, name))
+    }
+    return any(
+        rule["resourceName"] in changed and rule["restartPolicy"] == "RestartContainer"
+        for rule in container.get("resizePolicy") or ()
+    )
+
+
+def _effective(of_pod: meta.Object, own: meta.Object) -> meta.Object:
+    return resources.effective({"spec": {"resources": of_pod}}, own)
+
+
+class Allocation:
+    """One pod's. ``adopt`` is called at the start of a sync, which then works with what it returns."""
+
+    def __init__(self, pod: meta.Object, folder: str) -> None:
+        self._path = os.path.join(folder, _FILE)
+        self._record = self._read(pod) or Record(allocated=resources_of(pod), actuated=resources_of(pod))
+        self._saved: Record | None = None
+        self.pending: admission.Rejection | None = None
+        self.error = ""
+
+    def _differs(self, pod: meta.Object) -> bool:
+        asked = resources_of(pod)
+        return any(not same(asked[name], self._record.allocated.get(name, {})) for name in asked)
+
+    def adopt(self, pod: meta.Object, fits: Fits) -> meta.Object:
+        """Allocates what the pod asks for if the node has it; the pod as it may run now."""
+        self.pending = fits(pod) if self._differs(pod) else None
+        if self.pending is None and self._differs(pod):
+            self._record = msgspec.structs.replace(self._record, allocated=resources_of(pod))
+            self.error = ""
+        return self.view(pod)
+
+    def view(self, pod: meta.Object) -> meta.Object:
+        """The pod with the resources that it has been given."""
+        return with_resources(pod, self._record.allocated) if self._differs(pod) else pod
+
+    # ---- containers
+
+    @property
+    def in_progress(self) -> bool:
+        allocated, actuated = self._record.allocated, self._record.actuated
+        return any(not same(wanted, actuated.get(name, {})) for name, wanted in allocated.items())
+
+    def before(self, pod: meta.Object) -> meta.Object | None:
+        """The pod with the resources that its containers still have, while they differ."""
+        return with_resources(pod, self._record.actuated) if self.in_progress else None
+
+    @property
+    def actuated(self) -> Mapping[str, meta.Object]:
+        return self._record.actuated
+
+    def changes(
+        self, pod: meta.Object, runtime: state.PodRuntimeStatus
+    ) -> tuple[dict[str, meta.Object], dict[str, str]]:
+        """Running containers to change in place, and names of those that must start anew; both by id."""
+        in_place, restart = {}, {}
+        for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
+            name = container["name"]
+            after = _effective(self._record.allocated[POD], self._record.allocated.get(name, {}))
+            bound = self._record.bounds.get(name, self._record.actuated[POD])
+            before = _effective(bound, self._record.actuated.get(name, {}))
+            found = runtime.find(name)
+            if same(after, before) or found is None or found.state is not state.State.RUNNING:
+                continue
+            if needs_restart(container, before, after):
+                restart[found.id] = name
+            else:
+                in_place[found.id] = container
+        return in_place, restart
+
+    def has(self, *names: str) -> None:
+        """These containers have got what is allocated to them."""
+        given = {name: self._record.allocated[name] for name in names if name in self._record.allocated}
+        bounds = {**self._record.bounds, **dict.fromkeys(given, self._record.allocated[POD])}
+        actuated = {**self._record.actuated, **given}
+        self._record = msgspec.structs.replace(self._record, actuated=actuated, bounds=bounds)
+
+    def settle(self) -> None:
+        """Everything that runs has what is allocated; what starts later gets it anyway."""
+        self._record = msgspec.structs.replace(self._record, actuated=self._record.allocated, bounds={})
+
+    # ---- the file
+
+    @property
+    def unsaved(self) -> bool:
+        return self._record is not self._saved and any(self._record.allocated.values())
+
+    def save(self) -> None:
+        """Writes the checkpoint if it has changed. Blocks until it is on disk. Raises OSError."""
+        record = self._record
+        if self.unsaved:
+            atomic_write.write(self._path, msgspec.json.encode(record))
+            self._saved = record
+
+    def _read(self, pod: meta.Object) -> Record | None:
+        try:
+            with open(self._path, "rb") as stream:
+                return msgspec.json.decode(stream.read(), type=Record)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            log.error("checkpoint %s is damaged (%s); restoring it from the pod's status", self._path, error)
+            return Record(allocated=_reported(pod), actuated=_reported(pod))
+
+    # ---- the status
+
+    def conditions(self) -> list[meta.Object]:
+        found = []
+        if self.pending is not None:
+            reason, message = self.pending
+            found.append({"type": "PodResizePending", "status": "True", "reason": reason, "message": message})
+        if self.in_progress:
+            problem = {"reason": "Error", "message": self.error} if self.error else {}
+            found.append({"type": "PodResizeInProgress", "status": "True", **problem})
+        return found

@@ -1,0 +1,267 @@
+"""Which pods this node runs: gathers them from the API and the static sources and keeps a worker for each.
+
+Invariants: one worker for each uid; a static pod waits until its predecessor of the same name has stopped;
+what runs in the runtime without a worker is killed once all sources have synced.
+
+Source: kubernetes pkg/kubelet/kubelet.go (HandlePod*, HandlePodCleanups), pkg/kubelet/pod_workers.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from control_plane.api import errors, meta
+from control_plane.client import rest
+from control_plane.node.kubelet import metrics, pod_util
+from control_plane.node.kubelet.cri import client, state
+from control_plane.node.kubelet.node import admission
+from control_plane.node.kubelet.pods.mirror import MirrorClient
+from control_plane.node.kubelet.pods.services import PodServices
+from control_plane.node.kubelet.pods.worker import PodWorker
+from control_plane.node.kubelet.pods.workers import PodWorkers
+from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.runtime import cgroups
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+HOUSEKEEPING_SECONDS: Final = 2.0
+#: Nobody can tell any more what these pods were promised.
+_ORPHANS_GRACE_SECONDS: Final = 1
+
+
+class Node(Protocol):
+    """Whether pods may run here."""
+
+    def admit(self, pod: meta.Object, others: Sequence[meta.Object]) -> admission.Rejection | None: ...
+
+    async def prepare(self, pod: meta.Object) -> admission.Rejection | None:
+        """Returns when a pod that was admitted can start, or why it cannot after all."""
+
+
+class PodManager:
+    def __init__(
+        self,
+        workers: PodWorkers,
+        services: PodServices,
+        mirrors: MirrorClient,
+        group: asyncio.TaskGroup,
+        node: Node,
+    ) -> None:
+        self._workers = workers
+        self._services = services
+        self._mirrors = mirrors
+        self._group = group
+        self._node = node
+        self._static: set[str] = set()
+        self._killing: set[str] = set()
+
+    # ---- the API
+    def added(self, pod: meta.Object) -> None:
+        if pod_util.is_mirror(pod):
+            self._mirror_seen(pod)
+        else:
+            self._upsert(pod)
+
+    def updated(self, _: meta.Object, pod: meta.Object) -> None:
+        self.added(pod)
+
+    def deleted(self, pod: meta.Object) -> None:
+        if pod_util.is_mirror(pod):
+            self._mirrors.gone(pod)
+            owner = self._static_of(pod)
+            if owner is not None:
+                owner.wake()
+            return
+        worker = self._workers.get(meta.uid_of(pod))
+        if worker is not None:
+            # A forced deletion leaves the containers a second, whatever they had been promised.
+            grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
+            worker.end(removed=True, grace=None if grace is None else max(int(grace), 1))
+        self._services.status.forget(meta.uid_of(pod))
+
+    def _mirror_seen(self, mirror: meta.Object) -> None:
+        self._mirrors.observed(mirror)
+        owner = self._static_of(mirror)
+        if owner is None:
+            return
+        if self._mirrors.of(owner.pod) is None:
+            owner.wake()
+        else:
+            self._services.status.target_appeared(owner.pod)
+
+    def _static_of(self, mirror: meta.Object) -> PodWorker | None:
+        name = pod_util.full_name(mirror)
+        for uid in self._static:
+            worker = self._workers.get(uid)
+            if worker is not None and pod_util.full_name(worker.pod) == name:
+                return worker
+        return None
+
+    # ---- static pods
+    def static_pods(self, pods: dict[str, meta.Object]) -> None:
+        for uid in self._static - set(pods):
+            worker = self._workers.get(uid)
+            if worker is not None:
+                worker.end(removed=True)
+        self._static = set(pods)
+        for pod in pods.values():
+            if meta.uid_of(pod) not in self._workers:
+                self._upsert(pod)
+
+    # ---- workers
+    def _upsert(self, pod: meta.Object) -> None:
+        uid = meta.uid_of(pod)
+        worker = self._workers.get(uid)
+        if worker is not None:
+            self._services.status.observe(pod)
+            worker.update(pod)
+            return
+        others, name = self._workers.beside(uid), pod_util.full_name(pod)
+        predecessors = [
+            one
+            for one in (self._workers if pod_util.is_static(pod) else ())
+            if pod_util.is_static(one.pod) and pod_util.full_name(one.pod) == name
+        ]
+        worker = PodWorker(self._services, pod)
+        self._workers.add(worker)
+        admitted = False
+        if meta.is_deleting(pod):
+            worker.end(grace=meta.metadata(pod).get("deletionGracePeriodSeconds"))
+        elif not pod_util.is_terminal(pod) and not self._services.cache.get(uid).sandboxes:
+            rejection = self._admit(pod, others)
+            if rejection is not None:
+                self._reject(worker, rejection)
+            else:
+                admitted = True
+        self._group.create_task(self._run(worker, admitted, predecessors), name=f"pod-{name}")
+
+    async def _run(self, worker: PodWorker, admitted: bool, predecessors: Sequence[PodWorker]) -> None:
+        """``admitted``: the pod is new to the node, and has nothing allocated yet."""
+        try:
+            for earlier in predecessors:
+                await earlier.stopped.wait()
+            if admitted:
+                rejection = await self._prepare(worker.pod)
+                if rejection is not None:
+                    self._reject(worker, rejection)
+            await worker.run()
+        finally:
+            worker.stopped.set()
+            self._workers.remove(worker.uid)
+            self._services.status.forget(worker.uid)
+            # What it held may be what a deferred resize waits for.
+            self._workers.wake_many({other.uid for other in self._workers if other.resize_pending})
+
+    def _admit(self, pod: meta.Object, others: Sequence[meta.Object]) -> admission.Rejection | None:
+        try:
+            return self._node.admit(pod, others)
+        except Exception as error:
+            return _unexpected(pod, error)
+
+    async def _prepare(self, pod: meta.Object) -> admission.Rejection | None:
+        try:
+            return await self._node.prepare(pod) or await self._services.placement.admit(pod)
+        except Exception as error:
+            return _unexpected(pod, error)
+
+    def _reject(self, worker: PodWorker, rejection: admission.Rejection) -> None:
+        self._services.record(worker.pod, "Warning", *rejection, "")
+        worker.reject(rejection[0], f"Pod was rejected: {rejection[1]}")
+
+    # ---- housekeeping
+    async def run(self) -> None:
+        while True:
+            await self._services.clock.sleep(HOUSEKEEPING_SECONDS)
+            if not self._workers.sources_ready():
+                continue
+            self._kill_orphans()
+            self._count()
+            try:
+                await self._tidy()
+            except (OSError, cgroups.CgroupError) as error:
+                log.info("pod cleanup will be retried: %s", error)
+            names = {pod_util.full_name(one.pod) for one in self._workers if one.uid in self._static}
+            for mirror in self._mirrors.orphans(names):
+                try:
+                    await self._mirrors.delete(mirror)
+                except (errors.StatusError, rest.Unavailable) as error:
+                    log.info("cannot delete the mirror pod %s: %s", pod_util.full_name(mirror), error)
+
+    def _count(self) -> None:
+        """For the metrics."""
+        pods = self._services.cache.all()
+        metrics.RUNNING_PODS.set(sum(any(box.ready for box in pod.sandboxes) for pod in pods))
+        states = Counter(container.state for pod in pods for container in pod.containers)
+        for one in state.State:
+            metrics.RUNNING_CONTAINERS.labels(str(one)).set(states[one])
+        metrics.VOLUMES.clear()
+        for plugin, count in self._services.volumes.counts().items():
+            for world in ("desired_state_of_world", "actual_state_of_world"):
+                metrics.VOLUMES.labels(plugin, world).set(count)
+
+    async def _tidy(self) -> None:
+        services = self._services
+        services.references.collect()
+        await services.volumes.tidy()
+        for uid in filter(self._is_orphan, services.claims.pods()):
+            try:
+                await services.claims.release(uid)
+            except ClaimFault as error:
+                log.info("orphaned pod %s: its ResourceClaims are not unprepared yet: %s", uid, error)
+        for uid in services.volumes.pods_on_disk():
+            if self._is_orphan(uid):
+                await self._release_orphan(uid)
+        if services.cgroups is None:
+            return
+        await services.limit_classes(services.cgroups, self._workers.active())
+        for name, uid in services.cgroups.pods():
+            if self._is_orphan(uid):
+                await services.cgroups.remove(name)
+
+    def _is_orphan(self, uid: str) -> bool:
+        """Nobody knows the pod any more, and nothing of it is in the runtime."""
+        return uid not in self._workers and uid not in self._services.cache.uids()
+
+    async def _release_orphan(self, uid: str) -> None:
+        """Takes down what a pod left that ended without this kubelet; one failure holds up no other."""
+        try:
+            await self._services.volumes.unmount_pod(uid)
+        except (VolumeError, OSError) as error:
+            log.info("orphaned pod %s: its volumes still exist, trying again: %s", uid, error)
+
+    def _kill_orphans(self) -> None:
+        for status in self._services.cache.all():
+            if status.uid not in self._workers and status.uid not in self._killing:
+                self._killing.add(status.uid)
+                name = f"orphan-{status.name}_{status.namespace}"
+                self._group.create_task(self._kill_orphan(status), name=name)
+
+    async def _kill_orphan(self, status: state.PodRuntimeStatus) -> None:
+        """A pod that nobody knows of any more: it was deleted while no kubelet ran."""
+        pod: meta.Object = {
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": status.name, "namespace": status.namespace, "uid": status.uid},
+            "spec": {},
+        }
+        log.info("killing %s, which is not in any pod source", pod_util.display(pod))
+        try:
+            await self._services.runtime.kill_pod(pod, status, _ORPHANS_GRACE_SECONDS)
+            await self._services.cache.refresh(status.uid)
+            await self._services.runtime.remove_pod(status.uid)
+            self._services.remove_logs(pod)
+        except client.RuntimeCallError as error:
+            log.warning("cannot kill %s: %s", pod_util.display(pod), error)
+        finally:
+            self._killing.discard(status.uid)
+
+
+def _unexpected(pod: meta.Object, error: Exception) -> admission.Rejection:
+    """A fault of ours leaves no pod pending for ever, and holds up no other."""
+    log.error("%s: unexpected failure during admission", pod_util.display(pod), exc_info=error)
+    return "UnexpectedAdmissionError", f"{type(error).__name__}: {error}"

@@ -1,0 +1,97 @@
+"""Mirror pods: what the API shows of static pods.
+
+Source: kubernetes pkg/kubelet/pod/mirror_client.go.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.node.kubelet import pod_util
+
+log = logging.getLogger(__name__)
+
+
+class MirrorClient:
+    """Keeps one mirror for each static pod, by full name. Without an API server it does nothing."""
+
+    def __init__(self, client: rest.Client | None, node_name: str) -> None:
+        self._client = client
+        self._node_name = node_name
+        self._node_uid = ""
+        self._mirrors: dict[str, meta.Object] = {}
+
+    def set_node_uid(self, uid: str) -> None:
+        self._node_uid = uid
+
+    def observed(self, mirror: meta.Object) -> None:
+        self._mirrors[pod_util.full_name(mirror)] = mirror
+
+    def gone(self, mirror: meta.Object) -> None:
+        self._mirrors.pop(pod_util.full_name(mirror), None)
+
+    def of(self, pod: meta.Object) -> meta.Object | None:
+        """The mirror that shows this very version of the static pod."""
+        mirror = self._mirrors.get(pod_util.full_name(pod))
+        if mirror is None or meta.is_deleting(mirror) or not _matches(mirror, pod):
+            return None
+        return mirror
+
+    def target(self, pod: meta.Object) -> meta.Object | None:
+        """The object of the API that stands for a pod: itself, or a static one's mirror (None: none)."""
+        return self.of(pod) if pod_util.is_static(pod) else pod
+
+    def orphans(self, full_names: set[str]) -> list[meta.Object]:
+        return [mirror for name, mirror in self._mirrors.items() if name not in full_names]
+
+    async def ensure(self, pod: meta.Object) -> None:
+        """Makes the mirror, or replaces one of an older version; failures are left to the next sync."""
+        if self._client is None or not self._node_uid or self.of(pod) is not None:
+            return
+        stale = self._mirrors.get(pod_util.full_name(pod))
+        try:
+            if stale is not None:
+                await self.delete(stale)
+            annotations = dict(meta.annotations_of(pod))
+            annotations[pod_util.CONFIG_MIRROR] = annotations[pod_util.CONFIG_HASH]
+            reference = {
+                "apiVersion": "v1",
+                "kind": "Node",
+                "name": self._node_name,
+                "uid": self._node_uid,
+                "controller": True,
+            }
+            body = meta.with_metadata(
+                pod, annotations=annotations, ownerReferences=[reference], uid=None, creationTimestamp=None
+            )
+            body.pop("status", None)
+            self.observed(await self._client.create(resources.PODS, body))
+        except (errors.StatusError, rest.Unavailable) as error:
+            if errors.is_already_exists(error):
+                # Made before a restart of ours: the watch is about to tell.
+                return
+            log.warning("cannot create the mirror pod of %s: %s", pod_util.display(pod), error)
+
+    async def delete(self, mirror: meta.Object) -> None:
+        """Raises StatusError, Unavailable."""
+        if self._client is None:
+            return
+        try:
+            await self._client.delete(
+                resources.PODS,
+                meta.name_of(mirror),
+                meta.namespace_of(mirror),
+                grace_period_seconds=0,
+                uid=meta.uid_of(mirror),
+            )
+        except errors.StatusError as error:
+            if not errors.is_not_found(error) and not errors.is_conflict(error):
+                raise
+        self.gone(mirror)
+
+
+def _matches(mirror: meta.Object, pod: meta.Object) -> bool:
+    wanted = meta.annotations_of(pod).get(pod_util.CONFIG_HASH)
+    return meta.annotations_of(mirror).get(pod_util.CONFIG_MIRROR) == wanted

@@ -1,0 +1,103 @@
+"""What a pod refers to in the API: ConfigMaps, Secrets, claims and their volumes, and what is made for it
+alone. A kubelet on its own refuses all of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.node.kubelet.objects import ObjectCache
+from control_plane.node.kubelet.projections import Projections
+from control_plane.node.kubelet.volumes import payload
+
+_NO_API = "no API server is configured"
+_IN_USE = "kubernetes.io/pvc-protection"
+_PROJECTED = ("serviceAccountToken", "clusterTrustBundle", "podCertificate")
+
+
+class References:
+    """``lookup``, ``claim`` and ``projected`` are the sources of volumes."""
+
+    def __init__(
+        self, client: rest.Client | None, objects: ObjectCache | None, projections: Projections | None
+    ) -> None:
+        self._client = client
+        self._objects = objects
+        self._projections = projections
+        self._claims: dict[tuple[str, str], tuple[meta.Object, meta.Object]] = {}
+
+    def register(self, pod: meta.Object) -> None:
+        """Its ConfigMaps and Secrets are watched from now on."""
+        if self._objects is not None:
+            self._objects.register(pod)
+
+    def forget(self, uid: str) -> None:
+        if self._objects is not None:
+            self._objects.unregister(uid)
+        if self._projections is not None:
+            self._projections.forget(uid)
+        for key in [key for key in self._claims if key[0] == uid]:
+            del self._claims[key]
+
+    def collect(self) -> None:
+        """Drops what no pod uses any more."""
+        if self._objects is not None:
+            self._objects.collect()
+
+    async def all(self, pod: meta.Object) -> dict[tuple[str, str], meta.Object | None]:
+        """Its ConfigMaps and Secrets by kind and name. Raises CacheTimeout."""
+        if self._objects is None:
+            return {}
+        references = sorted(payload.references(pod))
+        uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
+        found = await asyncio.gather(
+            *(self._objects.get(kind, namespace, name, uid) for kind, name in references)
+        )
+        return dict(zip(references, found, strict=True))
+
+    async def lookup(self, pod: meta.Object, kind: str, name: str) -> meta.Object | None:
+        """A ConfigMap or Secret of the pod's namespace. Raises VolumeError, CacheTimeout."""
+        if self._objects is None:
+            raise payload.VolumeError(f'{kind.lower()} "{name}" cannot be read: {_NO_API}')
+        return await self._objects.get(kind, meta.namespace_of(pod), name, meta.uid_of(pod))
+
+    async def projected(
+        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+    ) -> Mapping[str, str] | None:
+        """See ``Projections.texts``. Raises VolumeError."""
+        if self._projections is not None:
+            return await self._projections.texts(pod, volume, index, part)
+        for kind in _PROJECTED:
+            if part.get(kind):
+                raise payload.VolumeError(f"{kind} cannot be projected: {_NO_API}")
+        return None
+
+    async def claim(self, pod: meta.Object, name: str) -> tuple[meta.Object, meta.Object]:
+        """A bound claim and its volume; as last seen when the API server is away, so that pods go on.
+
+        Raises VolumeError.
+        """
+        if self._client is None:
+            raise payload.VolumeError(_NO_API)
+        key = (meta.uid_of(pod), name)
+        try:
+            claim = await self._client.get(resources.PERSISTENT_VOLUME_CLAIMS, name, meta.namespace_of(pod))
+            if meta.is_deleting(claim) and _IN_USE not in (meta.metadata(claim).get("finalizers") or ()):
+                # Nobody has it any more, and its volume may go at any moment.
+                raise payload.VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
+            bound = (claim.get("spec") or {}).get("volumeName") or ""
+            if not bound or (claim.get("status") or {}).get("phase") != "Bound":
+                raise payload.VolumeError(f'persistentvolumeclaim "{name}" is not bound')
+            volume = await self._client.get(resources.PERSISTENT_VOLUMES, bound)
+        except errors.StatusError as error:
+            raise payload.VolumeError(str(error)) from error
+        except rest.Unavailable as error:
+            if key not in self._claims:
+                raise payload.VolumeError(str(error)) from error
+            return self._claims[key]
+        self._claims[key] = claim, volume
+        return claim, volume

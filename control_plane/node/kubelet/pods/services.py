@@ -1,0 +1,263 @@
+"""What a pod worker needs of the node, gathered in one place: the worker itself knows no API client and no
+files.
+
+Source: kubernetes pkg/kubelet/kubelet.go (the fields of Kubelet that SyncPod uses).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.client import informer
+from control_plane.component_base.kubelet_configuration import KubeletConfiguration
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet import resources as node_resources
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices.manager import DeviceManager
+from control_plane.node.kubelet.devices.placement import Placement
+from control_plane.node.kubelet.node import admission
+from control_plane.node.kubelet.pods.references import References
+from control_plane.node.kubelet.pods.worker import SyncFailed
+from control_plane.node.kubelet.probes.manager import ProbeManager
+from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.manager import ClaimManager
+from control_plane.node.kubelet.runtime import cache, cgroups, containers, dns, log_files, manager, translate
+from control_plane.node.kubelet.status.manager import StatusManager
+from control_plane.node.kubelet.tracing import Spans
+from control_plane.node.kubelet.volumes import manager as volume_manager
+
+if TYPE_CHECKING:
+    from control_plane.node.kubelet import user_namespaces
+    from control_plane.node.kubelet.pods.mirror import MirrorClient
+
+_SERVICES_SYNC_SECONDS = 10.0
+_NO_FEATURES = cri.RuntimeHandlerFeatures()
+
+
+class PodServices:
+    def __init__(
+        self,
+        *,
+        clock: Clock,
+        node: translate.Node,
+        runtime: manager.RuntimeManager,
+        cache: cache.RuntimeCache,
+        status: StatusManager,
+        probes: ProbeManager,
+        volumes: volume_manager.VolumeManager,
+        cgroup_manager: cgroups.CgroupManager | None,
+        references: References,
+        mirrors: MirrorClient,
+        record: containers.Record,
+        service_informer: informer.Informer | None,
+        runtime_classes: informer.Informer | None,
+        config: KubeletConfiguration,
+        host_ips: tuple[str, ...],
+        allocatable: Callable[[], dict[str, str]],
+        network_error: Callable[[], str],
+        fits: Callable[[meta.Object], admission.Rejection | None],
+        devices: DeviceManager,
+        claims: ClaimManager,
+        placement: Placement,
+        handlers: Callable[[], Mapping[str, cri.RuntimeHandlerFeatures]],
+        spans: Spans,
+    ) -> None:
+        """``fits``: whether the node has room for another size of a pod, see ``admission.resize``.
+        ``handlers``: the runtime's, and what each can do."""
+        self.clock = clock
+        self.runtime = runtime
+        self.cache = cache
+        self.status = status
+        self.probes = probes
+        self.volumes = volumes
+        self.cgroups = cgroup_manager
+        self.references = references
+        self.record = record
+        self.sync_seconds = float(config.sync_frequency)
+        self.host_ips = host_ips
+        self.network_error = network_error
+        self.fits = fits
+        self.devices = devices
+        self.claims = claims
+        self.placement = placement
+        self.spans = spans
+        self._node = node
+        self._mirrors = mirrors
+        self._services = service_informer
+        self._runtime_classes = runtime_classes
+        self._config = config
+        self._allocatable = allocatable
+        self._handlers = handlers
+        self._users: user_namespaces.UserNamespaces | None = None
+
+    async def ensure_mirror(self, pod: meta.Object) -> None:
+        await self._mirrors.ensure(pod)
+
+    def remove_logs(self, pod: meta.Object) -> None:
+        folder = translate.log_directory(pod, self._node.log_root)
+        log_files.remove_pod(folder, meta.name_of(pod), meta.namespace_of(pod))
+
+    def device_health(self, pod: meta.Object) -> dict[str, list[meta.Object]]:
+        """Of the devices that its containers have, from plug-ins and by claims."""
+        found = self.devices.health(meta.uid_of(pod))
+        for container, told in self.claims.health(pod).items():
+            found[container] = [*found.get(container, ()), *told]
+        return found
+
+    async def gather_context(
+        self, pod: meta.Object, before: meta.Object | None = None
+    ) -> containers.PodContext:
+        """Everything a start of containers may need; volumes are mounted when this returns.
+
+        ``before``: the pod with the resources that its containers still have, while they are being changed.
+
+        Raises:
+            MountFailed, CgroupError, SyncFailed, CacheTimeout.
+        """
+        try:
+            await self.claims.prepare(pod)
+        except ClaimFault as error:
+            text = f"Failed to prepare dynamic resources: {error}"
+            raise SyncFailed("FailedPrepareDynamicResources", text) from error
+        uid, handler = meta.uid_of(pod), self._handler(pod)
+        self.volumes.prepare_pod(uid)
+        users = await self._own_users(pod, handler)
+        self.references.register(pod)
+        parent = await self.limit(pod, before)
+        facts = environment.Facts(
+            node_name=self._node.name,
+            host_ips=self.host_ips,
+            pod_ips=tuple(entry["ip"] for entry in (pod.get("status") or {}).get("podIPs") or ()),
+            allocatable=self._allocatable(),
+        )
+        try:
+            async with asyncio.TaskGroup() as group:
+                referenced = group.create_task(self.references.all(pod))
+                mounting = group.create_task(self.volumes.mount(pod, facts))
+                group.create_task(self._services_synced(pod))
+        except BaseExceptionGroup as failures:
+            raise failures.exceptions[0] from None
+        for failure in self.volumes.failures(uid):
+            self.record(pod, "Warning", "FailedMount", str(failure), "")
+        found = referenced.result()
+        pulls = [
+            found.get(("Secret", entry.get("name", "")))
+            for entry in pod_util.spec_of(pod).get("imagePullSecrets") or ()
+        ]
+        host = self._host_resolver()
+        return containers.PodContext(
+            facts=facts,
+            services=tuple(self._services.lister.list()) if self._services is not None else (),
+            lookup=found,
+            pull_secrets=tuple(secret for secret in pulls if secret is not None),
+            volumes=mounting.result(),
+            resolver=dns.pod_resolver(pod, host, self._config.cluster_dns, self._node.cluster_domain),
+            cgroup_parent=parent,
+            pod_dir=self.volumes.pod_dir(uid),
+            runtime_handler=handler,
+            users=users,
+            recursive_read_only=self.has_recursive_read_only(pod),
+        )
+
+    def has_recursive_read_only(self, pod: meta.Object) -> bool:
+        """Whether the pod's runtime handler supports recursive read-only mounts."""
+        try:
+            return self._handlers().get(self._handler(pod), _NO_FEATURES).recursive_read_only_mounts
+        except SyncFailed:
+            return False
+
+    async def _own_users(self, pod: meta.Object, handler: str) -> cri.UserNamespace | None:
+        """Raises SyncFailed."""
+        if pod_util.spec_of(pod).get("hostUsers") is not False:
+            return None
+        # Only now: few pods have users of their own.
+        from control_plane.node.kubelet import user_namespaces
+
+        try:
+            if not self._handlers().get(handler, _NO_FEATURES).user_namespaces:
+                who = f'RuntimeClass handler "{handler}"' if handler else "runtime"
+                raise user_namespaces.UsersFault(
+                    f"can't set `spec.hostUsers: false`, {who} does not support user namespaces"
+                )
+            if self._users is None:
+                self._users = user_namespaces.UserNamespaces(
+                    self._node.root_dir,
+                    self._config.user_namespaces.ids_per_pod,
+                    self._config.max_pods,
+                )
+            return await self._users.of(meta.uid_of(pod))
+        except user_namespaces.UsersFault as error:
+            raise SyncFailed("FailedCreatePodSandBox", f"Failed to create pod sandbox: {error}") from error
+
+    def _host_resolver(self) -> dns.Resolver:
+        """Raises SyncFailed."""
+        path = self._config.resolv_conf or os.devnull
+        try:
+            with open(path, encoding="utf-8", errors="replace") as stream:
+                return dns.parse_resolv_conf(stream.read())
+        except OSError as error:
+            text = f"Failed to create pod sandbox: cannot read {path} (resolvConf): {error.strerror}"
+            raise SyncFailed("FailedCreatePodSandBox", text) from error
+
+    async def _services_synced(self, pod: meta.Object) -> None:
+        if self._services is None or pod_util.is_static(pod) or self._services.has_synced:
+            return
+        try:
+            async with asyncio.timeout(_SERVICES_SYNC_SECONDS):
+                await self._services.wait_for_sync()
+        except TimeoutError as error:
+            raise SyncFailed(
+                "", "services have not yet been read at least once, cannot construct envvars"
+            ) from error
+
+    async def limit(self, pod: meta.Object, before: meta.Object | None = None) -> str:
+        """Makes the pod's cgroup with its limits, or room for ``before`` too; the runtime's name of it."""
+        if self.cgroups is None:
+            return ""
+        pids = self._config.pod_pids_limit
+
+        def limits_of(one: meta.Object) -> node_resources.CgroupLimits:
+            enforce = self._node.enforce_cpu_limits and not self.placement.is_exclusive(one)
+            return node_resources.pod_cgroup_limits(
+                one, enforce_cpu=enforce, pids=pids, period=self._node.cpu_period
+            )
+
+        limits = limits_of(pod)
+        if before is not None:
+            limits = node_resources.room_for(limits, limits_of(before))
+        if self._node.tiered_memory:
+            from control_plane.node.kubelet import memory_qos
+
+            least, low = memory_qos.of_pod(pod)
+            limits = msgspec.structs.replace(limits, memory_min=least, memory_low=low)
+        name = cgroups.pod_name(pod)
+        await self.cgroups.ensure(name, limits)
+        return self.cgroups.parent_of(name)
+
+    async def limit_classes(self, manager: cgroups.CgroupManager, pods: Sequence[meta.Object]) -> None:
+        """What lies above the cgroups of pods follows the sum of their requests. Raises CgroupError."""
+        limits = node_resources.CgroupLimits(cpu_shares=node_resources.burstable_shares(pods))
+        if self._node.tiered_memory:
+            from control_plane.node.kubelet import memory_qos
+
+            least, low = memory_qos.of_all(pods)
+            both = node_resources.CgroupLimits(memory_min=least, memory_low=low)
+            await manager.set_class(("kubepods",), both)
+            limits = msgspec.structs.replace(limits, memory_low=low)
+        await manager.set_class(("kubepods", "burstable"), limits)
+
+    def _handler(self, pod: meta.Object) -> str:
+        name = pod_util.spec_of(pod).get("runtimeClassName")
+        if not name:
+            return ""
+        found = self._runtime_classes.lister.get(name) if self._runtime_classes is not None else None
+        if found is None:
+            raise SyncFailed("FailedCreatePodSandBox", f'RuntimeClass "{name}" not found')
+        return str(found.get("handler") or "")

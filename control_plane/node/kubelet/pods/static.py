@@ -1,0 +1,227 @@
+"""Static pods: what a manifest means, and those of a directory, which are read at the start, on every change
+(inotify) and now and then.
+
+A manifest that cannot be used is reported and leaves the pod it described before running, as upstream does.
+
+Source: kubernetes pkg/kubelet/config/{file,file_linux,common}.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import logging
+import os
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any, Final, Protocol
+
+import yaml
+
+from control_plane.api import codec, errors, meta
+from control_plane.component_base import inotify
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.pods import static_rules
+from control_plane.node.kubelet.volumes import payload
+
+log = logging.getLogger(__name__)
+
+_EVENTS: Final = (
+    inotify.MODIFY
+    | inotify.CLOSE_WRITE
+    | inotify.MOVED_FROM
+    | inotify.MOVED_TO
+    | inotify.CREATE
+    | inotify.DELETE
+)
+_SETTLE_SECONDS: Final = 0.05
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_POD: Final = meta.GroupVersionKind("", "v1", "Pod")
+
+_EVERYTHING: Final = {"operator": "Exists", "effect": "NoExecute"}
+"""What pods of files tolerate."""
+
+_FROM_API: Final = {
+    "clusterTrustBundle": "clustertrustbundles",
+    "csi": "csidrivers (via CSI volumes)",
+    "ephemeral": "persistentvolumeclaims (via ephemeral volumes)",
+    "persistentVolumeClaim": "persistentvolumeclaims",
+    "podCertificate": "podcertificates",
+    "serviceAccountToken": "serviceaccounts (via projected volumes)",
+}
+"""Volumes, and parts of projected ones, with what they need."""
+
+OnPods = Callable[[dict[str, meta.Object]], None]
+
+
+class ManifestError(ValueError):
+    """A manifest that describes no pod that can run here."""
+
+
+class Source(Protocol):
+    """``kind``: upstream's word for it; ``has_synced``: its pods have been told once."""
+
+    kind: str
+    has_synced: bool
+
+    async def run(self, on_pods: OnPods) -> None:
+        """``on_pods`` gets all pods of the source by uid, whenever they have been read."""
+
+
+def load(text: bytes) -> Any:
+    """What stands in a manifest, YAML or JSON. Raises: ManifestError."""
+    try:
+        return json.loads(json.dumps(yaml.load(text, Loader=_LOADER), default=str))
+    except (yaml.YAMLError, TypeError, ValueError, RecursionError) as error:
+        raise ManifestError(f"not YAML: {' '.join(str(error).split())}") from error
+
+
+def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> meta.Object:
+    """The pod of a manifest, with the name, uid and annotations that static pods have.
+
+    ``source``: where it lies, by the source's ``kind``. Raises: ManifestError: not a Pod, or without what a
+    pod needs.
+    """
+    if not isinstance(document, dict) or document.get("kind") != "Pod" or document.get("apiVersion") != "v1":
+        raise ManifestError("not a v1 Pod")
+    try:
+        pod = codec.check(document, _POD).obj
+    except errors.StatusError as error:
+        raise ManifestError(str(error)) from error
+    metadata = dict(pod.get("metadata") or {})
+    spec = dict(pod.get("spec") or {})
+    if not metadata.get("name") or not spec.get("containers"):
+        raise ManifestError("metadata.name and spec.containers are required")
+    digest = hashlib.md5(f"host:{node_name}\n{kind}:{source}\n".encode(), usedforsecurity=False)
+    digest.update(json.dumps(document, sort_keys=True).encode())
+    if not metadata.get("uid"):
+        metadata["uid"] = digest.hexdigest()
+    metadata["name"] = f"{metadata['name']}-{node_name.lower()}"
+    metadata["namespace"] = metadata.get("namespace") or "default"
+    metadata["annotations"] = {
+        **(metadata.get("annotations") or {}),
+        pod_util.CONFIG_HASH: digest.hexdigest(),
+        pod_util.CONFIG_SOURCE: kind,
+        pod_util.CONFIG_SEEN: datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
+    }
+    spec["nodeName"] = node_name
+    tolerations = list(spec.get("tolerations") or ())
+    if kind == "file" and _EVERYTHING not in tolerations:
+        spec["tolerations"] = [*tolerations, _EVERYTHING]
+    _default(spec)
+    if kind := _needed({**pod, "spec": spec}):
+        raise ManifestError(f"static pods may not reference {kind}")
+    made = {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": metadata,
+        "spec": spec,
+        "status": {"phase": "Pending"},
+    }
+    if faults := static_rules.faults(made):
+        raise ManifestError(f"invalid pod: {', '.join(map(str, faults))}")
+    return made
+
+
+def _needed(pod: meta.Object) -> str:
+    """What of the API server's the pod refers to; empty for nothing.
+
+    Source: kubernetes pkg/api/pod/util.go (HasAPIObjectReference).
+    """
+    spec, objects = pod_util.spec_of(pod), {kind for kind, _ in payload.references(pod)}
+    if spec.get("serviceAccountName"):
+        return "serviceaccounts"
+    if objects:
+        return "secrets" if "Secret" in objects else "configmaps"
+    if spec.get("resourceClaims"):
+        return "resourceclaims"
+    for volume in spec.get("volumes") or ():
+        parts = (volume.get("projected") or {}).get("sources") or ()
+        for kind in (*volume, *(kind for part in parts for kind in part)):
+            if kind in _FROM_API:
+                return _FROM_API[kind]
+    return ""
+
+
+def _default(spec: dict[str, Any]) -> None:
+    """The defaults the API server would have set that the kubelet relies on."""
+    spec.setdefault("restartPolicy", "Always")
+    spec.setdefault("dnsPolicy", "ClusterFirst")
+    spec.setdefault("terminationGracePeriodSeconds", 30)
+    spec.setdefault("enableServiceLinks", True)
+    spec.setdefault("securityContext", {})
+    spec.setdefault("schedulerName", "default-scheduler")
+    for container in [*(spec.get("initContainers") or ()), *spec["containers"]]:
+        container.setdefault("terminationMessagePath", "/dev/termination-log")
+        container.setdefault("terminationMessagePolicy", "File")
+        for port in container.get("ports") or ():
+            port.setdefault("protocol", "TCP")
+            if spec.get("hostNetwork") and port.get("containerPort"):
+                port.setdefault("hostPort", port["containerPort"])
+
+
+class Directory:
+    kind = "file"
+
+    def __init__(self, directory: str, node_name: str, check_seconds: float) -> None:
+        self._directory = directory
+        self._node_name = node_name
+        self._check_seconds = check_seconds
+        self.has_synced = False
+        self._by_file: dict[str, tuple[tuple[float, int], meta.Object]] = {}
+        self._changed = asyncio.Event()
+
+    async def run(self, on_pods: OnPods) -> None:
+        loop = asyncio.get_running_loop()
+        descriptor = inotify.watch(self._directory, _EVENTS)
+        if descriptor is not None:
+            loop.add_reader(descriptor, self._drain, descriptor)
+        try:
+            while True:
+                self._read(on_pods)
+                try:
+                    async with asyncio.timeout(self._check_seconds):
+                        await self._changed.wait()
+                    # Editors write in several steps.
+                    await asyncio.sleep(_SETTLE_SECONDS)
+                except TimeoutError:
+                    continue
+                finally:
+                    self._changed.clear()
+        finally:
+            if descriptor is not None:
+                loop.remove_reader(descriptor)
+                os.close(descriptor)
+
+    def _drain(self, descriptor: int) -> None:
+        os.read(descriptor, 65536)
+        self._changed.set()
+
+    def _read(self, on_pods: OnPods) -> None:
+        try:
+            names = sorted(os.listdir(self._directory)) if os.path.isdir(self._directory) else []
+        except OSError as error:
+            log.error("cannot read static pod directory %s: %s", self._directory, error)
+            return
+        present: dict[str, tuple[tuple[float, int], meta.Object]] = {}
+        for name in names:
+            path = os.path.join(self._directory, name)
+            if name.startswith(".") or not os.path.isfile(path):
+                continue
+            known = self._by_file.get(path)
+            try:
+                facts = os.stat(path)
+                stamp = (facts.st_mtime, facts.st_size)
+                if known is not None and known[0] == stamp:
+                    present[path] = known
+                    continue
+                with open(path, "rb") as stream:
+                    present[path] = (stamp, pod_of(load(stream.read()), path, self._node_name))
+            except (OSError, ManifestError) as error:
+                log.error("cannot use static pod manifest %s: %s", path, error)
+                if known is not None:
+                    present[path] = known
+        self._by_file = present
+        on_pods({meta.uid_of(pod): pod for _, pod in present.values()})
+        self.has_synced = True

@@ -1,0 +1,231 @@
+"""Runs the probes of running containers and keeps their results by container id.
+
+``reconcile`` is level-triggered: called with the state of a pod it starts the probes that are due and ends
+the others. Liveness and readiness wait for the startup probe. A result counts after its threshold; a change
+wakes the pod's worker.
+
+Source: kubernetes pkg/kubelet/prober/{prober_manager,worker,prober}.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+from prometheus_client import Counter
+
+from control_plane.api import meta
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.runtime import containers, handlers
+
+log = logging.getLogger(__name__)
+
+STARTUP: Final = "startup"
+LIVENESS: Final = "liveness"
+READINESS: Final = "readiness"
+_FIELDS: Final = {STARTUP: "startupProbe", LIVENESS: "livenessProbe", READINESS: "readinessProbe"}
+_TITLES: Final = {STARTUP: "Startup", LIVENESS: "Liveness", READINESS: "Readiness"}
+
+PROBES: Final = Counter(
+    "prober_probe",
+    "Cumulative number of a liveness, readiness or startup probe for a container by result.",
+    ("probe_type", "result", "container", "pod", "namespace", "pod_uid"),
+)
+
+Key = tuple[str, str]
+"""probe kind, container id"""
+
+
+class Tally(msgspec.Struct, frozen=True):
+    """Pure: counts results in a row until the threshold makes them count."""
+
+    last: bool | None = None
+    run: int = 0
+
+    def add(self, success: bool, probe: Mapping[str, Any]) -> tuple[Tally, bool]:
+        """The next tally, and whether the result counts now."""
+        run = self.run + 1 if self.last == success else 1
+        threshold = int(
+            probe.get("successThreshold" if success else "failureThreshold") or (1 if success else 3)
+        )
+        return Tally(success, run), run >= threshold
+
+
+class ProbeManager:
+    """``on_result`` is called with the uid of the pod of which a result has changed."""
+
+    def __init__(
+        self,
+        actions: handlers.ActionRunner,
+        clock: Clock,
+        group: asyncio.TaskGroup,
+        record: containers.Record,
+        on_result: Callable[[str], None],
+    ) -> None:
+        self._actions = actions
+        self._clock = clock
+        self._group = group
+        self._record = record
+        self._on_result = on_result
+        self._tasks: dict[str, dict[Key, asyncio.Task[None]]] = {}
+        self._samples: dict[str, set[tuple[str, ...]]] = {}
+        self._known: dict[str, set[str]] = {}
+        self.liveness: dict[str, bool] = {}
+        self.readiness: dict[str, bool] = {}
+        self.startup: dict[str, bool] = {}
+
+    def _results(self, kind: str) -> dict[str, bool]:
+        return {STARTUP: self.startup, LIVENESS: self.liveness, READINESS: self.readiness}[kind]
+
+    def recall(self, uid: str, told: meta.Object) -> None:
+        """Takes over what an earlier kubelet knew, from the status it has told: containers that were healthy
+        when it stopped are not taken for new ones."""
+        for field in ("containerStatuses", "initContainerStatuses"):
+            for container in told.get(field) or ():
+                container_id = str(container.get("containerID") or "").partition("://")[2]
+                if not container_id or "running" not in (container.get("state") or {}):
+                    continue
+                self._known.setdefault(uid, set()).add(container_id)
+                if container.get("started"):
+                    self.startup.setdefault(container_id, True)
+                if container.get("ready"):
+                    self.readiness.setdefault(container_id, True)
+
+    def reconcile(self, pod: meta.Object, status: state.PodRuntimeStatus, *, ending: bool = False) -> None:
+        """``ending``: only readiness goes on until the containers are gone."""
+        uid = meta.uid_of(pod)
+        running = {found.name: found for found in status.containers if found.state is state.State.RUNNING}
+        wanted: dict[Key, tuple[meta.Object, state.ContainerStatus]] = {}
+        for container in pod_util.lasting_containers(pod):
+            found = running.get(container["name"])
+            if found is None:
+                continue
+            started = not container.get("startupProbe") or self.startup.get(found.id) is True
+            for kind, field in _FIELDS.items():
+                due = started if kind != STARTUP else self.startup.get(found.id) is None
+                if container.get(field) and due and (kind == READINESS or not ending):
+                    wanted[kind, found.id] = (container, found)
+        tasks = self._tasks.setdefault(uid, {})
+        for key in [key for key in tasks if key not in wanted]:
+            tasks.pop(key).cancel()
+        for key, (container, found) in wanted.items():
+            if key not in tasks:
+                name = f"probe-{key[0]}-{meta.name_of(pod)}-{container['name']}"
+                tasks[key] = self._group.create_task(
+                    self._run(pod, container, found, key[0], status), name=name
+                )
+        self._drop_results(uid, {found.id for found in status.containers})
+        if not tasks:
+            del self._tasks[uid]
+
+    def _drop_results(self, uid: str, present: set[str]) -> None:
+        known = self._known.setdefault(uid, set())
+        for container_id in known - present:
+            for results in (self.liveness, self.readiness, self.startup):
+                results.pop(container_id, None)
+        if present:
+            self._known[uid] = present
+        else:
+            del self._known[uid]
+
+    def forget(self, uid: str) -> None:
+        for task in self._tasks.pop(uid, {}).values():
+            task.cancel()
+        self._drop_results(uid, set())
+        for sample in self._samples.pop(uid, ()):
+            PROBES.remove(*sample)
+
+    async def _run(
+        self,
+        pod: meta.Object,
+        container: meta.Object,
+        found: state.ContainerStatus,
+        kind: str,
+        status: state.PodRuntimeStatus,
+    ) -> None:
+        probe = container[_FIELDS[kind]]
+        period = float(probe.get("periodSeconds") or 10)
+        age = self._clock.now().timestamp() - found.started_at / 1e9
+        delay = float(probe.get("initialDelaySeconds") or 0) - age
+        if age > period:
+            # A kubelet that has just started must not probe everything in the same moment.
+            delay = max(delay, random.uniform(0, min(period, 1.0)))
+        if delay > 0:
+            await self._clock.sleep(delay)
+        host = status.ips[0] if status.ips else (pod.get("status") or {}).get("hostIP") or "127.0.0.1"
+        tally = Tally()
+        while True:
+            success = await self._once(pod, container, found, kind, probe, host)
+            if success is None:
+                await self._clock.sleep(period)
+                continue
+            tally, counts = tally.add(success, probe)
+            if counts and self._results(kind).get(found.id) is not success:
+                self._results(kind)[found.id] = success
+                self._on_result(meta.uid_of(pod))
+                if kind == STARTUP or (kind == LIVENESS and not success):
+                    # The verdict is in: the container's other probes start, or the container ends.
+                    return
+            await self._clock.sleep(period)
+
+    async def _once(
+        self,
+        pod: meta.Object,
+        container: meta.Object,
+        found: state.ContainerStatus,
+        kind: str,
+        probe: Mapping[str, Any],
+        host: str,
+    ) -> bool | None:
+        """Whether the probe succeeded; None when the runtime could not run it."""
+        timeout = float(probe.get("timeoutSeconds") or 1)
+        result = "successful"
+        event: tuple[str, str] | None = None
+        try:
+            if probe.get("exec"):
+                await self._actions.execute(found.id, _command(probe["exec"], container), timeout)
+            elif probe.get("httpGet"):
+                await self._actions.http_get(probe["httpGet"], container, host, timeout)
+            elif probe.get("tcpSocket"):
+                await self._actions.tcp_connect(probe["tcpSocket"], container, host, timeout)
+            elif probe.get("grpc"):
+                await self._actions.grpc_check(probe["grpc"], host, timeout)
+        except handlers.ActionErrored as error:
+            result = "unknown"
+            event = "Unhealthy", f"probe errored and resulted in unknown state: {error}"
+        except handlers.ActionFailed as error:
+            result = "failed"
+            event = "Unhealthy", f"probe failed: {error}"
+        except handlers.ActionWarned as warning:
+            event = "ProbeWarning", f"probe warning: {warning}"
+        if event is not None:
+            reason, text = event
+            path = pod_util.field_path(pod, container["name"])
+            self._record(pod, "Warning", reason, f"{_TITLES[kind]} {text}", path)
+        uid = meta.uid_of(pod)
+        sample = (
+            kind.capitalize(),
+            result,
+            container["name"],
+            meta.name_of(pod),
+            meta.namespace_of(pod),
+            uid,
+        )
+        self._samples.setdefault(uid, set()).add(sample)
+        PROBES.labels(*sample).inc()
+        return None if result == "unknown" else result == "successful"
+
+
+def _command(action: Mapping[str, Any], container: meta.Object) -> list[str]:
+    """With ``$(NAME)`` for variables that the container's spec itself gives a value."""
+    values = {entry["name"]: str(entry.get("value") or "") for entry in container.get("env") or ()}
+    try:
+        return pod_util.expand_all(action.get("command") or (), values)
+    except pod_util.TooLarge as error:
+        raise handlers.ActionFailed(str(error)) from error

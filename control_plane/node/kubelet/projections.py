@@ -1,0 +1,73 @@
+"""The parts of projected volumes that the API server gives to one pod alone: tokens, trust anchors and
+certificates.
+
+Source: kubernetes pkg/volume/projected/projected.go (collectData).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from control_plane.api import errors, meta
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import pod_certificates, tokens, trust_bundles
+from control_plane.node.kubelet.volumes import payload
+
+
+class Projections:
+    def __init__(
+        self,
+        token_manager: tokens.TokenManager,
+        bundles: trust_bundles.TrustBundles,
+        certificates: pod_certificates.PodCertificates,
+    ) -> None:
+        self._tokens = token_manager
+        self._bundles = bundles
+        self._certificates = certificates
+
+    async def texts(
+        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+    ) -> Mapping[str, str] | None:
+        """Files by path of the part at ``index`` of a projected volume; None for a part of another kind.
+
+        Raises VolumeError.
+        """
+        if part.get("serviceAccountToken"):
+            source = part["serviceAccountToken"]
+            try:
+                return {source["path"]: (await self._tokens.token(pod, source)).value}
+            except (errors.StatusError, rest.Unavailable) as error:
+                raise payload.VolumeError(f"failed to fetch token: {error}") from error
+        if part.get("clusterTrustBundle"):
+            source = part["clusterTrustBundle"]
+            return {source["path"]: await self._bundles.anchors(meta.uid_of(pod), source)}
+        if part.get("podCertificate"):
+            source = part["podCertificate"]
+            found = await self._certificates.credentials(pod, volume, index, source)
+            return payload.credential_texts(source, found.key, found.chain)
+        return None
+
+    def forget(self, uid: str) -> None:
+        for one in (self._tokens, self._bundles, self._certificates):
+            one.forget(uid)
+
+
+def build(
+    client: rest.Client,
+    group: asyncio.TaskGroup,
+    clock: Clock,
+    token_manager: tokens.TokenManager,
+    *,
+    node_name: str,
+    node: Callable[[], meta.Object | None],
+    wake: Callable[[set[str]], None],
+    record: pod_certificates.Record,
+) -> Projections:
+    """``wake`` is called with the uids of pods whose files may have changed; ``node`` gives the own Node."""
+    certificates = pod_certificates.PodCertificates(
+        client, group, clock, node_name=node_name, node=node, wake=wake, record=record
+    )
+    return Projections(token_manager, trust_bundles.TrustBundles(client, group, clock, wake), certificates)

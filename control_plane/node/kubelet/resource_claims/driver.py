@@ -1,0 +1,90 @@
+"""Asks one driver of claimed devices over its socket.
+
+Source: k8s.io/kubelet/pkg/apis/dra/v1, kubernetes pkg/kubelet/cm/dra/manager.go (messages).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final, TypeVar
+
+from google.protobuf.message import Message
+
+from control_plane.api import meta
+from control_plane.lib.grpc import messages
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.node.kubelet import metrics
+from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
+
+_SERVICE: Final = "/k8s.io.kubelet.pkg.apis.dra.{}/"
+#: As drivers name them, the better first; the messages are the same.
+VERSIONS: Final = ("v1.DRAPlugin", "v1beta1.DRAPlugin")
+_TIMEOUT: Final = 45.0
+_Answer = TypeVar("_Answer", bound=Message)
+
+
+class ClaimFault(Exception):
+    """A claim's devices cannot be had, or given back, now."""
+
+
+class Driver:
+    """Each method raises ClaimFault."""
+
+    def __init__(self, name: str, socket: str, version: str = VERSIONS[0]) -> None:
+        self.name, self.socket = name, socket
+        self._service = _SERVICE.format(version)
+        self._channel = Channel(f"unix://{socket}")
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+    async def answers(self) -> bool:
+        """Whether somebody listens at its socket."""
+        try:
+            _, writer = await asyncio.open_unix_connection(self.socket)
+        except OSError:
+            return False
+        writer.close()
+        return True
+
+    async def prepare(self, namespace: str, name: str, uid: str) -> list[dra.Device]:
+        claim = dra.Claim(namespace=namespace, name=name, uid=uid)
+        request = dra.NodePrepareResourcesRequest(claims=[claim])
+        answer = await self._ask("NodePrepareResources", request, dra.NodePrepareResourcesResponse)
+        answers = answer.claims
+        if uid not in answers:
+            raise ClaimFault("NodePrepareResources skipped 1 ResourceClaims")
+        if answers[uid].error:
+            raise ClaimFault(f"NodePrepareResources failed for ResourceClaim {name}: {answers[uid].error}")
+        return list(answers[uid].devices)
+
+    async def unprepare(self, namespace: str, name: str, uid: str) -> None:
+        claim = dra.Claim(namespace=namespace, name=name, uid=uid)
+        request = dra.NodeUnprepareResourcesRequest(claims=[claim])
+        answer = await self._ask("NodeUnprepareResources", request, dra.NodeUnprepareResourcesResponse)
+        answers = answer.claims
+        if uid not in answers:
+            raise ClaimFault("NodeUnprepareResources skipped 1 ResourceClaims")
+        if answers[uid].error:
+            raise ClaimFault(f"NodeUnprepareResources failed for ResourceClaim {name}: {answers[uid].error}")
+
+    async def _ask(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:
+        started, code = time.perf_counter(), Code.OK
+        try:
+            data = await self._channel.unary(self._service + method, request.SerializeToString(), _TIMEOUT)
+            return messages.decode(answer, data)
+        except RpcError as error:
+            code = error.code
+            raise ClaimFault(f"{method} of the driver {self.name}: {error.told}") from error
+        finally:
+            seconds = time.perf_counter() - started
+            metrics.CLAIM_CALLS.labels(self.name, self._service + method, code.name).observe(seconds)
+
+
+def drivers_of(claim: meta.Object) -> list[str]:
+    """Those whose devices were allocated to a claim."""
+    allocation = (claim.get("status") or {}).get("allocation") or {}
+    results = (allocation.get("devices") or {}).get("results") or ()
+    return list(dict.fromkeys(result["driver"] for result in results))

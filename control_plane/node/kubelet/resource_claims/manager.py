@@ -1,0 +1,361 @@
+"""Which claims are prepared on this node, and for which pods. It survives a restart of the kubelet in a file.
+
+Source: kubernetes pkg/kubelet/cm/dra (manager.go, claiminfo.go, plugin/dra_plugin_manager.go).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+import math
+import os
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from control_plane.api import errors, meta, resource_claims
+from control_plane.api.resources import RESOURCE_CLAIMS, RESOURCE_SLICES
+from control_plane.client import rest
+from control_plane.component_base import tasks
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet import metrics, pod_util
+from control_plane.node.kubelet.resource_claims.driver import VERSIONS, ClaimFault, Driver, drivers_of
+from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
+
+if TYPE_CHECKING:
+    from control_plane.node.kubelet.resource_claims import health
+
+log = logging.getLogger(__name__)
+
+#: A driver that is upgraded comes back within this time, and its devices stay known to the scheduler.
+_ABSENT_SECONDS: Final = 30.0
+_LOOK_SECONDS: Final = 5.0
+_HEALTH_VERSIONS: Final = ("v1.DRAResourceHealth", "v1alpha1.DRAResourceHealth")
+#: The entry of the claim that stands for a pod's extended resources; no other is without a name.
+_EXTENDED: Final = ""
+_ALL: Final = ""
+
+
+class Device(msgspec.Struct, frozen=True):
+    """``requests``: of the claim; none: it belongs to all of them."""
+
+    driver: str
+    pool: str
+    name: str
+    requests: tuple[str, ...]
+    cdi: tuple[str, ...]
+
+    def answers(self, request: str) -> bool:
+        """``request`` empty: all. One of a list of alternatives stands behind a slash."""
+        return not request or not self.requests or request in (one.partition("/")[0] for one in self.requests)
+
+
+class Claim(msgspec.Struct):
+    """``drivers`` have devices in the claim; ``devices`` is set once all have prepared them.
+
+    ``entries``: the names that pods, by UID, have for it. ``asked``: the drivers that a request to prepare
+    it may have reached; None in checkpoints of earlier releases.
+    """
+
+    namespace: str
+    name: str
+    drivers: tuple[str, ...] = ()
+    devices: tuple[Device, ...] | None = None
+    entries: dict[str, list[str]] = {}
+    asked: tuple[str, ...] | None = None
+
+
+def _resource_id(device: Device) -> str:
+    return device.cdi[0] if device.cdi else f"{device.driver}/{device.pool}/{device.name}"
+
+
+class ClaimManager:
+    """``api`` None: a kubelet without an API server, whose pods can have no claims. ``touched`` is told of
+    pods whose devices are not as they were."""
+
+    def __init__(
+        self,
+        api: rest.Client | None,
+        clock: Clock,
+        root_dir: str,
+        node_name: str,
+        touched: Callable[[set[str]], None],
+    ) -> None:
+        self._api, self._clock, self._node_name, self._touched = api, clock, node_name, touched
+        self._path = os.path.join(root_dir, "resource-claims.json")
+        #: The instances of each driver, oldest first. During a rolling update there are several.
+        self._drivers: dict[str, list[Driver]] = {}
+        #: Drivers that do not answer, and since when; infinity: what they told is deleted. Who answers to a
+        #: kubelet that has just started is not known yet: all of them are gone.
+        self._gone = {_ALL: -math.inf}
+        self._claims = self._read()
+        self._locks: dict[str, asyncio.Lock] = {}
+        #: Of drivers that tell how their devices are.
+        self._health: dict[str, health.Health] = {}
+        self._unheard: asyncio.Queue[str] = asyncio.Queue()
+
+    # ---- drivers
+
+    async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
+        """Raises: RegistrationFailed."""
+        version = next((one for one in VERSIONS if one in versions), "")
+        if not version:
+            known = " and ".join(VERSIONS)
+            raise RegistrationFailed(f"none of the versions {list(versions)} is supported, only {known} are")
+        instances = self._drivers.setdefault(name, [])
+        if all(one.socket != endpoint for one in instances):
+            instances.append(Driver(name, endpoint, version))
+        self._gone.pop(name, None)
+        service = next((one for one in _HEALTH_VERSIONS if one in versions), "")
+        if service and name not in self._health:
+            # Only now: most nodes have no such driver.
+            from control_plane.node.kubelet.resource_claims import health
+
+            self._health[name] = health.Health(service, self._clock, functools.partial(self._tell, name))
+            self._unheard.put_nowait(name)
+        log.info("registered the DRA driver %s at %s", name, endpoint)
+
+    async def forget(self, name: str, endpoint: str = "") -> None:
+        """Drops the driver's instance at ``endpoint``, or all of them."""
+        instances = self._drivers.pop(name, [])
+        gone = [one for one in instances if endpoint in ("", one.socket)]
+        if left := [one for one in instances if one not in gone]:
+            self._drivers[name] = left
+        elif gone:
+            self._gone[name] = self._clock.monotonic()
+        for one in gone:
+            await one.close()
+
+    async def _reachable(self, name: str) -> Driver | None:
+        """The newest instance of a driver that accepts connections."""
+        for driver in self._drivers.get(name, [])[::-1]:
+            if await driver.answers():
+                return driver
+        return None
+
+    async def run(self) -> None:
+        async with tasks.EnduringGroup() as group:
+            group.create_task(self._clean_up(), name="claimed-devices-of-lost-drivers")
+            while True:
+                name = await self._unheard.get()
+                group.create_task(self._hear(name), name=f"health-of-{name}")
+
+    async def _hear(self, name: str) -> None:
+        """Follows what a driver tells of its devices, until it has gone."""
+        try:
+            while name in self._drivers:
+                if driver := await self._reachable(name):
+                    await self._health[name].follow(driver.socket)
+                await self._clock.sleep(_LOOK_SECONDS)
+        finally:
+            del self._health[name]
+
+    def _tell(self, driver: str, devices: set[tuple[str, str]]) -> None:
+        """``devices``: pools and names of those whose health has changed."""
+        self._touched(
+            {
+                pod
+                for claim in self._ready()
+                if any(
+                    one.driver == driver and (one.pool, one.name) in devices for one in claim.devices or ()
+                )
+                for pod in claim.entries
+            }
+        )
+
+    async def _clean_up(self) -> None:
+        """Takes away what drivers have told of their devices, once they have gone."""
+        while True:
+            for told in self._health.values():
+                told.look()
+            now = self._clock.monotonic()
+            for name in list(self._drivers):
+                if await self._reachable(name):
+                    self._gone.pop(name, None)
+                else:
+                    self._gone.setdefault(name, now)
+            for name in [name for name, since in self._gone.items() if now - since >= _ABSENT_SECONDS]:
+                assert self._api is not None
+                own = f"spec.nodeName={self._node_name}"
+                own += f",spec.driver={name}" if name != _ALL else ""
+                try:
+                    await self._api.delete_collection(RESOURCE_SLICES, field_selector=own)
+                except (errors.StatusError, rest.Unavailable) as error:
+                    log.warning("cannot delete ResourceSlices (%s), trying again: %s", own, error)
+                else:
+                    self._gone[name] = math.inf
+            await self._clock.sleep(_LOOK_SECONDS)
+
+    # ---- pods
+
+    async def prepare(self, pod: meta.Object) -> None:
+        """Returns when all devices of a pod's claims are ready. Raises: ClaimFault."""
+        if not resource_claims.entries(pod) and not resource_claims.extended_claim_name(pod):
+            return
+        with metrics.claim_operation("PrepareResources"):
+            await self._prepare(pod)
+
+    async def _prepare(self, pod: meta.Object) -> None:
+        extended = resource_claims.extended_claim_name(pod)
+        own = [{"name": _EXTENDED, "resourceClaimName": extended}] if extended else []
+        for entry in (*resource_claims.entries(pod), *own):
+            if not any(entry["name"] in one.entries.get(meta.uid_of(pod), ()) for one in self._ready()):
+                await self._prepare_entry(pod, entry)
+
+    def _ready(self) -> Iterator[Claim]:
+        return (claim for claim in self._claims.values() if claim.devices is not None)
+
+    async def _prepare_entry(self, pod: meta.Object, entry: meta.Object) -> None:
+        name = resource_claims.claim_name(pod, entry)
+        if name == "":
+            return
+        if name is None:
+            raise ClaimFault(f"the ResourceClaim for {entry['name']} is not created yet")
+        claim = await self._allocated(pod, entry, name)
+        uid, drivers = meta.uid_of(claim), tuple(drivers_of(claim))
+        async with self._locks.setdefault(uid, asyncio.Lock()):
+            known = self._claims.setdefault(uid, Claim(meta.namespace_of(pod), name, asked=()))
+            names = known.entries.setdefault(meta.uid_of(pod), [])
+            if entry["name"] not in names:
+                names.append(entry["name"])
+            known.drivers = drivers
+            if known.devices is not None:
+                self._save()
+            else:
+                found: list[Device] = []
+                for driver in drivers:
+                    instance = await self._driver(driver)
+                    if known.asked is not None and driver not in known.asked:
+                        known.asked = (*known.asked, driver)
+                    self._save()  # whatever happens now, the driver is asked to unprepare it
+                    for device in await instance.prepare(known.namespace, name, uid):
+                        names_of, ids = tuple(device.request_names), tuple(device.cdi_device_ids)
+                        found.append(Device(driver, device.pool_name, device.device_name, names_of, ids))
+                known.devices = tuple(found)
+                self._save()
+
+    async def _allocated(self, pod: meta.Object, entry: meta.Object, name: str) -> meta.Object:
+        if self._api is None:
+            raise ClaimFault("no API server is configured")
+        try:
+            claim = await self._api.get(RESOURCE_CLAIMS, name, meta.namespace_of(pod))
+        except (errors.StatusError, rest.Unavailable) as error:
+            raise ClaimFault(f"failed to fetch ResourceClaim {name}: {error}") from error
+        if problem := resource_claims.ownership_problem(pod, entry, claim):
+            raise ClaimFault(problem)
+        if not resource_claims.is_reserved_for(pod, claim):
+            raise ClaimFault(
+                f"pod {meta.name_of(pod)} ({meta.uid_of(pod)}) is not allowed to use ResourceClaim {name} "
+                f"({meta.uid_of(claim)})"
+            )
+        return claim
+
+    async def _driver(self, name: str) -> Driver:
+        driver = await self._reachable(name)
+        if driver is not None:
+            return driver
+        if name not in self._drivers:
+            raise ClaimFault(f"DRA driver {name} is not registered")
+        sockets = ", ".join(one.socket for one in self._drivers[name])
+        raise ClaimFault(f"DRA driver {name} does not accept connections at {sockets}")
+
+    def _to_unprepare(self, claim: Claim) -> Sequence[str]:
+        """A driver that never saw the claim has nothing to undo, and must not keep the pod from going."""
+        if claim.devices is not None:
+            return claim.drivers
+        return [one for one in claim.drivers if one in self._drivers] if claim.asked is None else claim.asked
+
+    async def release(self, pod: str) -> None:
+        """Gives back what the pod of this UID was the last to use. Raises: ClaimFault."""
+        if pod in self.pods():
+            with metrics.claim_operation("UnprepareResources"):
+                await self._release(pod)
+
+    async def _release(self, pod: str) -> None:
+        for uid, claim in list(self._claims.items()):
+            if pod not in claim.entries:
+                continue
+            async with self._locks.setdefault(uid, asyncio.Lock()):
+                if len(claim.entries) == 1:
+                    for driver in self._to_unprepare(claim):
+                        await (await self._driver(driver)).unprepare(claim.namespace, claim.name, uid)
+                    del self._claims[uid], self._locks[uid]
+                else:
+                    del claim.entries[pod]
+                self._save()
+
+    def pods(self) -> set[str]:
+        """The UIDs of those that have something."""
+        return {uid for claim in self._claims.values() for uid in claim.entries}
+
+    def of_container(self, pod: meta.Object, name: str) -> Iterator[tuple[Claim, list[Device]]]:
+        """The claims that a container asks for, with the devices that it gets."""
+        container = pod_util.find_container(pod, name) or {}
+        for wanted in (container.get("resources") or {}).get("claims") or ():
+            yield from self._given(pod, wanted["name"], wanted.get("request") or "")
+        for requests in resource_claims.claimed_resources(pod, name).values():
+            for request in requests:
+                yield from self._given(pod, _EXTENDED, request)
+
+    def _given(self, pod: meta.Object, entry: str, request: str) -> Iterator[tuple[Claim, list[Device]]]:
+        for claim in self._ready():
+            if entry in claim.entries.get(meta.uid_of(pod), ()):
+                yield claim, [device for device in claim.devices or () if device.answers(request)]
+
+    def health(self, pod: meta.Object) -> dict[str, list[meta.Object]]:
+        """For the status of each container that asks for claims. Source: KEP-4680."""
+        found: dict[str, list[meta.Object]] = {}
+        for container in pod_util.containers(pod) if resource_claims.entries(pod) else ():
+            for wanted in (container.get("resources") or {}).get("claims") or ():
+                name, request = wanted["name"], wanted.get("request") or ""
+                devices = {
+                    _resource_id(device): self._health_of(device)
+                    for _, given in self._given(pod, name, request)
+                    for device in given
+                }
+                if devices:
+                    told = [{"resourceID": id_, **how} for id_, how in devices.items()]
+                    entry = {"name": f"claim:{name}{request and '/'}{request}", "resources": told}
+                    found.setdefault(container["name"], []).append(entry)
+        return found
+
+    def _health_of(self, device: Device) -> meta.Object:
+        told = self._health.get(device.driver)
+        return told.of(device.pool, device.name) if told is not None else {"health": "Unknown"}
+
+    def cdi_devices(self, pod: meta.Object, container: str) -> tuple[str, ...]:
+        found = (device for _, devices in self.of_container(pod, container) for device in devices)
+        return tuple(dict.fromkeys(name for device in found for name in device.cdi))
+
+    # ---- the file
+
+    def _read(self) -> dict[str, Claim]:
+        try:
+            with open(self._path, "rb") as stream:
+                return msgspec.json.decode(stream.read(), type=dict[str, Claim])
+        except FileNotFoundError:
+            return {}
+        except msgspec.DecodeError as error:
+            # Every pod's sync prepares its claims again, which drivers must treat as a repetition.
+            log.error(
+                "checkpoint %s is damaged (%s); rebuilding it from the pods on this node. Claims of pods "
+                "that were deleted meanwhile stay prepared in their drivers",
+                self._path,
+                error,
+            )
+            return {}
+
+    def _save(self) -> None:
+        """Raises: ClaimFault."""
+        try:
+            atomic_write.write(self._path, msgspec.json.encode(self._claims))
+        except OSError as error:
+            raise ClaimFault(f"cannot checkpoint the prepared ResourceClaims: {error}") from error
+        metrics.CLAIMS.clear()
+        used = Counter(driver for claim in self._claims.values() for driver in claim.drivers)
+        for name, count in {**used, "<any>": len(self._claims)}.items():
+            metrics.CLAIMS.labels(name).set(count)

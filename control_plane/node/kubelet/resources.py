@@ -1,0 +1,242 @@
+"""Requests and limits as the kernel wants them: shares, quotas, bytes, OOM scores, cgroup names. Pure.
+
+Source: kubernetes pkg/kubelet/cm/helpers_linux.go, pkg/kubelet/qos/policy.go,
+pkg/kubelet/cm/cgroup_manager_linux.go, pkg/api/v1/resource/helpers.go,
+pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from fractions import Fraction
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta, quantity
+from control_plane.node.kubelet import pod_util
+
+MIN_SHARES: Final = 2
+MAX_SHARES: Final = 262_144
+QUOTA_PERIOD: Final = 100_000
+MIN_QUOTA: Final = 1_000
+GUARANTEED_OOM: Final = -997
+BEST_EFFORT_OOM: Final = 1000
+
+Amounts = Mapping[str, Fraction]
+
+
+class CgroupLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """Values for a pod's or QoS class's cgroup; None leaves the kernel's value."""
+
+    cpu_shares: int | None = None
+    cpu_quota: int | None = None
+    cpu_period: int = QUOTA_PERIOD
+    memory: int | None = None
+    pids: int | None = None
+    memory_min: int | None = None
+    memory_low: int | None = None
+
+
+def cpu_shares(milli: int) -> int:
+    if milli <= 0:
+        return MIN_SHARES
+    return max(MIN_SHARES, min(MAX_SHARES, milli * 1024 // 1000))
+
+
+def cpu_quota(milli: int, period: int = QUOTA_PERIOD) -> int:
+    """Microseconds of CPU a period; 0 for no limit."""
+    return max(MIN_QUOTA, milli * period // 1000) if milli > 0 else 0
+
+
+def weight_of_shares(shares: int) -> int:
+    """cgroup v2's cpu.weight (1..10000) of v1's shares (2..262144)."""
+    return 1 + ((shares - 2) * 9999) // 262142
+
+
+def _parsed(amounts: Mapping[str, str] | None) -> dict[str, Fraction]:
+    return {name: quantity.parse(text) for name, text in (amounts or {}).items()}
+
+
+def container_requests(container: meta.Object) -> dict[str, Fraction]:
+    """Requests, where a limit without a request counts as one."""
+    resources = container.get("resources") or {}
+    return _parsed({**(resources.get("limits") or {}), **(resources.get("requests") or {})})
+
+
+def container_limits(container: meta.Object) -> dict[str, Fraction]:
+    return _parsed((container.get("resources") or {}).get("limits"))
+
+
+def shared_limits(pod: meta.Object) -> dict[str, str]:
+    """What the pod's containers may use together, where the pod says so as a whole."""
+    limits: dict[str, str] = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
+    return {name: amount for name, amount in limits.items() if quantity.parse(amount)}
+
+
+def effective(pod: meta.Object, own: meta.Object) -> meta.Object:
+    """A container's resources, with the pod's limits where it has none: the kernel wants one for each."""
+    shared = shared_limits(pod)
+    if not shared:
+        return own
+    limits = {name: text for name, text in (own.get("limits") or {}).items() if quantity.parse(text)}
+    return {**own, "limits": {**shared, **limits}}
+
+
+def _add(total: dict[str, Fraction], more: Amounts) -> None:
+    for name, amount in more.items():
+        total[name] = total.get(name, Fraction(0)) + amount
+
+
+def _maximum(total: dict[str, Fraction], other: Amounts) -> None:
+    for name, amount in other.items():
+        if amount > total.get(name, Fraction(0)):
+            total[name] = amount
+
+
+def _aggregate(pod: meta.Object, of: str) -> dict[str, Fraction]:
+    read = container_requests if of == "requests" else container_limits
+    total: dict[str, Fraction] = {}
+    for container in pod_util.containers(pod):
+        _add(total, read(container))
+    sidecars: dict[str, Fraction] = {}
+    peak: dict[str, Fraction] = {}
+    for container in pod_util.init_containers(pod):
+        amounts = read(container)
+        if pod_util.is_sidecar(container):
+            _add(total, amounts)
+            _add(sidecars, amounts)
+            _maximum(peak, sidecars)
+        else:
+            together = dict(sidecars)
+            _add(together, amounts)
+            _maximum(peak, together)
+    _maximum(total, peak)
+    pod_level = (pod_util.spec_of(pod).get("resources") or {}).get(of)
+    total.update(_parsed(pod_level))
+    _add(total, _parsed(pod_util.spec_of(pod).get("overhead")) if of == "requests" or total else {})
+    return total
+
+
+def pod_requests(pod: meta.Object) -> dict[str, Fraction]:
+    """What the pod counts for on its node.
+
+    The larger of its main containers and its init phase, plus overhead.
+    """
+    return _aggregate(pod, "requests")
+
+
+def pod_limits(pod: meta.Object) -> dict[str, Fraction]:
+    return _aggregate(pod, "limits")
+
+
+def milli(amount: Fraction) -> int:
+    return -int(-amount * 1000 // 1)
+
+
+def whole(amount: Fraction) -> int:
+    return -int(-amount // 1)
+
+
+def pod_cgroup_limits(
+    pod: meta.Object, *, enforce_cpu: bool, pids: int = -1, period: int = QUOTA_PERIOD
+) -> CgroupLimits:
+    """Limits of the pod's own cgroup: a limit holds only where every container has one."""
+    requests, limits = pod_requests(pod), pod_limits(pod)
+    everyone = [*pod_util.containers(pod), *pod_util.init_containers(pod)]
+    pod_level = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
+
+    def limited(name: str) -> bool:
+        return name in pod_level or all(name in container_limits(container) for container in everyone)
+
+    qos = pod_util.qos_class(pod)
+    shares = cpu_shares(milli(requests.get("cpu", Fraction(0)))) if qos != "BestEffort" else MIN_SHARES
+    has_quota = enforce_cpu and "cpu" in limits and limited("cpu")
+    quota = cpu_quota(milli(limits["cpu"]), period) if has_quota else None
+    memory = whole(limits["memory"]) if "memory" in limits and limited("memory") else None
+    return CgroupLimits(
+        cpu_shares=shares, cpu_quota=quota, cpu_period=period, memory=memory, pids=pids if pids > 0 else None
+    )
+
+
+def room_for(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
+    """Limits that hold both: a container's must never exceed its pod's, while one after the other changes."""
+
+    def larger(first: int | None, second: int | None) -> int | None:
+        return None if first is None or second is None else max(first, second)
+
+    return CgroupLimits(
+        cpu_shares=larger(one.cpu_shares, other.cpu_shares),
+        cpu_quota=larger(one.cpu_quota, other.cpu_quota),
+        cpu_period=one.cpu_period,
+        memory=larger(one.memory, other.memory),
+        pids=one.pids,
+    )
+
+
+def burstable_shares(pods: Iterable[meta.Object]) -> int:
+    """CPU shares of the burstable class: the sum of what its pods request."""
+    total = Fraction(0)
+    for pod in pods:
+        if pod_util.qos_class(pod) == "Burstable":
+            total += pod_requests(pod).get("cpu", Fraction(0))
+    return cpu_shares(milli(total))
+
+
+def oom_score_adj(pod: meta.Object, container: meta.Object, memory_capacity: int) -> int:
+    """How readily the kernel kills the container.
+
+    Guaranteed pods and those critical to the node last, best-effort ones first; a sidecar never before all
+    main containers. Source: kubernetes pkg/kubelet/qos/{policy,helpers}.go.
+    """
+    qos, priority_class = pod_util.qos_class(pod), pod_util.spec_of(pod).get("priorityClassName")
+    if qos == "Guaranteed" or (pod_util.is_critical(pod) and priority_class == "system-node-critical"):
+        return GUARANTEED_OOM
+    if qos == "BestEffort":
+        return BEST_EFFORT_OOM
+    request = _memory_request(container)
+    if pod_util.is_sidecar(container) and container in pod_util.init_containers(pod):
+        request = max(request, min(map(_memory_request, pod_util.containers(pod))))
+    score = 1000 - 1000 * (request + _unclaimed_memory(pod, container)) // max(memory_capacity, 1)
+    return max(1000 + GUARANTEED_OOM, min(score, BEST_EFFORT_OOM - 1))
+
+
+def _memory_request(container: meta.Object) -> int:
+    return whole(container_requests(container).get("memory", Fraction(0)))
+
+
+def _unclaimed_memory(pod: meta.Object, container: meta.Object) -> int:
+    """The container's part of what the pod asks for as a whole and no container does."""
+    spec, inits = pod_util.spec_of(pod), pod_util.init_containers(pod)
+    wanted = _parsed((spec.get("resources") or {}).get("requests")).get("memory")
+    if not wanted:
+        return 0
+    bare = {key: value for key, value in spec.items() if key not in ("resources", "overhead")}
+    left = wanted - pod_requests({"spec": bare}).get("memory", Fraction(0))
+    beside = len(pod_util.lasting_containers(pod))
+    if container in inits and not pod_util.is_sidecar(container):
+        beside = 1 + sum(map(pod_util.is_sidecar, inits[: inits.index(container)]))
+    return max(0, whole(left) // beside)
+
+
+def qos_cgroup(qos: str) -> tuple[str, ...]:
+    """Path of the QoS class below the kubelet's cgroup root; guaranteed pods sit at the top."""
+    return ("kubepods",) if qos == "Guaranteed" else ("kubepods", qos.lower())
+
+
+def pod_cgroup(pod: meta.Object) -> tuple[str, ...]:
+    return (*qos_cgroup(pod_util.qos_class(pod)), f"pod{meta.uid_of(pod)}")
+
+
+def cgroupfs_path(name: tuple[str, ...]) -> str:
+    return "/" + "/".join(name)
+
+
+def systemd_slice(name: tuple[str, ...]) -> str:
+    """``kubepods-burstable-pod<uid>.slice``; dashes inside a part become underscores."""
+    return "-".join(part.replace("-", "_") for part in name) + ".slice"
+
+
+def systemd_path(name: tuple[str, ...]) -> str:
+    """The slice with its parents, as it lies in the file system."""
+    return "/" + "/".join(systemd_slice(name[: depth + 1]) for depth in range(len(name)))

@@ -1,0 +1,310 @@
+"""The runtime's state of every pod, kept fresh by the lifecycle event generator (PLEG) and by our own
+actions.
+
+The generator lists sandboxes and containers once a second (less often while the runtime tells of changes by
+itself) and compares the listing with what is cached; a pod that differs is read anew and its worker is woken.
+After an action of our own only the container concerned is read. Reads of one pod take turns: an answer that
+overtook another would be overwritten by the older one, and a running container be started once more.
+
+Source: kubernetes pkg/kubelet/pleg/generic.go, pkg/kubelet/container/cache.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import weakref
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import limits, metrics
+from control_plane.node.kubelet.cri import client, labels, replies, state
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.volumes import untrusted
+
+log = logging.getLogger(__name__)
+
+RELIST_SECONDS: Final = 1.0
+RELIST_THRESHOLD_SECONDS: Final = 180.0
+_AFTER_EVENT_SECONDS: Final = (0.01, 0.03, 0.1)
+"""When to look after an event: the runtime's own bookkeeping trails it by a moment."""
+_LOG_LINES: Final = 80
+_LOG_BYTES: Final = 2048
+
+
+class RuntimeCache:
+    """``on_change`` is called with the uid of a pod whose state in the runtime has changed by itself."""
+
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        clock: Clock,
+        on_change: Callable[[str], None],
+        runtime_name: str,
+        *,
+        ipv6_first: bool = False,
+    ) -> None:
+        self._runtime = runtime
+        self._clock = clock
+        self._on_change = on_change
+        self._name = runtime_name
+        self._ipv6_first = ipv6_first
+        self._pods: dict[str, state.PodRuntimeStatus] = {}
+        self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._hint = asyncio.Event()
+        self._last_relist = clock.monotonic()
+
+    def get(self, uid: str) -> state.PodRuntimeStatus:
+        return self._pods.get(uid) or state.PodRuntimeStatus(uid=uid)
+
+    def uids(self) -> list[str]:
+        return list(self._pods)
+
+    def all(self) -> list[state.PodRuntimeStatus]:
+        return list(self._pods.values())
+
+    def health(self) -> str:
+        """Empty while the relist is recent, else the complaint for the node's Ready condition."""
+        elapsed = self._clock.monotonic() - self._last_relist
+        if elapsed < RELIST_THRESHOLD_SECONDS:
+            return ""
+        return (
+            f"PLEG is not healthy: pleg was last seen active {elapsed:.0f}s ago; "
+            f"threshold is {RELIST_THRESHOLD_SECONDS:.0f}s"
+        )
+
+    def _turn(self, uid: str) -> asyncio.Lock:
+        return self._turns.setdefault(uid, asyncio.Lock())
+
+    # ---- after our own actions
+    async def refresh(self, uid: str) -> state.PodRuntimeStatus:
+        """Reads all of one pod. What is new in it is told: the generator will not find it any more."""
+        selector = {labels.POD_UID: uid}
+        async with self._turn(uid):
+            before = _states(self.get(uid))
+            sandboxes, containers = await asyncio.gather(
+                self._runtime.list_pod_sandboxes(selector), self._runtime.list_containers(selector)
+            )
+            pod = await self._read(uid, sandboxes, containers)
+        if _states(pod) - before:
+            self._on_change(uid)
+        return pod
+
+    async def sandbox_changed(self, uid: str, sandbox_id: str) -> state.SandboxStatus:
+        """Reads one sandbox that we have just made or stopped."""
+        async with self._turn(uid):
+            reply = await self._runtime.pod_sandbox_status(sandbox_id)
+        fresh = replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
+        pod = self.get(uid)
+        others = tuple(sandbox for sandbox in pod.sandboxes if sandbox.id != sandbox_id)
+        merged = sorted((fresh, *others), key=lambda sandbox: sandbox.created_at, reverse=True)
+        self._pods[uid] = msgspec.structs.replace(
+            pod,
+            sandboxes=tuple(merged),
+            name=reply.status.metadata.name,
+            namespace=reply.status.metadata.namespace,
+        )
+        return fresh
+
+    async def container_changed(self, uid: str, container_id: str, sandbox_id: str) -> None:
+        """Reads one container that we have just made, started or stopped."""
+        try:
+            async with self._turn(uid):
+                fresh = [await self._container(container_id, sandbox_id)]
+        except client.RuntimeCallError as error:
+            if not error.not_found:
+                raise
+            fresh = []
+        pod = self.get(uid)
+        others = [status for status in pod.containers if status.id != container_id]
+        self._pods[uid] = msgspec.structs.replace(pod, containers=state.newest_first(others + fresh))
+
+    def forget(self, uid: str) -> None:
+        self._pods.pop(uid, None)
+
+    # ---- the generator
+    async def run(self) -> None:
+        """Relists until cancelled."""
+        while True:
+            await self._relist()
+            try:
+                async with asyncio.timeout(RELIST_SECONDS):
+                    await self._hint.wait()
+            except TimeoutError:
+                continue
+            self._hint.clear()
+            for pause in _AFTER_EVENT_SECONDS:
+                await self._clock.sleep(pause)
+                if await self._relist():
+                    break
+
+    async def _relist(self) -> bool:
+        """True when something had changed."""
+        try:
+            return await self.relist()
+        except client.RuntimeCallError as error:
+            log.error("cannot list the runtime's pods: %s", error)
+            return False
+
+    async def follow_events(self) -> None:
+        """Listens to the runtime's events, as hints to relist at once; returns when it has none.
+
+        containerd's own stream comes first: it exists in every version, CRI's only in later ones.
+        """
+        for stream in (self._runtime.containerd_task_events, self._runtime.container_events):
+            while True:
+                try:
+                    async for _ in stream():
+                        self._hint.set()
+                except client.RuntimeCallError as error:
+                    if error.unimplemented:
+                        break
+                    log.info("the runtime's event stream ended: %s", error)
+                await self._clock.sleep(RELIST_SECONDS)
+
+    async def relist(self) -> bool:
+        """Compares all of the runtime with what is known; True when something differed.
+
+        Raises: RuntimeCallError, for a pod that cannot be read after all others have been.
+        """
+        with metrics.RELIST.time():
+            sandboxes, containers = await asyncio.gather(
+                self._runtime.list_pod_sandboxes(), self._runtime.list_containers()
+            )
+        now = self._clock.monotonic()
+        metrics.RELIST_INTERVAL.observe(now - self._last_relist)
+        metrics.RELISTED.set_to_current_time()
+        self._last_relist = now
+        by_pod: dict[str, tuple[list[cri.PodSandbox], list[cri.Container]]] = {}
+        for sandbox in sandboxes:
+            by_pod.setdefault(sandbox.metadata.uid, ([], []))[0].append(sandbox)
+        for container in containers:
+            uid = container.labels.get(labels.POD_UID, "")
+            by_pod.setdefault(uid, ([], []))[1].append(container)
+        # The listing may be older than what is known: it only tells which pods to read.
+        suspects = [uid for uid in self._pods if uid not in by_pod]
+        suspects += [uid for uid, listed in by_pod.items() if uid and self._differs(uid, *listed)]
+        faults = []
+        for uid in suspects:
+            before = _states(self.get(uid))
+            try:
+                now_there = _states(await self.refresh(uid))
+            except client.RuntimeCallError as error:
+                faults.append(error)
+                continue
+            if now_there < before:
+                self._on_change(uid)
+        if faults:
+            raise faults[0]
+        return bool(suspects)
+
+    def _differs(
+        self, uid: str, sandboxes: Sequence[cri.PodSandbox], containers: Sequence[cri.Container]
+    ) -> bool:
+        return _states(self.get(uid)) != {
+            *((sandbox.id, sandbox.state == cri.SANDBOX_READY) for sandbox in sandboxes),
+            *((container.id, replies.state_of(container.state)) for container in containers),
+        }
+
+    # ---- reading
+    async def _read(
+        self, uid: str, sandboxes: Sequence[cri.PodSandbox], containers: Sequence[cri.Container]
+    ) -> state.PodRuntimeStatus:
+        if not sandboxes and not containers:
+            self._pods.pop(uid, None)
+            return state.PodRuntimeStatus(uid=uid)
+        found = await asyncio.gather(*(self._sandbox(sandbox.id) for sandbox in sandboxes))
+        known = {
+            status.id: status for status in self.get(uid).containers if status.state is state.State.EXITED
+        }
+        statuses = await asyncio.gather(
+            *(self._known_or_read(known, container) for container in containers), return_exceptions=True
+        )
+        kept: list[state.ContainerStatus] = []
+        for status in statuses:
+            if isinstance(status, client.RuntimeCallError) and status.not_found:
+                continue
+            if isinstance(status, BaseException):
+                raise status
+            kept.append(status)
+        metadata = sandboxes[0].metadata if sandboxes else None
+        present = [sandbox for sandbox in found if sandbox is not None]
+        pod = state.PodRuntimeStatus(
+            uid=uid,
+            name=metadata.name if metadata else containers[0].labels.get(labels.POD_NAME, ""),
+            namespace=metadata.namespace if metadata else containers[0].labels.get(labels.POD_NAMESPACE, ""),
+            sandboxes=tuple(sorted(present, key=lambda sandbox: sandbox.created_at, reverse=True)),
+            containers=state.newest_first(kept),
+        )
+        self._pods[uid] = pod
+        return pod
+
+    async def _sandbox(self, sandbox_id: str) -> state.SandboxStatus | None:
+        try:
+            reply = await self._runtime.pod_sandbox_status(sandbox_id)
+            return replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
+        except client.RuntimeCallError as error:
+            if error.not_found:
+                return None
+            raise
+
+    async def _known_or_read(
+        self, known: dict[str, state.ContainerStatus], container: cri.Container
+    ) -> state.ContainerStatus:
+        # What has ended does not change any more.
+        return known.get(container.id) or await self._container(container.id, container.pod_sandbox_id)
+
+    async def _container(self, container_id: str, sandbox_id: str) -> state.ContainerStatus:
+        status = await self._runtime.container_status(container_id)
+        message = ""
+        if status.state == cri.CONTAINER_EXITED:
+            message = termination_message(status)
+        return replies.container_status(status, sandbox_id, runtime=self._name, message=message)
+
+
+def _states(pod: state.PodRuntimeStatus) -> set[tuple[str, object]]:
+    return {
+        *((sandbox.id, sandbox.ready) for sandbox in pod.sandboxes),
+        *((container.id, container.state) for container in pod.containers),
+    }
+
+
+def termination_message(status: cri.ContainerStatus) -> str:
+    """What the container left at its termination message path, or its last log lines if it asks for those.
+
+    Source: pkg/kubelet/kuberuntime/kuberuntime_container.go (getTerminationMessage).
+    """
+    path = status.annotations.get(labels.TERMINATION_MESSAGE_PATH, "")
+    # The kubelet's own file is mounted last. An earlier mount at the same path is one of the pod's volumes.
+    files = [mount.host_path for mount in status.mounts if path and mount.container_path == path]
+    if files and (text := _read_message(files[-1])):
+        return text
+    policy = status.annotations.get(labels.TERMINATION_MESSAGE_POLICY, "")
+    if policy == "FallbackToLogsOnError" and status.exit_code != 0:
+        return _log_tail(status.log_path)
+    return ""
+
+
+def _read_message(path: str) -> str:
+    try:
+        with untrusted.pinned(path) as handle, untrusted.open_regular(handle) as stream:
+            return stream.read(limits.TERMINATION_MESSAGE_BYTES).decode("utf-8", "replace")
+    except OSError as error:
+        log.info("cannot read the termination message in %s: %s", path, error)
+        return ""
+
+
+def _log_tail(path: str) -> str:
+    try:
+        with open(path, "rb") as stream:
+            size = os.fstat(stream.fileno()).st_size
+            stream.seek(max(0, size - 4 * _LOG_BYTES))
+            raw = stream.read().removesuffix(b"\n").split(b"\n")
+    except OSError:
+        return ""
+    lines = [line.split(b" ", 3)[3] for line in raw[-_LOG_LINES:] if line.count(b" ") >= 3]
+    return b"\n".join(lines)[-_LOG_BYTES:].decode("utf-8", "replace")

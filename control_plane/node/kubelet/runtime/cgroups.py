@@ -1,0 +1,364 @@
+"""The kubelet's cgroups: /kubepods, its QoS classes and one for each pod; v1 (hybrid) and v2, cgroupfs and
+systemd.
+
+With the systemd driver slices are systemd's: limits go through its D-Bus interface (``systemd``), the file
+system is only read.
+
+Source: kubernetes
+pkg/kubelet/cm/{cgroup_manager_linux,pod_container_manager_linux,qos_container_manager_linux}.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import re
+import signal
+from collections.abc import Callable, Collection
+from typing import Final, Protocol
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import metrics, resources
+
+_ROOT: Final = "/sys/fs/cgroup"
+_V1_CONTROLLERS: Final = ("cpu", "memory", "pids")
+_V2_CONTROLLERS: Final = ("cpu", "memory", "pids", "cpuset", "io", "hugetlb")
+
+#: What cgroup v1 has for none is a little less than this.
+_NO_LIMIT: Final = 1 << 62
+
+#: As containerd names their cgroups; other runtimes' are left alone.
+_CONTAINER: Final = re.compile(r"(?:cri-containerd-)?([0-9a-f]{64})(?:\.scope)?")
+
+Name = tuple[str, ...]
+
+
+class CgroupError(Exception):
+    """A cgroup could not be made or limited."""
+
+
+class Slices(Protocol):
+    """systemd's side of the systemd driver."""
+
+    async def start_slice(self, name: str, properties: dict[str, int]) -> None: ...
+
+    async def stop_slice(self, name: str) -> None: ...
+
+
+def name_of(path: str) -> Name:
+    return tuple(part for part in os.path.normpath(f"/{path}").split("/") if part)
+
+
+def is_v2(root: str = _ROOT) -> bool:
+    return os.path.exists(os.path.join(root, "cgroup.controllers"))
+
+
+def _v1_values(limits: resources.CgroupLimits) -> list[tuple[str, str, int]]:
+    values = []
+    if limits.cpu_shares is not None:
+        values.append(("cpu", "cpu.shares", limits.cpu_shares))
+    if limits.cpu_quota:
+        values.append(("cpu", "cpu.cfs_period_us", limits.cpu_period))
+        values.append(("cpu", "cpu.cfs_quota_us", limits.cpu_quota))
+    if limits.memory:
+        values.append(("memory", "memory.limit_in_bytes", limits.memory))
+    if limits.pids:
+        values.append(("pids", "pids.max", limits.pids))
+    return values
+
+
+def _v2_values(limits: resources.CgroupLimits) -> list[tuple[str, str]]:
+    values = []
+    if limits.cpu_shares is not None:
+        values.append(("cpu.weight", str(resources.weight_of_shares(limits.cpu_shares))))
+    if limits.cpu_quota:
+        values.append(("cpu.max", f"{limits.cpu_quota} {limits.cpu_period}"))
+    if limits.memory:
+        values.append(("memory.max", str(limits.memory)))
+    if limits.pids:
+        values.append(("pids.max", str(limits.pids)))
+    for file, amount in (("memory.min", limits.memory_min), ("memory.low", limits.memory_low)):
+        if amount is not None:
+            values.append((file, str(amount)))
+    return values
+
+
+class Memory(msgspec.Struct, frozen=True):
+    """Bytes. ``working_set``: what could not be had again at once; ``limit`` None: there is none."""
+
+    usage: int = 0
+    working_set: int = 0
+    rss: int = 0
+    limit: int | None = None
+
+
+def memory(read: Callable[[str, str], str], v2: bool) -> Memory:
+    """Of one cgroup; ``read`` takes controller and file."""
+    names = ("memory.usage_in_bytes", "memory.limit_in_bytes", "total_inactive_file", "total_rss")
+    current, most, inactive, anonymous = (
+        ("memory.current", "memory.max", "inactive_file", "anon") if v2 else names
+    )
+    usage, limit = int(read("memory", current) or 0), read("memory", most).strip()
+    fields = dict(line.split(" ", 1) for line in read("memory", "memory.stat").splitlines())
+    return Memory(
+        usage=usage,
+        working_set=max(0, usage - int(fields.get(inactive, 0))),
+        rss=int(fields.get(anonymous, 0)),
+        limit=int(limit) if limit.isdigit() and int(limit) < _NO_LIMIT else None,
+    )
+
+
+class CgroupManager:
+    """``driver``: cgroupfs or systemd. ``slices`` is needed for systemd."""
+
+    def __init__(
+        self, driver: str, slices: Slices | None = None, root: str = _ROOT, parent: str = ""
+    ) -> None:
+        """``parent``: the cgroup below which the kubelet's lie (cgroupRoot), empty for the top."""
+        self._parent = name_of(parent)
+        self._root = root
+        self._v2 = is_v2(root)
+        self._systemd = driver == "systemd"
+        self._slices = slices
+        self._classes: dict[Name, resources.CgroupLimits] = {}
+
+    @property
+    def v2(self) -> bool:
+        return self._v2
+
+    def parent_of(self, name: Name) -> str:
+        """``cgroup_parent`` for the runtime."""
+        full = (*self._parent, *name)
+        return resources.systemd_path(full) if self._systemd else resources.cgroupfs_path(full)
+
+    def absolute(self, path: str) -> Name:
+        """Of a cgroup that is not the kubelet's own, for ``on_top``. A slice's name tells its parents."""
+        if not self._systemd:
+            return name_of(path)
+        return tuple(os.path.basename(path).removesuffix(".slice").split("-"))
+
+    def on_top(self) -> CgroupManager:
+        """The same for cgroups that do not lie below ``parent``."""
+        return CgroupManager("systemd" if self._systemd else "cgroupfs", self._slices, self._root)
+
+    def exists(self, name: Name) -> bool:
+        """Whether there is one for everything that can be limited."""
+        relative = self.parent_of(name).lstrip("/")
+        controllers = [os.path.join(self._root, one) for one in _V1_CONTROLLERS]
+        places = [self._root] if self._v2 else filter(os.path.isdir, controllers)
+        return all(os.path.isdir(os.path.join(place, relative)) for place in places)
+
+    def _slice(self, name: Name) -> str:
+        return resources.systemd_slice((*self._parent, *name))
+
+    def paths(self, name: Name) -> list[str]:
+        """Where the cgroup lies: one directory a controller in v1, one in v2."""
+        relative = self.parent_of(name).lstrip("/")
+        if self._v2:
+            return [os.path.join(self._root, relative)]
+        return [
+            os.path.join(self._root, controller, relative)
+            for controller in os.listdir(self._root)
+            if os.path.isdir(os.path.join(self._root, controller))
+        ]
+
+    async def ensure(self, name: Name, limits: resources.CgroupLimits) -> None:
+        """Makes the cgroup and sets its limits; right to call again. Raises CgroupError."""
+        try:
+            with metrics.CGROUPS.labels("update").time():
+                if self._systemd:
+                    await self._ensure_slice(name, limits)
+                elif self._v2:
+                    self._ensure_v2(name, limits)
+                else:
+                    self._ensure_v1(name, limits)
+        except OSError as error:
+            raise CgroupError(f"failed to create container for {list(name)} : {error}") from error
+
+    async def _ensure_slice(self, name: Name, limits: resources.CgroupLimits) -> None:
+        properties: dict[str, int] = {}
+        if limits.cpu_shares is not None:
+            key, value = "CPUShares", limits.cpu_shares
+            if self._v2:
+                key, value = "CPUWeight", resources.weight_of_shares(limits.cpu_shares)
+            properties[key] = value
+        if limits.cpu_quota:
+            properties["CPUQuotaPerSecUSec"] = limits.cpu_quota * 1_000_000 // limits.cpu_period
+            if limits.cpu_period != resources.QUOTA_PERIOD:
+                properties["CPUQuotaPeriodUSec"] = limits.cpu_period
+        if limits.memory:
+            properties["MemoryMax" if self._v2 else "MemoryLimit"] = limits.memory
+        if limits.pids:
+            properties["TasksMax"] = limits.pids
+        if self._v2 and limits.memory_min is not None:
+            properties["MemoryMin"] = limits.memory_min
+        if self._v2 and limits.memory_low is not None:
+            properties["MemoryLow"] = limits.memory_low
+        if self._slices is None:
+            raise CgroupError("the systemd cgroup driver needs a running systemd")
+        await self._slices.start_slice(self._slice(name), properties)
+
+    def _ensure_v1(self, name: Name, limits: resources.CgroupLimits) -> None:
+        relative = self.parent_of(name).lstrip("/")
+        for controller in _V1_CONTROLLERS:
+            if os.path.isdir(os.path.join(self._root, controller)):
+                os.makedirs(os.path.join(self._root, controller, relative), exist_ok=True)
+        for controller, file, value in _v1_values(limits):
+            _write(os.path.join(self._root, controller, relative, file), str(value))
+
+    def _ensure_v2(self, name: Name, limits: resources.CgroupLimits) -> None:
+        path = self._root
+        for part in (*self._parent, *name):
+            available = _read_words(os.path.join(path, "cgroup.controllers"))
+            enabled = _read_words(os.path.join(path, "cgroup.subtree_control"))
+            missing = [item for item in _V2_CONTROLLERS if item in available and item not in enabled]
+            if missing:
+                _write(os.path.join(path, "cgroup.subtree_control"), " ".join(f"+{item}" for item in missing))
+            path = os.path.join(path, part)
+            os.makedirs(path, exist_ok=True)
+        for file, value in _v2_values(limits):
+            _write(os.path.join(path, file), value)
+
+    async def ensure_classes(self) -> None:
+        """/kubepods with burstable and besteffort below it."""
+        for name in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
+            shares = resources.MIN_SHARES if name[-1] == "besteffort" else None
+            await self.ensure(name, resources.CgroupLimits(cpu_shares=shares))
+
+    async def set_class(self, name: Name, limits: resources.CgroupLimits) -> None:
+        """Updates what is above pods, when the sum of their requests has changed."""
+        if self._classes.get(name) != limits:
+            await self.ensure(name, limits)
+            self._classes[name] = limits
+
+    async def remove(self, name: Name) -> None:
+        """Removes a pod's cgroup with what is left below it.
+
+        Raises CgroupError while a process lives in it. Such a one was lost by the runtime, when it was killed
+        while it started a container: it is killed, and the next try finds it gone.
+        """
+        with metrics.CGROUPS.labels("destroy").time():
+            if self._systemd and self._slices is not None:
+                await self._slices.stop_slice(self._slice(name))
+            # The one that ``pods`` reads goes last: what could not be removed is found again.
+            for path in sorted(self.paths(name), key=self._memory_path(name).__contains__):
+                try:
+                    _remove_tree(path)
+                except CgroupError:
+                    _kill_processes(path)
+                    raise
+
+    def strangers(self, pod: Name, known: Collection[str]) -> list[str]:
+        """Cgroups of containers in a pod's that have processes and are none of the known ones, by id."""
+        places = [
+            os.path.join(path, folder)
+            for path in (self.paths(pod)[:1] if self._v2 else self._memory_path(pod))
+            for folder in _folders(path)
+            if (match := _CONTAINER.fullmatch(folder)) and match[1] not in known
+        ]
+        return [place for place in places if _text(os.path.join(place, "cgroup.procs"))]
+
+    def end(self, place: str) -> None:
+        """Kills all that is in it."""
+        _kill_processes(place)
+
+    def pods(self) -> list[tuple[Name, str]]:
+        """(name, uid) of the pod cgroups that exist."""
+        found = []
+        for parent in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
+            for path in self.paths(parent)[:1] if self._v2 else self._memory_path(parent):
+                with contextlib.suppress(FileNotFoundError):
+                    found += [(parent, entry) for entry in os.listdir(path)]
+        pods = []
+        for parent, entry in found:
+            leaf = entry.removesuffix(".slice").rpartition("-")[2] if self._systemd else entry
+            if leaf.startswith("pod"):
+                uid = (
+                    leaf.removeprefix("pod").replace("_", "-") if self._systemd else leaf.removeprefix("pod")
+                )
+                pods.append(((*parent, f"pod{uid}"), uid))
+        return pods
+
+    def _memory_path(self, name: Name) -> list[str]:
+        return [os.path.join(self._root, "memory", self.parent_of(name).lstrip("/"))]
+
+    def file(self, name: Name, controller: str, file: str) -> str:
+        """Content of a control file, empty where there is none."""
+        return self.at(controller, self.parent_of(name), file)
+
+    def at(self, controller: str, path: str, file: str) -> str:
+        """The same of any cgroup, by its path."""
+        base = self._root if self._v2 else os.path.join(self._root, controller)
+        return _text(os.path.join(base, path.lstrip("/"), file))
+
+    def container_path(self, pod: Name, container_id: str) -> str:
+        """Where containerd puts a container or sandbox of the pod."""
+        leaf = f"cri-containerd-{container_id}.scope" if self._systemd else container_id
+        return f"{self.parent_of(pod)}/{leaf}"
+
+    def reader(self, pod: Name, container_id: str) -> Callable[[str, str], str]:
+        """Reads control files of a container: (controller, file) to text, empty where there is none."""
+        path = self.container_path(pod, container_id)
+        return lambda controller, file: self.at(controller, path, file)
+
+
+def _folders(path: str) -> set[str]:
+    try:
+        with os.scandir(path) as entries:
+            return {entry.name for entry in entries if entry.is_dir()}
+    except FileNotFoundError:
+        return set()
+
+
+def _text(path: str) -> str:
+    try:
+        with open(path, encoding="ascii") as stream:
+            return stream.read()
+    except OSError:
+        return ""
+
+
+def pod_name(pod: meta.Object) -> Name:
+    return resources.pod_cgroup(pod)
+
+
+def _write(path: str, value: str) -> None:
+    with open(path, "w", encoding="ascii") as stream:
+        stream.write(value)
+
+
+def _read_words(path: str) -> list[str]:
+    with open(path, encoding="ascii") as stream:
+        return stream.read().split()
+
+
+def _remove_tree(path: str) -> None:
+    if not os.path.isdir(path):
+        return
+    for base, folders, _ in os.walk(path, topdown=False):
+        for folder in folders:
+            _remove_one(os.path.join(base, folder))
+    _remove_one(path)
+
+
+def _kill_processes(path: str) -> None:
+    for base, _, _ in os.walk(path):
+        for word in _text(os.path.join(base, "cgroup.procs")).split():
+            # 0 is one that this process cannot see (another PID namespace), and to ``kill`` our own group.
+            if word != "0":
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(int(word), signal.SIGKILL)
+
+
+def _remove_one(path: str) -> None:
+    try:
+        os.rmdir(path)
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        if error.errno == errno.EBUSY:
+            raise CgroupError(f"cgroup {path} is still in use") from error
+        raise CgroupError(f"cannot remove cgroup {path}: {error}") from error

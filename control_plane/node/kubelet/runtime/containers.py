@@ -1,0 +1,447 @@
+"""Starts and stops the single containers of a pod: images, mounts, hooks, crash-loop back-off, grace periods.
+
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go, kuberuntime_manager.go (doBackOff).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+import os
+import secrets
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.component_base import tasks
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import environment, pod_actions, pod_util
+from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.cri import client, state
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices import manager as devices
+from control_plane.node.kubelet.devices import placement, plugin
+from control_plane.node.kubelet.resource_claims import manager as claims
+from control_plane.node.kubelet.runtime import (
+    cache,
+    dns,
+    handlers,
+    image_volumes,
+    images,
+    log_files,
+    translate,
+)
+from control_plane.node.kubelet.volumes import env_file, payload, sub_path
+from control_plane.node.kubelet.volumes import manager as volume_manager
+from control_plane.node.kubelet.volumes.remote import host as remote_host
+from control_plane.node.kubelet.volumes.remote import volumes as remote
+
+log = logging.getLogger(__name__)
+
+#: Whatever the hurry, a container hears of its end before it is killed.
+_LEAST_GRACE_SECONDS: Final = 2
+#: A start that is cut short is a failed one for the runtime, though the pod only ends.
+STARTING_SECONDS: Final = 10.0
+
+Record = Callable[[meta.Object, str, str, str, str], None]
+"""(pod, event type, reason, message, field path)"""
+
+
+class ContainerFault(Exception):
+    """A container did not start: ``reason`` and message for its status, seconds until a retry makes sense."""
+
+    def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.retry_after = retry_after
+
+
+class PodContext(msgspec.Struct, frozen=True, kw_only=True):
+    """What a sync of a pod has gathered before anything is started."""
+
+    facts: environment.Facts
+    services: tuple[meta.Object, ...]
+    lookup: Mapping[tuple[str, str], meta.Object | None]
+    pull_secrets: tuple[meta.Object, ...]
+    volumes: Mapping[str, volume_manager.Mounted]
+    resolver: dns.Resolver
+    cgroup_parent: str
+    pod_dir: str
+    runtime_handler: str = ""
+    users: cri.UserNamespace | None = None
+    recursive_read_only: bool = False
+
+
+class ContainerRunner:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        status: cache.RuntimeCache,
+        image_manager: images.ImageManager,
+        actions: handlers.ActionRunner,
+        node: translate.Node,
+        clock: Clock,
+        record: Record,
+        device_manager: devices.DeviceManager,
+        claim_manager: claims.ClaimManager,
+        places: placement.Placement,
+        *,
+        crash_loop_maximum: float = 300.0,
+    ) -> None:
+        self._runtime = runtime
+        self._cache = status
+        self._images = image_manager
+        self._actions = actions
+        self._node = node
+        self._clock = clock
+        self._record = record
+        self._devices = device_manager
+        self._claims = claim_manager
+        self._places = places
+        self._backoff = Backoff(10.0, crash_loop_maximum)
+
+    # ---- starting
+    async def start(
+        self,
+        pod: meta.Object,
+        name: str,
+        sandbox_id: str,
+        sandbox: cri.PodSandboxConfig,
+        context: PodContext,
+    ) -> None:
+        """Makes and starts one container. Raises ContainerFault."""
+        spec = pod_util.find_container(pod, name)
+        if spec is None:
+            return
+        uid = meta.uid_of(pod)
+        before = self._cache.get(uid).find(name)
+        path = pod_util.field_path(pod, name)
+        self._check_backoff(pod, spec, before, path)
+
+        def record(kind: str, reason: str, message: str) -> None:
+            self._record(pod, kind, reason, message, path)
+
+        pulls = context.pull_secrets
+        try:
+            mounted = await image_volumes.pull(
+                self._images, pod, spec, context.volumes, pulls, sandbox, context.runtime_handler, record
+            )
+            image = await self._images.ensure(pod, spec, pulls, sandbox, record)
+        except images.ImageFault as error:
+            if error.reason != "ImagePullBackOff":
+                record("Warning", "Failed", f"Error: {error.reason}")
+            else:
+                record("Warning", "Failed", "Error: ImagePullBackOff")
+            raise ContainerFault(error.reason, str(error), error.retry_after or 10.0) from error
+        logs = os.path.join(translate.log_directory(pod, self._node.log_root), name)
+        attempt = log_files.next_attempt(logs) if before is None else before.restart_count + 1
+        try:
+            os.makedirs(logs, mode=0o755, exist_ok=True)  # containerd would, CRI-O does not
+            access = await self._devices.access(pod, name)
+            config = await self._container_config(pod, spec, image, mounted, attempt, context, access)
+        except (
+            environment.EnvironmentFault,
+            pod_util.TooLarge,
+            translate.ConfigFault,
+            payload.VolumeError,
+            plugin.PluginFailed,
+            OSError,
+        ) as error:
+            record("Warning", "Failed", f"Error: {error}")
+            raise ContainerFault("CreateContainerConfigError", str(error), 10.0) from error
+        container_id = await tasks.undisturbed(
+            self._bring_up(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
+        )
+        self._link_log(pod, name, container_id, attempt)
+        await self._post_start(pod, spec, container_id, sandbox_id, context, record)
+
+    async def _bring_up(
+        self,
+        uid: str,
+        sandbox_id: str,
+        config: cri.ContainerConfig,
+        sandbox: cri.PodSandboxConfig,
+        record: images.Record,
+    ) -> str:
+        try:
+            container_id = await self._runtime.create_container(sandbox_id, config, sandbox)
+        except client.RuntimeCallError as error:
+            record("Warning", "Failed", f"Error: {error.details}")
+            raise ContainerFault("CreateContainerError", error.details, 10.0) from error
+        record("Normal", "Created", "Container created")
+        try:
+            await self._runtime.start_container(container_id)
+        except client.RuntimeCallError as error:
+            record("Warning", "Failed", f"Error: {error.details}")
+            await self._cache.container_changed(uid, container_id, sandbox_id)
+            raise ContainerFault("RunContainerError", error.details) from error
+        record("Normal", "Started", "Container started")
+        await self._cache.container_changed(uid, container_id, sandbox_id)
+        return container_id
+
+    def _check_backoff(
+        self, pod: meta.Object, spec: meta.Object, before: state.ContainerStatus | None, path: str
+    ) -> None:
+        """Raises ContainerFault while a container that ended must wait."""
+        if before is None or before.state is not state.State.EXITED:
+            return
+        name = spec["name"]
+        key = f"{meta.uid_of(pod)}_{name}_{before.hash}"
+        now = self._clock.now().timestamp()
+        finished = before.finished_at / 1e9
+        wait = self._backoff.remaining(key, finished, now)
+        if wait > 0:
+            delay = self._backoff.delay(key)
+            self._record(
+                pod,
+                "Warning",
+                "BackOff",
+                f"Back-off restarting failed container {name} in pod {pod_util.display(pod)}",
+                path,
+            )
+            raise ContainerFault("CrashLoopBackOff", pod_util.back_off_text(pod, name, delay), wait)
+        self._backoff.advance(key, finished, now)
+
+    async def _container_config(
+        self,
+        pod: meta.Object,
+        spec: meta.Object,
+        image: cri.Image,
+        mounted: Mapping[str, cri.ImageSpec],
+        attempt: int,
+        context: PodContext,
+        access: devices.Access,
+    ) -> cri.ContainerConfig:
+        def lookup(kind: str, name: str) -> meta.Object | None:
+            return context.lookup.get((kind, name))
+
+        def file_value(volume: str, path: str, key: str) -> str:
+            if volume not in context.volumes:
+                text = f'cannot find the volume "{volume}" referenced by FileKeyRef'
+                raise environment.EnvironmentFault(text)
+            return env_file.read(context.volumes[volume].path, path, key)
+
+        made = environment.make(pod, spec, context.facts, context.services, lookup, file_value)
+        if made.skipped:
+            keys = ", ".join(sorted(made.skipped))
+            self._record(
+                pod,
+                "Warning",
+                "InvalidEnvironmentVariableNames",
+                f"Keys [{keys}] were skipped since they are considered invalid environment variable names.",
+                "",
+            )
+        target = spec.get("targetContainerName")
+        target_status = self._cache.get(meta.uid_of(pod)).find(target) if target else None
+        given = translate.Inputs(
+            image=image,
+            environment={**access.environment, **made.values},
+            mounts=(*await self._mounts(spec, made.values, mounted, context), *access.mounts),
+            devices=(*_devices(spec, context), *access.devices),
+            cdi_devices=(*access.cdi_devices, *self._claims.cdi_devices(pod, spec["name"])),
+            annotations=access.annotations,
+            restart_count=attempt,
+            target_id=target_status.id if target_status is not None else "",
+            users=context.users,
+        )
+        config = translate.container(pod, spec, given, self._node)
+        self._places.place(pod, spec["name"], config.linux.resources)
+        return config
+
+    async def _mounts(
+        self,
+        spec: meta.Object,
+        values: dict[str, str],
+        mounted: Mapping[str, cri.ImageSpec],
+        context: PodContext,
+    ) -> list[cri.Mount]:
+        made: list[cri.Mount] = []
+        for index, mount in enumerate(spec.get("volumeMounts") or ()):
+            if mount["name"] not in context.volumes:
+                where = f'"{mount["name"]}" to mount into container "{spec["name"]}"'
+                raise payload.VolumeError(f"cannot find volume {where}")
+            volume = context.volumes[mount["name"]]
+            host = volume.path
+            inside = sub_path.requested(mount, values)
+            if mount["name"] in mounted:
+                image = mounted[mount["name"]]
+                made.append(image_volumes.mount(mount, image, inside, self._node.runtime()))
+                continue
+            if inside:
+                target = os.path.join(
+                    context.pod_dir, "volume-subpaths", mount["name"], spec["name"], str(index)
+                )
+                user = f'volumeMount "{mount["name"]}" of container "{spec["name"]}"'
+                bind = functools.partial(sub_path.bind, host, inside, target, user)
+                # A server that is gone must not stop the whole kubelet.
+                is_remote = volume.plugin in remote.PLUGINS
+                host = await remote_host.QUESTIONS.ask(target, bind) if is_remote else bind()
+            made.append(
+                translate.volume_mount(
+                    mount,
+                    host,
+                    recursive=context.recursive_read_only,
+                    read_only=volume.read_only,
+                    relabel=volume.relabel,
+                )
+            )
+        taken = {mount.container_path for mount in made}
+        if "/etc/hosts" not in taken:
+            hosts = os.path.join(context.pod_dir, "etc-hosts")
+            own = cri.Mount(container_path="/etc/hosts", host_path=hosts, selinux_relabel=self._node.selinux)
+            made.append(own)
+        path = spec.get("terminationMessagePath") or "/dev/termination-log"
+        folder = os.path.join(context.pod_dir, "containers", spec["name"])
+        os.makedirs(folder, mode=0o750, exist_ok=True)
+        file = os.path.join(folder, secrets.token_hex(4))
+        os.close(os.open(file, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o666))
+        os.chmod(file, 0o666)
+        made.append(cri.Mount(container_path=path, host_path=file, selinux_relabel=self._node.selinux))
+        return made
+
+    def _link_log(self, pod: meta.Object, name: str, container_id: str, attempt: int) -> None:
+        path = os.path.join(translate.log_directory(pod, self._node.log_root), name, f"{attempt}.log")
+        log_files.link(path, meta.name_of(pod), meta.namespace_of(pod), name, container_id)
+
+    async def _post_start(
+        self,
+        pod: meta.Object,
+        spec: meta.Object,
+        container_id: str,
+        sandbox_id: str,
+        context: PodContext,
+        record: images.Record,
+    ) -> None:
+        hook = (spec.get("lifecycle") or {}).get("postStart")
+        if not hook:
+            return
+        host = context.facts.pod_ips[0] if context.facts.pod_ips else ""
+        try:
+            await self._actions.hook(hook, spec, container_id, host)
+        except handlers.ActionWarned as warning:
+            record("Warning", "LifecycleHTTPFallback", str(warning))
+        except handlers.ActionFailed as error:
+            # Others read events than those who may see what a server answers.
+            record("Warning", "FailedPostStartHook", "PostStartHook failed")
+            status = self._cache.get(meta.uid_of(pod)).find(spec["name"])
+            if status is not None:
+                await self.kill(pod, status, "FailedPostStartHook")
+            raise ContainerFault("PostStartHookError", f"PostStartHook failed: {error}") from error
+
+    # ---- stopping
+    async def kill_planned(self, pod: meta.Object, kill: pod_actions.Kill) -> None:
+        status = next(
+            (
+                found
+                for found in self._cache.get(meta.uid_of(pod)).containers
+                if found.id == kill.container_id
+            ),
+            None,
+        )
+        if status is not None:
+            probe = "livenessProbe" if kill.liveness else "startupProbe" if kill.startup else ""
+            await self.kill(pod, status, kill.message, probe=probe)
+
+    def grace_of(self, pod: meta.Object, spec: meta.Object | None, probe: str = "") -> int:
+        """Seconds a container has for its end: the deletion's, the failed probe's own, or the pod's."""
+        deletion = meta.metadata(pod).get("deletionGracePeriodSeconds")
+        if deletion is not None:
+            return int(deletion)
+        own = ((spec or {}).get(probe) or {}).get("terminationGracePeriodSeconds") if probe else None
+        if own is not None:
+            return int(own)
+        grace = pod_util.spec_of(pod).get("terminationGracePeriodSeconds")
+        return 30 if grace is None else int(grace)
+
+    async def kill(
+        self,
+        pod: meta.Object,
+        status: state.ContainerStatus,
+        message: str = "",
+        *,
+        probe: str = "",
+        grace_override: int | None = None,
+        turn: asyncio.Event | None = None,
+    ) -> None:
+        """preStop hook, then, in its ``turn``, stop with what is left of the grace period.
+
+        Raises RuntimeCallError.
+        """
+        spec = pod_util.find_container(pod, status.name)
+        grace = self.grace_of(pod, spec, probe) if grace_override is None else grace_override
+        path = pod_util.field_path(pod, status.name)
+        self._record(pod, "Normal", "Killing", message or f"Stopping container {status.name}", path)
+        hook = ((spec or {}).get("lifecycle") or {}).get("preStop")
+        if hook and grace > 0 and status.state is state.State.RUNNING and spec is not None:
+            grace -= await self._pre_stop(pod, spec, status, hook, grace)
+        if turn is not None and grace > 0:
+            grace -= await self._wait(turn, grace)
+        try:
+            await self._runtime.stop_container(status.id, max(grace, _LEAST_GRACE_SECONDS))
+        except client.RuntimeCallError as error:
+            if not error.not_found:
+                raise
+        await self._cache.container_changed(meta.uid_of(pod), status.id, status.sandbox_id)
+
+    async def _wait(self, turn: asyncio.Event, most: int) -> int:
+        """Whole seconds that it took, at most ``most``."""
+        started = self._clock.monotonic()
+        try:
+            async with asyncio.timeout(most):
+                await turn.wait()
+        except TimeoutError:
+            return most
+        return int(self._clock.monotonic() - started)
+
+    async def _pre_stop(
+        self,
+        pod: meta.Object,
+        spec: meta.Object,
+        status: state.ContainerStatus,
+        hook: Mapping[str, Any],
+        grace: int,
+    ) -> int:
+        """Runs the hook, at most for the grace period; the seconds it took."""
+        started, path = self._clock.monotonic(), pod_util.field_path(pod, status.name)
+        ips = self._cache.get(meta.uid_of(pod)).ips
+        try:
+            async with asyncio.timeout(grace):
+                await self._actions.hook(hook, spec, status.id, ips[0] if ips else "")
+        except handlers.ActionWarned as warning:
+            self._record(pod, "Warning", "LifecycleHTTPFallback", str(warning), path)
+        except handlers.ActionFailed as error:
+            log.warning("preStop hook of %s in %s failed: %s", status.name, pod_util.display(pod), error)
+            self._record(pod, "Warning", "FailedPreStopHook", "PreStopHook failed", path)
+        except TimeoutError:
+            log.info("preStop hook of %s in %s did not finish in time", status.name, pod_util.display(pod))
+        return int(self._clock.monotonic() - started)
+
+    async def remove(self, status: state.ContainerStatus, *, keep_log: bool = False) -> None:
+        """``keep_log``: its successor counts on from there."""
+        try:
+            await self._runtime.remove_container(status.id)
+        except client.RuntimeCallError as error:
+            if not error.not_found:
+                raise
+        log_files.unlink_container(status.id)
+        if not keep_log:
+            log_files.remove(status.log_path)
+
+    def forget(self, uid: str) -> None:
+        self._backoff.forget(f"{uid}_")
+        self._images.forget(uid)
+
+
+def _devices(spec: meta.Object, context: PodContext) -> Iterator[cri.Device]:
+    """Block volumes of a container."""
+    for device in spec.get("volumeDevices") or ():
+        volume = context.volumes[device["name"]]
+        permissions = "mr" if volume.read_only else "mrw"
+        yield cri.Device(
+            container_path=device["devicePath"],
+            host_path=os.path.realpath(volume.path),
+            permissions=permissions,
+        )

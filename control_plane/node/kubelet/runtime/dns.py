@@ -1,0 +1,122 @@
+"""What stands in a pod's /etc/resolv.conf and /etc/hosts. Pure but for reading the node's own files.
+
+Source: kubernetes pkg/kubelet/network/dns/dns.go, pkg/kubelet/kubelet_pods.go (ensureHostsFile).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+
+_MAX_SEARCHES: Final = 32
+_MAX_SEARCH_CHARS: Final = 2048
+_MAX_SERVERS: Final = 3
+
+
+class Resolver(msgspec.Struct, frozen=True):
+    servers: tuple[str, ...] = ()
+    searches: tuple[str, ...] = ()
+    options: tuple[str, ...] = ()
+
+
+def parse_resolv_conf(text: str) -> Resolver:
+    servers: list[str] = []
+    searches: tuple[str, ...] = ()
+    options: dict[str, str] = {}
+    for line in text.splitlines():
+        fields = line.strip().split()
+        if not fields or fields[0].startswith(("#", ";")):
+            continue
+        if fields[0] == "nameserver" and len(fields) > 1:
+            servers.append(fields[1])
+        elif fields[0] == "search":
+            # systemd-resolved writes "search ." for an empty list, and musl fails on that entry.
+            searches = tuple(name.rstrip(".") for name in fields[1:] if name.rstrip("."))
+        elif fields[0] == "options":
+            # Unlike search lines, these add up.
+            options.update((option.partition(":")[0], option) for option in fields[1:])
+    return Resolver(tuple(servers), searches, tuple(options.values()))
+
+
+def pod_resolver(pod: meta.Object, host: Resolver, cluster_dns: tuple[str, ...], domain: str) -> Resolver:
+    spec = pod_util.spec_of(pod)
+    policy = spec.get("dnsPolicy") or "ClusterFirst"
+    cluster = policy == "ClusterFirstWithHostNet" or (
+        policy == "ClusterFirst" and not spec.get("hostNetwork")
+    )
+    if policy == "None":
+        base = Resolver()
+    elif cluster and cluster_dns:
+        searches: tuple[str, ...] = ()
+        if domain:
+            searches = (f"{meta.namespace_of(pod)}.svc.{domain}", f"svc.{domain}", domain)
+        base = Resolver(cluster_dns, _unique((*searches, *host.searches)), ("ndots:5",))
+    else:
+        base = host
+    wanted = spec.get("dnsConfig") or {}
+    options = {option.partition(":")[0]: option for option in base.options}
+    for option in wanted.get("options") or ():
+        value = option.get("value")
+        options[option["name"]] = f"{option['name']}:{value}" if value else option["name"]
+    servers = _unique((*base.servers, *(wanted.get("nameservers") or ())))
+    searches = _unique((*base.searches, *(wanted.get("searches") or ())))
+    return Resolver(servers[:_MAX_SERVERS], _fit(searches), tuple(options.values()))
+
+
+def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(names))
+
+
+def _fit(searches: tuple[str, ...]) -> tuple[str, ...]:
+    """Not more search domains than resolvers read."""
+    fitting = searches[:_MAX_SEARCHES]
+    while sum(map(len, fitting)) + len(fitting) > _MAX_SEARCH_CHARS:
+        fitting = fitting[:-1]
+    return fitting
+
+
+def hosts_file(pod: meta.Object, ips: tuple[str, ...], hostname: str, domain: str, node_hosts: str) -> str:
+    """The pod's /etc/hosts; pods on the node's network get the node's with their aliases."""
+    aliases = [
+        f"{alias['ip']}\t" + "\t".join(alias.get("hostnames") or ())
+        for alias in pod_util.spec_of(pod).get("hostAliases") or ()
+    ]
+    tail = "\n# Entries added by HostAliases.\n" + "\n".join(aliases) + "\n" if aliases else ""
+    if pod_util.is_host_network(pod):
+        return f"# Kubernetes-managed hosts file (host network).\n{node_hosts}{tail}"
+    lines = [
+        "# Kubernetes-managed hosts file.",
+        "127.0.0.1\tlocalhost",
+        "::1\tlocalhost ip6-localhost ip6-loopback",
+        "fe00::0\tip6-localnet",
+        "fe00::0\tip6-mcastprefix",
+        "fe00::1\tip6-allnodes",
+        "fe00::2\tip6-allrouters",
+    ]
+    for address in ips:
+        names = f"{hostname}.{domain}\t{hostname}" if domain else hostname
+        lines.append(f"{address}\t{names}")
+    return "\n".join(lines) + "\n" + tail
+
+
+def hostname_and_domain(pod: meta.Object, node_name: str, cluster_domain: str) -> tuple[str, str]:
+    """The pod's host name and, with a subdomain, its domain.
+
+    Source: pkg/kubelet/kubelet_pods.go (GeneratePodHostNameAndDomain).
+    """
+    spec = pod_util.spec_of(pod)
+    if spec.get("hostnameOverride") and not spec.get("hostNetwork"):
+        return str(spec["hostnameOverride"]), ""
+    if spec.get("hostNetwork"):
+        return node_name, ""
+    hostname = str(spec.get("hostname") or meta.name_of(pod))[:63].rstrip("-.")
+    domain = ""
+    if spec.get("subdomain"):
+        domain = f"{spec['subdomain']}.{meta.namespace_of(pod)}.svc.{cluster_domain}"
+        if spec.get("setHostnameAsFQDN"):
+            return f"{hostname}.{domain}", domain
+    return hostname, domain

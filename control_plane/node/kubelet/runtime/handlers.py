@@ -1,0 +1,242 @@
+"""Runs lifecycle hooks and the actions of probes: exec, httpGet, tcpSocket, grpc and sleep.
+
+Source: kubernetes pkg/kubelet/lifecycle/handlers.go, pkg/probe/*, pkg/kubelet/prober/prober.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import quote, urljoin, urlsplit
+
+from control_plane.api import meta
+from control_plane.lib.clock import Clock
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.lib.http.client import Connection, Pool
+from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.cri import client
+
+_PROBE_AGENT: Final = "kube-probe/1.37"
+_HOOK_AGENT: Final = "kube-lifecycle/1.37"
+_SERVING: Final = 1
+_REDIRECTED: Final = frozenset((301, 302, 303, 307, 308))
+_TARGET: Final = "/:@!$&'()*+,;=~%?"
+
+
+class ActionFailed(Exception):
+    """The action ran and says no, or could not be run; the message is its output."""
+
+
+class ActionErrored(ActionFailed):
+    """The runtime could not run the action: nothing is known of the container's health."""
+
+
+class ActionWarned(Exception):
+    """The action ended well, and there is something to tell about it."""
+
+
+def resolve_port(port: Any, container: meta.Object) -> int:
+    """A number, or the number of the container's port of that name. Raises ActionFailed."""
+    if isinstance(port, int):
+        return port
+    if str(port).isdigit():
+        return int(port)
+    for entry in container.get("ports") or ():
+        if entry.get("name") == port:
+            return int(entry["containerPort"])
+    raise ActionFailed(f"couldn't find port: {port} in the container's ports")
+
+
+def insecure_tls() -> ssl.SSLContext:
+    """Probes do not verify certificates, as upstream's do not."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _same_host(first: str, second: str) -> bool:
+    return urlsplit(first).hostname == urlsplit(second).hostname
+
+
+async def _beginning(answer: Connection) -> bytes:
+    body = b""
+    async with contextlib.aclosing(answer.chunks()) as chunks:
+        async for chunk in chunks:
+            body += chunk
+            if len(body) >= limits.PROBE_OUTPUT_BYTES:
+                break
+    return body[: limits.PROBE_OUTPUT_BYTES]
+
+
+class ActionRunner:
+    def __init__(self, runtime: client.RuntimeClient, clock: Clock) -> None:
+        self._runtime = runtime
+        self._clock = clock
+        self._tls = insecure_tls()
+
+    async def execute(self, container_id: str, command: Sequence[str], timeout: float) -> str:
+        """Output of a command that ended with 0. Raises ActionFailed."""
+        try:
+            reply = await self._runtime.exec_sync(container_id, command, int(timeout))
+        except client.RuntimeCallError as error:
+            if error.code == "DEADLINE_EXCEEDED":
+                raise ActionFailed(
+                    f'command timed out: "{" ".join(command)}" timed out after {timeout:g}s'
+                ) from error
+            raise ActionErrored(str(error)) from error
+        output = (reply.stdout + reply.stderr)[: limits.PROBE_OUTPUT_BYTES].decode("utf-8", "replace")
+        if reply.exit_code != 0:
+            raise ActionFailed(output)
+        return output
+
+    async def http_get(
+        self, action: Mapping[str, Any], container: meta.Object, host: str, timeout: float
+    ) -> str:
+        """Body of an answer from 200 to 299.
+
+        Raises ActionFailed, and ActionWarned for a redirect that was not followed.
+        """
+        status, raw = await self._http(action, container, host, timeout, _PROBE_AGENT)
+        body = raw.decode("utf-8", "replace")
+        if 300 <= status < 400:
+            raise ActionWarned(f"Probe terminated redirects, Response body: {body}")
+        if not 200 <= status < 300:
+            raise ActionFailed(f"HTTP probe failed with statuscode: {status}")
+        return body
+
+    async def _http(
+        self,
+        action: Mapping[str, Any],
+        container: meta.Object,
+        host: str,
+        timeout: float | None,
+        agent: str,
+    ) -> tuple[int, bytes]:
+        """Status and beginning of the body. Raises ActionFailed where no answer comes."""
+        port = resolve_port(action["port"], container)
+        scheme = (action.get("scheme") or "HTTP").lower()
+        address = (action.get("host") or host).strip("[]")
+        path = str(action.get("path") or "/")
+        shown = f"[{address}]" if ":" in address else address
+        url = f"{scheme}://{shown}:{port}{path if path.startswith('/') else '/' + path}"
+        own = [(one["name"].lower(), one.get("value") or "") for one in action.get("httpHeaders") or ()]
+        usual = {"user-agent": agent, "accept": "*/*", "connection": "close"}
+        for name in dict(own):
+            usual.pop(name, None)
+        headers = [*usual.items(), *(header for header in own if header != ("accept", ""))]
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._get(url, headers)
+        except TimeoutError as error:
+            raise ActionFailed(
+                f'Get "{url}": context deadline exceeded (Client.Timeout exceeded while awaiting headers)'
+            ) from error
+        except (OSError, ValueError) as error:
+            raise ActionFailed(f'Get "{url}": {error}') from error
+
+    async def _get(self, url: str, headers: list[tuple[str, str]]) -> tuple[int, bytes]:
+        """Status and beginning of the body. Redirects are followed on the same host only: another one is not
+        what the probe is about. Raises OSError and ValueError."""
+        for _ in range(limits.PROBE_REDIRECTS):
+            target = urlsplit(url)
+            tls = self._tls if target.scheme == "https" else None
+            pool = Pool(target.hostname or "", target.port or (443 if tls else 80), tls)
+            path = quote((target.path or "/") + ("?" + target.query if target.query else ""), safe=_TARGET)
+            with contextlib.closing(pool):
+                async with pool.exchange("GET", path, headers) as answer:
+                    location = answer.headers.get("Location", "")
+                    onward = urljoin(url, location)
+                    if not (answer.status in _REDIRECTED and location and _same_host(url, onward)):
+                        return answer.status, await _beginning(answer)
+                    url = onward
+        raise ValueError(f"stopped after {limits.PROBE_REDIRECTS} redirects")
+
+    async def tcp_connect(
+        self, action: Mapping[str, Any], container: meta.Object, host: str, timeout: float
+    ) -> str:
+        port = resolve_port(action["port"], container)
+        address = action.get("host") or host
+        try:
+            async with asyncio.timeout(timeout):
+                _, writer = await asyncio.open_connection(address, port)
+            writer.close()
+        except TimeoutError as error:
+            raise ActionFailed(f"dial tcp {address}:{port}: i/o timeout") from error
+        except OSError as error:
+            raise ActionFailed(f"dial tcp {address}:{port}: connect: {error.strerror}") from error
+        return ""
+
+    async def grpc_check(self, action: Mapping[str, Any], host: str, timeout: float) -> str:
+        """grpc.health.v1.Health/Check. Source: grpc/health/v1/health.proto."""
+        name = str(action.get("service") or "").encode()
+        request = b"\x0a" + _varint(len(name)) + name if name else b""
+        target = f"[{host}]:{action['port']}" if ":" in host else f"{host}:{action['port']}"
+        channel = Channel(f"http://{target}", user_agent=_PROBE_AGENT, receive_limit=limits.GRPC_PROBE_BYTES)
+        try:
+            reply = await channel.unary("/grpc.health.v1.Health/Check", request, timeout)
+        except RpcError as error:
+            if error.code is Code.DEADLINE_EXCEEDED:
+                text = f'timeout: failed to connect service "{target}" within {timeout:g}s'
+                raise ActionFailed(text) from error
+            raise ActionFailed(f"error: {error.details}") from error
+        finally:
+            await channel.close()
+        status = reply[1] if len(reply) > 1 and reply[0] == 0x08 else 0
+        if status != _SERVING:
+            raise ActionFailed(f'service unhealthy (responded with "{_health(status)}")')
+        return "service healthy"
+
+    async def _hook_get(self, action: Mapping[str, Any], container: meta.Object, host: str) -> None:
+        """Tries HTTP where HTTPS is asked for and the server has none."""
+        try:
+            await self._http(action, container, host, None, _HOOK_AGENT)
+        except ActionFailed as error:
+            if not isinstance(error.__cause__, ssl.SSLError):
+                raise
+            headers = [
+                one for one in action.get("httpHeaders") or () if one["name"].lower() != "authorization"
+            ]
+            try:
+                plain = {**action, "scheme": "HTTP", "httpHeaders": headers}
+                await self._http(plain, container, host, None, _HOOK_AGENT)
+            except ActionFailed:
+                raise error from None
+            where = f"{action.get('host') or host}:{resolve_port(action['port'], container)}"
+            raise ActionWarned(
+                f"request to HTTPS lifecycle hook {where} got HTTP response, retry with HTTP succeeded"
+            ) from error
+
+    async def hook(
+        self, hook: Mapping[str, Any], container: meta.Object, container_id: str, host: str
+    ) -> None:
+        """One lifecycle hook, to its end, however long it takes. Raises ActionFailed, ActionWarned.
+
+        Any answer to a httpGet will do: the request is all that the hook is about.
+        """
+        if hook.get("exec"):
+            await self.execute(container_id, hook["exec"].get("command") or (), 0)
+        elif hook.get("httpGet"):
+            await self._hook_get(hook["httpGet"], container, host)
+        elif hook.get("sleep"):
+            await self._clock.sleep(float(hook["sleep"]["seconds"]))
+        else:
+            raise ActionFailed(f"invalid handler: {', '.join(hook)}")
+
+
+def _varint(number: int) -> bytes:
+    out = bytearray()
+    while number > 0x7F:
+        out.append(number & 0x7F | 0x80)
+        number >>= 7
+    out.append(number)
+    return bytes(out)
+
+
+def _health(status: int) -> str:
+    names = ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")
+    return names[status] if status < len(names) else str(status)

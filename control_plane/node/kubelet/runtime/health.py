@@ -1,0 +1,72 @@
+"""Whether the container runtime and its network work, asked every few seconds (every second while they do
+not).
+
+Source: kubernetes pkg/kubelet/kubelet.go (updateRuntimeUp), pkg/kubelet/runtime.go.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.cri import client
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+
+log = logging.getLogger(__name__)
+
+_GOOD_SECONDS: Final = 5.0
+_BAD_SECONDS: Final = 0.5
+
+
+class RuntimeHealth:
+    """``version``: as ``containerd://2.1.0``. It changes when the runtime is updated under the kubelet."""
+
+    def __init__(
+        self, runtime: client.RuntimeClient, version: str, clock: Clock, on_change: Callable[[], None]
+    ) -> None:
+        self.version = version
+        self._runtime = runtime
+        self._clock = clock
+        self._on_change = on_change
+        self.runtime_problem = "container runtime status check may not have completed yet"
+        self.network_problem = ""
+        #: What its handlers can do, by name; runtimes of before 2024 do not tell.
+        self.handlers: dict[str, cri.RuntimeHandlerFeatures] = {}
+        self.features = cri.RuntimeFeatures()
+
+    @property
+    def problems(self) -> list[str]:
+        return [problem for problem in (self.runtime_problem, self.network_problem) if problem]
+
+    async def check(self) -> bool:
+        """Asks the runtime; True when the answer is another than before."""
+        before = self.problems, self.version
+        try:
+            reply, told = await self._runtime.status(), await self._runtime.version()
+        except client.RuntimeCallError as error:
+            self.runtime_problem = f"container runtime is down: {error}"
+            return (self.problems, self.version) != before
+        self.version = f"{told.runtime_name}://{told.runtime_version}"
+        self.handlers = {handler.name: handler.features for handler in reply.runtime_handlers}
+        self.features = reply.features
+        conditions = {condition.type: condition for condition in reply.status.conditions}
+        runtime, network = conditions.get("RuntimeReady"), conditions.get("NetworkReady")
+        self.runtime_problem = self.network_problem = ""
+        if runtime is None or not runtime.status:
+            detail = (
+                f"reason:{runtime.reason} message:{runtime.message}" if runtime is not None else "unknown"
+            )
+            self.runtime_problem = f"container runtime not ready: RuntimeReady=false {detail}"
+        if network is None or not network.status:
+            detail = f" reason:{network.reason} message:{network.message}" if network is not None else ""
+            self.network_problem = f"container runtime network not ready: NetworkReady=false{detail}"
+        return (self.problems, self.version) != before
+
+    async def run(self) -> None:
+        while True:
+            if await self.check():
+                log.info("container runtime: %s", "; ".join(self.problems) or "ready")
+                self._on_change()
+            await self._clock.sleep(_BAD_SECONDS if self.problems else _GOOD_SECONDS)

@@ -1,0 +1,54 @@
+"""Images as volumes: the kubelet has them pulled, and the runtime mounts them into the container.
+
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (getImageVolumes), KEP-4639.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.runtime import images, translate
+from control_plane.node.kubelet.volumes.manager import Mounted
+
+_SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2), "cri-o": (1, 33)})
+"""The first versions that mount images, and a subPath of them. Older ones do not look at these fields."""
+
+
+async def pull(
+    manager: images.ImageManager,
+    pod: meta.Object,
+    container: meta.Object,
+    volumes: Mapping[str, Mounted],
+    secrets: Iterable[meta.Object],
+    sandbox: cri.PodSandboxConfig,
+    handler: str,
+    record: images.Record,
+) -> dict[str, cri.ImageSpec]:
+    """What the runtime shall mount for a container, by volume. Raises ImageFault."""
+    found = {}
+    for name in {mount["name"] for mount in container.get("volumeMounts") or ()}:
+        source = volumes[name].image if name in volumes else None
+        if source is None:
+            continue
+        reference = source.get("reference") or ""
+        wanted = {"image": reference, "imagePullPolicy": source.get("pullPolicy")}
+        image = await manager.ensure(pod, wanted, secrets, sandbox, record)
+        found[name] = cri.ImageSpec(
+            image=image.id,
+            user_specified_image=reference,
+            runtime_handler=handler,
+            annotations=dict(meta.annotations_of(pod)),
+        )
+    return found
+
+
+def mount(volume_mount: meta.Object, image: cri.ImageSpec, sub_path: str, runtime: str) -> cri.Mount:
+    """``runtime``: name and version as the node shows them. Raises ConfigFault: it cannot mount this."""
+    what = "subPath of image volumes is" if sub_path else "image volumes are"
+    translate.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)
+    return cri.Mount(
+        container_path=volume_mount["mountPath"], image=image, image_sub_path=sub_path, readonly=True
+    )

@@ -1,0 +1,213 @@
+"""Makes sure that a container's image is there, and that its pod may use it: pull policies, logins, back-off.
+
+Source: kubernetes pkg/kubelet/images/image_manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.cri import client
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.runtime import keyring, pull_records
+
+_REFERENCE: Final = re.compile(
+    r"^(?:(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?"
+    r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*(?:/[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*)*"
+    r"(?::[\w][\w.-]{0,127})?(?:@[A-Za-z][A-Za-z0-9]*(?:[-_+.][A-Za-z][A-Za-z0-9]*)*:[0-9a-fA-F]{32,})?$"
+)
+
+Record = Callable[[str, str, str], None]
+"""(event type, reason, message)"""
+
+
+class ImageFault(Exception):
+    """No image: ``reason`` as the pod's status shows it (ErrImagePull, ImagePullBackOff, ...)."""
+
+    def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.retry_after = retry_after
+
+
+def with_default_tag(image: str) -> str:
+    """Raises ImageFault InvalidImageName."""
+    if len(image) > limits.IMAGE_REFERENCE_LENGTH or not _REFERENCE.match(image):
+        image = image[: limits.IMAGE_REFERENCE_LENGTH]
+        raise ImageFault(
+            "InvalidImageName",
+            f'Failed to apply default image tag "{image}": couldn\'t parse image name "{image}": '
+            "invalid reference format",
+        )
+    last = image.rpartition("/")[2]
+    return image if ":" in last or "@" in last else f"{image}:latest"
+
+
+def default_policy(container: meta.Object) -> str:
+    policy = container.get("imagePullPolicy")
+    if policy:
+        return str(policy)
+    return "Always" if with_default_tag(container["image"]).endswith(":latest") else "IfNotPresent"
+
+
+class ImageManager:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        clock: Clock,
+        logins: keyring.Keyring,
+        records: pull_records.PullRecords,
+        *,
+        serialize: bool = True,
+        max_parallel: int = 0,
+        initial_backoff: float = 10.0,
+        maximum_backoff: float = 300.0,
+    ) -> None:
+        self._runtime = runtime
+        self._clock = clock
+        self._keyring = logins
+        self._records = records
+        self._backoff = Backoff(initial_backoff, maximum_backoff)
+        self._slots = asyncio.Semaphore(1 if serialize else max_parallel or 1_000_000)
+        self._errors: dict[str, str] = {}
+        self._failed_at: dict[str, float] = {}
+
+    async def ensure(
+        self,
+        pod: meta.Object,
+        container: meta.Object,
+        secrets: Iterable[meta.Object],
+        sandbox: cri.PodSandboxConfig | None,
+        record: Record,
+    ) -> cri.Image:
+        """The image, pulled if the policy asks for it.
+
+        Raises:
+            ImageFault: with the reason for the container's status.
+        """
+        named = container["image"]
+        try:
+            image = with_default_tag(named)
+        except ImageFault as error:
+            record("Warning", "InspectFailed", str(error))
+            raise
+        policy = default_policy(container)
+        known: list[Sequence[keyring.Login]] = []
+
+        async def logins() -> Sequence[keyring.Login]:
+            if not known:
+                known.append(await self._keyring.logins(pod, image, secrets))
+            return known[0]
+
+        present = None if policy == "Always" else await self._inspect(image, record)
+        if present is not None and await self._records.may_use(named, present.id, logins):
+            text = f'Container image "{named}" already present on machine and can be accessed by the pod'
+            record("Normal", "Pulled", text)
+            return present
+        if policy == "Never":
+            # The same answer where the pod may not use the image: what is on the node is nobody's business.
+            message = f'Container image "{named}" is not present with pull policy of Never'
+            record("Warning", "ErrImageNeverPull", message)
+            raise ImageFault("ErrImageNeverPull", message)
+        key = f"{meta.uid_of(pod)}_{image}"
+        wait = self._wait(key)
+        if wait > 0:
+            record("Normal", "BackOff", f'Back-off pulling image "{named}"')
+            previous = self._errors.get(key, "")
+            detail = f": ErrImagePull: {previous}" if previous else ""
+            raise ImageFault("ImagePullBackOff", f'Back-off pulling image "{named}"{detail}', wait)
+        return await self._pull(named, image, key, await logins(), sandbox, record)
+
+    async def _inspect(self, image: str, record: Record) -> cri.Image | None:
+        try:
+            return await self._runtime.image_status(image)
+        except client.RuntimeCallError as error:
+            message = f'Failed to inspect image "{image}": {error}'
+            record("Warning", "InspectFailed", message)
+            raise ImageFault("ImageInspectError", message) from error
+
+    def _wait(self, key: str) -> float:
+        failed = self._failed_at.get(key)
+        return 0.0 if failed is None else self._backoff.remaining(key, failed, self._clock.monotonic())
+
+    async def _pull(
+        self,
+        named: str,
+        image: str,
+        key: str,
+        logins: Sequence[keyring.Login],
+        sandbox: cri.PodSandboxConfig | None,
+        record: Record,
+    ) -> cri.Image:
+        record("Normal", "Pulling", f'Pulling image "{named}"')
+        started = self._clock.monotonic()
+        try:
+            async with self._slots:
+                pulling = self._clock.monotonic()
+                found = await self._pull_and_note(named, image, logins, sandbox)
+        except (client.RuntimeCallError, OSError) as error:
+            now = self._clock.monotonic()
+            self._backoff.advance(key, now)
+            self._failed_at[key] = now
+            message = f'failed to pull image "{image}": {error}'
+            self._errors[key] = message
+            record("Warning", "Failed", f'Failed to pull image "{named}": {error}')
+            raise ImageFault("ErrImagePull", message, self._backoff.delay(key)) from error
+        self._failed_at.pop(key, None)
+        self._errors.pop(key, None)
+        now = self._clock.monotonic()
+        record(
+            "Normal",
+            "Pulled",
+            f'Successfully pulled image "{named}" in {now - pulling:.3f}s '
+            f"({now - started:.3f}s including waiting). Image size: {found.size} bytes.",
+        )
+        return found
+
+    async def _pull_and_note(
+        self, named: str, image: str, logins: Sequence[keyring.Login], sandbox: cri.PodSandboxConfig | None
+    ) -> cri.Image:
+        """Raises RuntimeCallError, and OSError when the pull cannot be noted."""
+        # A kubelet that ends meanwhile leaves the note: the runtime may go on pulling.
+        self._records.begin(named)
+        try:
+            used = await self._pull_with(logins, image, sandbox)
+            found = await self._runtime.image_status(image)
+            if found is None:
+                text = f'image "{image}" not found after pull'
+                raise client.RuntimeCallError("ImageStatus", "NOT_FOUND", text)
+        except client.RuntimeCallError:
+            self._records.end(named)
+            raise
+        self._records.end(named, found.id, used)
+        return found
+
+    async def _pull_with(
+        self, logins: Sequence[keyring.Login], image: str, sandbox: cri.PodSandboxConfig | None
+    ) -> keyring.Login | None:
+        """Tries each login, or none where there is none; the last error counts. The login that did it."""
+        if not logins:
+            await self._runtime.pull_image(image, None, sandbox)
+        for login in logins:
+            try:
+                auth = cri.AuthConfig(username=login.username, password=login.password)
+                await self._runtime.pull_image(image, auth, sandbox)
+                return login
+            except client.RuntimeCallError:
+                if login is logins[-1]:
+                    raise
+        return None
+
+    def forget(self, uid: str) -> None:
+        """Drops what is remembered of a pod that is gone."""
+        self._backoff.forget(f"{uid}_")
+        for key in [key for key in self._failed_at if key.startswith(f"{uid}_")]:
+            del self._failed_at[key]
+            self._errors.pop(key, None)

@@ -1,0 +1,88 @@
+"""Rotates container logs that have grown too large: rename, reopen, compress, drop the oldest.
+
+Source: kubernetes pkg/kubelet/logs/container_log_manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import glob
+import gzip
+import logging
+import os
+import shutil
+from typing import Final
+
+from control_plane.api import quantity
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.cri import client, state
+from control_plane.node.kubelet.runtime import cache
+
+log = logging.getLogger(__name__)
+
+_STAMP: Final = "%Y%m%d-%H%M%S"
+
+
+class LogRotation:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        status: cache.RuntimeCache,
+        clock: Clock,
+        *,
+        max_size: str,
+        max_files: int,
+        interval: float,
+    ) -> None:
+        """``interval``: seconds between two looks."""
+        self._runtime = runtime
+        self._cache = status
+        self._clock = clock
+        self._limit = quantity.value(max_size)
+        self._files = max(2, max_files)
+        self._interval = interval
+
+    async def run(self) -> None:
+        while True:
+            await self._clock.sleep(self._interval)
+            for pod in self._cache.all():
+                for container in pod.containers:
+                    if container.state is state.State.RUNNING and container.log_path:
+                        await self._check(container)
+
+    async def _check(self, container: state.ContainerStatus) -> None:
+        try:
+            if os.path.getsize(container.log_path) >= self._limit:
+                await self._rotate(container)
+        except FileNotFoundError:
+            return
+        except (OSError, client.RuntimeCallError) as error:
+            log.warning("cannot rotate %s: %s", container.log_path, error)
+
+    async def _rotate(self, container: state.ContainerStatus) -> None:
+        path = container.log_path
+        rotated = f"{path}.{self._clock.now().strftime(_STAMP)}"
+        os.rename(path, rotated)
+        try:
+            await self._runtime.reopen_container_log(container.id)
+        except client.RuntimeCallError:
+            # Nothing may be lost: the old file goes back and is tried again.
+            with contextlib.suppress(OSError):
+                os.rename(rotated, path)
+            raise
+        old = sorted(name for name in glob.glob(glob.escape(path) + ".*") if name != rotated)
+        for name in old[: max(0, len(old) - (self._files - 2))]:
+            os.unlink(name)
+        for name in old[max(0, len(old) - (self._files - 2)) :]:
+            if not name.endswith(".gz"):
+                await asyncio.to_thread(_compress, name)
+
+
+def _compress(path: str) -> None:
+    temporary = path + ".tmp"
+    with open(path, "rb") as source, gzip.open(temporary, "wb") as target:
+        shutil.copyfileobj(source, target)
+    atomic_write.replace(temporary, path + ".gz")
+    os.unlink(path)

@@ -1,0 +1,302 @@
+"""Carries out what ``pod_actions`` decided for a pod: its sandboxes, and in which order its containers start,
+stop and are removed. Single containers are the business of ``containers``.
+
+Errors of single containers do not stop the others; they are kept by container name, for the status, with the
+seconds after which a retry makes sense.
+
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (SyncPod, KillPod), kuberuntime_sandbox.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.component_base import tasks
+from control_plane.node.kubelet import pod_actions, pod_util
+from control_plane.node.kubelet.cri import client, state
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.runtime import cache, cgroups, cni_cache, containers, dns, translate
+from control_plane.node.kubelet.volumes import untrusted
+
+log = logging.getLogger(__name__)
+
+
+class SandboxFault(Exception):
+    """No sandbox could be made."""
+
+
+class ResizeRefused(Exception):
+    """A container uses more memory than it shall have."""
+
+
+class Outcome(msgspec.Struct, kw_only=True):
+    """``waiting``.
+
+    Reason and message by container; ``retry_after``: the soonest retry in seconds, None for none.
+    """
+
+    waiting: dict[str, tuple[str, str]] = msgspec.field(default_factory=dict)
+    retry_after: float | None = None
+    acted: bool = False
+
+    def fail(self, name: str, fault: containers.ContainerFault) -> None:
+        self.waiting[name] = (fault.reason, str(fault))
+        if self.retry_after is None or fault.retry_after < self.retry_after:
+            self.retry_after = fault.retry_after
+
+
+class RuntimeManager:
+    def __init__(
+        self,
+        runtime: client.RuntimeClient,
+        status: cache.RuntimeCache,
+        container_runner: containers.ContainerRunner,
+        node: translate.Node,
+        record: containers.Record,
+        cgroup_manager: cgroups.CgroupManager | None = None,
+    ) -> None:
+        self._runtime = runtime
+        self._cache = status
+        self._containers = container_runner
+        self._node = node
+        self._record = record
+        self._cgroups = cgroup_manager
+        self._node_hosts = "/etc/hosts"
+
+    # ---- bringing a pod up
+    async def apply(
+        self, pod: meta.Object, plan: pod_actions.PodActions, context: containers.PodContext | None
+    ) -> Outcome:
+        """One step towards the wanted state; without a ``context`` nothing is started.
+
+        Raises SandboxFault, RuntimeCallError.
+        """
+        uid = meta.uid_of(pod)
+        outcome = Outcome(acted=not plan.idle)
+        if plan.restart_all:
+            await self._reset(pod)
+            return outcome
+        if plan.kill_pod:
+            if plan.create_sandbox and plan.sandbox_id:
+                text = "Pod sandbox changed, it will be killed and re-created."
+                self._record(pod, "Normal", "SandboxChanged", text, "")
+            await self.kill_pod(pod, self._cache.get(uid))
+            if not plan.create_sandbox:
+                return outcome
+        elif plan.to_kill:
+            await asyncio.gather(*(self._containers.kill_planned(pod, kill) for kill in plan.to_kill))
+        if not plan.starts or context is None:
+            return outcome
+        await self._end_lost(pod)
+        sandbox_id = plan.sandbox_id
+        config = self._sandbox_config(pod, plan.attempt, context)
+        if plan.create_sandbox:
+            sandbox_id = await self._create_sandbox(pod, config, context)
+        ips = self._cache.get(uid).ips or (
+            context.facts.host_ips if pod_util.is_host_network(pod) else context.facts.pod_ips
+        )
+        facts = msgspec.structs.replace(context.facts, pod_ips=ips)
+        context = msgspec.structs.replace(context, facts=facts)
+        self._write_hosts(pod, context)
+        for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
+            try:
+                await self._containers.start(pod, name, sandbox_id, config, context)
+            except containers.ContainerFault as fault:
+                outcome.fail(name, fault)
+        return outcome
+
+    async def _end_lost(self, pod: meta.Object) -> None:
+        """A runtime that is killed while it starts a container may know nothing of it afterwards, though it
+        runs: the next one would write to the same files. Raises: SandboxFault until it has ended."""
+        uid, name = meta.uid_of(pod), cgroups.pod_name(pod)
+        if self._cgroups is None or not self._cgroups.strangers(name, _alive(self._cache.get(uid))):
+            return
+        lost = self._cgroups.strangers(name, _alive(await self._cache.refresh(uid)))
+        for place in lost:
+            self._cgroups.end(place)
+        if lost:
+            raise SandboxFault(f"first stopping what the runtime has lost track of: {', '.join(lost)}")
+
+    def _sandbox_config(
+        self, pod: meta.Object, attempt: int, context: containers.PodContext
+    ) -> cri.PodSandboxConfig:
+        try:
+            return translate.sandbox(
+                pod, attempt, context.resolver, context.cgroup_parent, self._node, context.users
+            )
+        except translate.ConfigFault as error:
+            self._tell_failure(pod, error)
+            raise SandboxFault(str(error)) from error
+
+    def _tell_failure(self, pod: meta.Object, error: Exception) -> None:
+        text = f"Failed to create pod sandbox: {error}"
+        self._record(pod, "Warning", "FailedCreatePodSandBox", text, "")
+
+    async def _create_sandbox(
+        self, pod: meta.Object, config: cri.PodSandboxConfig, context: containers.PodContext
+    ) -> str:
+        os.makedirs(config.log_directory, mode=0o755, exist_ok=True)
+        work = self._runtime.run_pod_sandbox(config, context.runtime_handler)
+        try:
+            sandbox_id = await tasks.undisturbed(work, containers.STARTING_SECONDS)
+        except client.RuntimeCallError as error:
+            self._tell_failure(pod, error)
+            raise SandboxFault(str(error)) from error
+        status = await self._cache.sandbox_changed(meta.uid_of(pod), sandbox_id)
+        if not status.host_network and not status.ips:
+            raise SandboxFault("the runtime gave the sandbox no address")
+        return sandbox_id
+
+    def _write_hosts(self, pod: meta.Object, context: containers.PodContext) -> None:
+        hostname, domain = dns.hostname_and_domain(pod, self._node.name, self._node.cluster_domain)
+        node_hosts = ""
+        if pod_util.is_host_network(pod):
+            with open(self._node_hosts, encoding="utf-8", errors="replace") as stream:
+                node_hosts = stream.read()
+        # With setHostnameAsFQDN the host name already ends in the domain.
+        short = hostname.removesuffix(f".{domain}") if domain else hostname
+        text = dns.hosts_file(pod, context.facts.pod_ips, short, domain, node_hosts)
+        try:
+            _update_in_place(os.path.join(context.pod_dir, "etc-hosts"), text.encode())
+        except OSError as error:
+            raise SandboxFault(f"cannot write the pod's /etc/hosts: {error}") from error
+
+    async def resize(self, pod: meta.Object, container: meta.Object, container_id: str) -> None:
+        """Gives a running container its resources anew. Raises ResizeRefused, RuntimeCallError."""
+        wanted = translate.linux_resources(pod, container, self._node)
+        if wanted.memory_limit_in_bytes:
+            # The kernel would kill the container, or refuse (cgroup v1).
+            for stats in await self._runtime.list_container_stats():
+                used = stats.memory.working_set_bytes.value
+                if stats.attributes.id == container_id and used > wanted.memory_limit_in_bytes:
+                    name, limit = container["name"], wanted.memory_limit_in_bytes
+                    text = f'memory limit of container "{name}" ({limit}) is below its usage ({used})'
+                    raise ResizeRefused(text)
+        await self._runtime.update_container_resources(container_id, wanted)
+
+    async def _reset(self, pod: meta.Object) -> None:
+        """Ends and removes all containers, without hooks and grace, for a new start in the same sandbox.
+
+        Those that asked for it go last: until then the next sync finds what is left to do.
+        """
+        uid = meta.uid_of(pod)
+        status = self._cache.get(uid)
+        askers = pod_actions.restart_askers(pod, status)
+        kills = (self._containers.kill(pod, found, grace_override=0) for found in status.running)
+        await asyncio.gather(*kills)
+        ephemeral = {container["name"] for container in pod_util.ephemeral_containers(pod)}
+        doomed = [found for found in status.containers if found.name not in ephemeral]
+        for last in (False, True):
+            group = [found for found in doomed if (found.name in askers) is last]
+            await asyncio.gather(*(self._containers.remove(found, keep_log=True) for found in group))
+        await self._cache.refresh(uid)
+
+    # ---- taking it down
+    async def kill_pod(
+        self, pod: meta.Object, status: state.PodRuntimeStatus, grace_override: int | None = None
+    ) -> None:
+        """Stops main containers at once, then sidecars in reverse order, then the sandboxes.
+
+        All preStop hooks begin together: only the stopping has an order.
+
+        Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_termination_order.go.
+        """
+        sidecars = [one["name"] for one in pod_util.init_containers(pod) if pod_util.is_sidecar(one)]
+        ranks = {name: rank for rank, name in enumerate(reversed(sidecars), 1)}
+        groups: list[list[state.ContainerStatus]] = [[] for _ in range(len(sidecars) + 1)]
+        for found in status.running:
+            groups[ranks.get(found.name, 0)].append(found)
+
+        async def stop(group: list[state.ContainerStatus], turn: asyncio.Event, after: asyncio.Event) -> None:
+            kill, grace = self._containers.kill, grace_override
+            try:
+                await asyncio.gather(*(kill(pod, one, grace_override=grace, turn=turn) for one in group))
+                await turn.wait()
+            finally:
+                after.set()
+
+        turns = [asyncio.Event() for _ in range(len(groups) + 1)]
+        turns[0].set()
+        await asyncio.gather(*map(stop, groups, turns, turns[1:]))
+        await self.stop_sandboxes(status)
+
+    async def stop_sandboxes(self, status: state.PodRuntimeStatus) -> None:
+        """A sandbox that has died, as all do in a reboot, holds its IP address until it is stopped too."""
+        for sandbox in status.sandboxes:
+            try:
+                await _tear_down(self._runtime.stop_pod_sandbox, sandbox.id)
+            except client.RuntimeCallError as error:
+                if sandbox.ready:
+                    raise
+                log.warning("cannot release the network of dead sandbox %s: %s", sandbox.id, error)
+            if sandbox.ready:
+                await self._cache.sandbox_changed(status.uid, sandbox.id)
+
+    async def remove_pod(self, uid: str) -> None:
+        """Removes all that the runtime still holds of a pod that is over."""
+        status = self._cache.get(uid)
+        await asyncio.gather(*(self._containers.remove(found) for found in status.containers))
+        for sandbox in status.sandboxes:
+            await _tear_down(self._runtime.remove_pod_sandbox, sandbox.id)
+        self._cache.forget(uid)
+
+    async def prune(self, pod: meta.Object, keep: int = 1) -> None:
+        """Removes dead containers of earlier attempts, but for the newest ``keep`` of each name."""
+        uid = meta.uid_of(pod)
+        status = self._cache.get(uid)
+        doomed: list[state.ContainerStatus] = []
+        for name in {found.name for found in status.containers}:
+            dead = [found for found in status.all_of(name) if found.state is state.State.EXITED]
+            alive = len(status.all_of(name)) - len(dead)
+            doomed += dead[keep + (0 if alive else 1) :]
+        current = status.sandboxes[0].id if status.sandboxes else ""
+        used = {found.sandbox_id for found in status.containers if found not in doomed}
+        empty = [sandbox for sandbox in status.sandboxes if sandbox.id != current and sandbox.id not in used]
+        if not doomed and not empty:
+            return
+        await asyncio.gather(*(self._containers.remove(found) for found in doomed))
+        for sandbox in empty:
+            await _tear_down(self._runtime.stop_pod_sandbox, sandbox.id)
+            await _tear_down(self._runtime.remove_pod_sandbox, sandbox.id)
+        await self._cache.refresh(uid)
+
+    def forget(self, uid: str) -> None:
+        self._containers.forget(uid)
+
+
+async def _tear_down(call: Callable[[str], Awaitable[None]], sandbox_id: str) -> None:
+    """Stops or removes a sandbox, which may be gone already. Raises RuntimeCallError."""
+    try:
+        await call(sandbox_id)
+    except client.RuntimeCallError as error:
+        if error.not_found:
+            return
+        if not cni_cache.remove_damaged(sandbox_id):
+            raise
+        await call(sandbox_id)
+
+
+def _update_in_place(path: str, content: bytes) -> None:
+    """Writes a file that running containers have bind-mounted, and may have filled with anything."""
+    with contextlib.suppress(FileExistsError):
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
+    with untrusted.pinned(path) as handle, untrusted.open_regular(handle, write=True) as stream:
+        if stream.read(len(content) + 1) != content:
+            stream.seek(0)
+            stream.write(content)
+            stream.truncate()
+            os.fchmod(stream.fileno(), 0o644)
+
+
+def _alive(status: state.PodRuntimeStatus) -> list[str]:
+    """Ids of what may have processes."""
+    over = (state.State.CREATED, state.State.EXITED)
+    ids = [sandbox.id for sandbox in status.sandboxes]
+    return ids + [found.id for found in status.containers if found.state not in over]

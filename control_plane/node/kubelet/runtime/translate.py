@@ -1,0 +1,445 @@
+"""A pod's spec as CRI messages. Pure: everything that is not in the spec is handed in.
+
+Source: kubernetes
+pkg/kubelet/kuberuntime/{kuberuntime_sandbox,kuberuntime_container_linux,security_context}.go,
+pkg/securitycontext/util.go.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
+from fractions import Fraction
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util, resources, swap
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.runtime import dns
+
+MASKED_PATHS: Final = (
+    "/proc/asound",
+    "/proc/acpi",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/timer_list",
+    "/proc/timer_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/sys/firmware",
+    "/sys/devices/virtual/powercap",
+)
+READONLY_PATHS: Final = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
+_PROPAGATION: Final = {
+    "": cri.PROPAGATION_PRIVATE,
+    "None": cri.PROPAGATION_PRIVATE,
+    "HostToContainer": cri.PROPAGATION_HOST_TO_CONTAINER,
+    "Bidirectional": cri.PROPAGATION_BIDIRECTIONAL,
+}
+_CDI_SINCE: Final = {"containerd": (1, 7), "cri-o": (1, 23)}
+#: The kernel's limit.
+_MAX_HOSTNAME: Final = 64
+_SAFE_SECCOMP_ROOT: Final = "seccomp"
+
+
+class ConfigFault(Exception):
+    """The spec asks for what cannot be made here; becomes CreateContainerConfigError or a sandbox failure."""
+
+
+class Node(msgspec.Struct, frozen=True, kw_only=True):
+    """What of the node goes into containers; ``runtime`` is its name and version, as in the node's status.
+
+    ``swap_for_pods``: bytes that they may share. ``kill_alone``: out of memory, a process dies without the
+    others of its container. ``tiered_memory`` and ``throttling`` see ``memory_qos``.
+    """
+
+    name: str
+    memory_capacity: int
+    root_dir: str
+    log_root: str = "/var/log/pods"
+    cluster_domain: str = ""
+    seccomp_default: bool = False
+    legacy_container_hash: bool = False
+    enforce_cpu_limits: bool = True
+    cpu_period: int = resources.QUOTA_PERIOD
+    cgroup_v2: bool = False
+    swap_counted: bool = False
+    swap_for_pods: int = 0
+    kill_alone: bool = False
+    huge_pages: Mapping[str, int] = {}
+    tiered_memory: bool = False
+    throttling: float | None = None
+    allocatable_memory: Callable[[], int] = int
+    runtime: Callable[[], str] = str
+    selinux: bool = False
+
+
+def check_runtime(runtime: str, since: Mapping[str, tuple[int, int]], what: str) -> None:
+    """Older runtimes do not look at fields that they do not know. ``runtime``: as the node shows it.
+
+    Raises ConfigFault: it is older than the version ``since`` which it can do that.
+    """
+    name, _, version = runtime.partition("://")
+    numbers = re.match(r"v?(\d+)\.(\d+)", version)
+    least = since.get(name)
+    if least is not None and numbers is not None and (int(numbers[1]), int(numbers[2])) < least:
+        raise ConfigFault(
+            f"{what} not supported by the container runtime {name} {version}, "
+            f"{least[0]}.{least[1]} or newer is needed"
+        )
+
+
+def log_directory(pod: meta.Object, root: str) -> str:
+    return os.path.join(root, f"{meta.namespace_of(pod)}_{meta.name_of(pod)}_{meta.uid_of(pod)}")
+
+
+def sandbox(
+    pod: meta.Object,
+    attempt: int,
+    resolver: dns.Resolver,
+    cgroup_parent: str,
+    node: Node,
+    users: cri.UserNamespace | None = None,
+) -> cri.PodSandboxConfig:
+    """``users``: the pod's own, if it has any. Raises ConfigFault."""
+    spec = pod_util.spec_of(pod)
+    hostname, _ = dns.hostname_and_domain(pod, node.name, node.cluster_domain)
+    if not spec.get("hostNetwork") and len(hostname) > _MAX_HOSTNAME:
+        raise ConfigFault(
+            f"failed to construct FQDN from pod hostname and cluster domain, FQDN {hostname} is too long "
+            f"({_MAX_HOSTNAME} characters is the max, {len(hostname)} characters requested)"
+        )
+    config = cri.PodSandboxConfig(
+        metadata=cri.PodSandboxMetadata(
+            name=meta.name_of(pod), namespace=meta.namespace_of(pod), uid=meta.uid_of(pod), attempt=attempt
+        ),
+        hostname="" if spec.get("hostNetwork") else hostname,
+        log_directory=log_directory(pod, node.log_root),
+        dns_config=cri.DNSConfig(
+            servers=resolver.servers, searches=resolver.searches, options=resolver.options
+        ),
+        labels=labels.sandbox_labels(pod),
+        annotations=dict(meta.annotations_of(pod)),
+        port_mappings=_port_mappings(pod),
+    )
+    linux = config.linux
+    linux.cgroup_parent = cgroup_parent
+    context = spec.get("securityContext") or {}
+    for sysctl in context.get("sysctls") or ():
+        linux.sysctls[sysctl["name"]] = sysctl["value"]
+    security = linux.security_context
+    security.privileged = pod_util.has_privileged(pod)
+    security.namespace_options.CopyFrom(_namespaces(pod, "", users))
+    security.supplemental_groups.extend(_groups(context))
+    if context.get("runAsUser") is not None:
+        security.run_as_user.value = int(context["runAsUser"])
+    if context.get("runAsGroup") is not None and context.get("runAsUser") is not None:
+        security.run_as_group.value = int(context["runAsGroup"])
+    if context.get("seLinuxOptions"):
+        security.selinux_options.CopyFrom(_selinux(context["seLinuxOptions"]))
+    security.supplemental_groups_policy = _groups_policy(context)
+    linux.resources.CopyFrom(_shares({"spec": {**spec, "overhead": None}}, node))
+    if spec.get("overhead"):
+        both = dict.fromkeys(("requests", "limits"), spec["overhead"])
+        linux.overhead.CopyFrom(_shares({"spec": {"resources": both}}, node))
+    # The pause process needs nothing that the default profile forbids.
+    security.seccomp.profile_type = cri.SecurityProfile.RuntimeDefault
+    return config
+
+
+def _shares(pod: meta.Object, node: Node) -> cri.LinuxContainerResources:
+    """Of all of a pod together: runtimes with virtual machines make them as large."""
+    requests, limits, zero = resources.pod_requests(pod), resources.pod_limits(pod), Fraction(0)
+    made = cri.LinuxContainerResources(
+        cpu_shares=resources.cpu_shares(resources.milli(requests.get("cpu", zero))),
+        memory_limit_in_bytes=resources.whole(limits.get("memory", zero)),
+    )
+    if node.enforce_cpu_limits:
+        made.cpu_period = node.cpu_period
+        made.cpu_quota = resources.cpu_quota(resources.milli(limits.get("cpu", zero)), node.cpu_period)
+    return made
+
+
+def _port_mappings(pod: meta.Object) -> list[cri.PortMapping]:
+    if pod_util.is_host_network(pod):
+        return []
+    return [
+        cri.PortMapping(
+            protocol=port.get("protocol") or "TCP",
+            container_port=port["containerPort"],
+            host_port=port.get("hostPort") or 0,
+            host_ip=port.get("hostIP") or "",
+        )
+        for container in pod_util.lasting_containers(pod)
+        for port in container.get("ports") or ()
+    ]
+
+
+def _namespaces(pod: meta.Object, target_id: str, users: cri.UserNamespace | None) -> cri.NamespaceOption:
+    spec = pod_util.spec_of(pod)
+    pid = cri.CONTAINER
+    if spec.get("hostPID"):
+        pid = cri.NODE
+    elif target_id:
+        pid = cri.TARGET
+    elif spec.get("shareProcessNamespace"):
+        pid = cri.POD
+    return cri.NamespaceOption(
+        network=cri.NODE if spec.get("hostNetwork") else cri.POD,
+        ipc=cri.NODE if spec.get("hostIPC") else cri.POD,
+        pid=pid,
+        target_id=target_id,
+        userns_options=users,
+    )
+
+
+def _groups(pod_context: Mapping[str, Any]) -> list[int]:
+    groups = [int(group) for group in pod_context.get("supplementalGroups") or ()]
+    if pod_context.get("fsGroup") is not None:
+        groups.append(int(pod_context["fsGroup"]))
+    return groups
+
+
+def _groups_policy(pod_context: Mapping[str, Any]) -> cri.SupplementalGroupsPolicy:
+    return cri.Strict if pod_context.get("supplementalGroupsPolicy") == "Strict" else cri.Merge
+
+
+def _selinux(options: Mapping[str, str]) -> cri.SELinuxOption:
+    return cri.SELinuxOption(
+        user=options.get("user", ""),
+        role=options.get("role", ""),
+        type=options.get("type", ""),
+        level=options.get("level", ""),
+    )
+
+
+def effective_context(pod: meta.Object, container: meta.Object) -> dict[str, Any]:
+    """The container's security context over the pod's."""
+    base = pod_util.spec_of(pod).get("securityContext") or {}
+    shared = (
+        "runAsUser",
+        "runAsGroup",
+        "runAsNonRoot",
+        "seLinuxOptions",
+        "seccompProfile",
+        "appArmorProfile",
+    )
+    merged: dict[str, Any] = {key: base[key] for key in shared if base.get(key) is not None}
+    own = container.get("securityContext") or {}
+    merged.update({key: value for key, value in own.items() if value is not None})
+    return merged
+
+
+def check_non_root(context: Mapping[str, Any], image: cri.Image) -> None:
+    """Raises ConfigFault where runAsNonRoot is asked for and the container would be root or nobody can tell.
+
+    Source: pkg/kubelet/kuberuntime/security_context_others.go (verifyRunAsNonRoot).
+    """
+    if not context.get("runAsNonRoot"):
+        return
+    if context.get("runAsUser") is not None:
+        if int(context["runAsUser"]) == 0:
+            raise ConfigFault("container's runAsUser breaks non-root policy")
+        return
+    if image.HasField("uid") and image.uid.value == 0:
+        raise ConfigFault("container has runAsNonRoot and image will run as root")
+    if not image.HasField("uid") and image.username:
+        raise ConfigFault(
+            f"container has runAsNonRoot and image has non-numeric user ({image.username}), "
+            "cannot verify user is non-root"
+        )
+    if not image.HasField("uid"):
+        raise ConfigFault("container has runAsNonRoot and image will run as root")
+
+
+class Inputs(msgspec.Struct, frozen=True, kw_only=True):
+    """What a container's configuration needs beside its spec."""
+
+    image: cri.Image
+    environment: Mapping[str, str]
+    mounts: tuple[cri.Mount, ...]
+    devices: tuple[cri.Device, ...] = ()
+    cdi_devices: tuple[str, ...] = ()
+    annotations: Mapping[str, str] = {}
+    restart_count: int = 0
+    target_id: str = ""
+    users: cri.UserNamespace | None = None
+
+
+def container(pod: meta.Object, spec: meta.Object, given: Inputs, node: Node) -> cri.ContainerConfig:
+    """Raises ConfigFault."""
+    values = dict(given.environment)
+    name = spec["name"]
+    if given.cdi_devices:
+        check_runtime(node.runtime(), _CDI_SINCE, f"the CDI device {given.cdi_devices[0]} is")
+    config = cri.ContainerConfig(
+        metadata=cri.ContainerMetadata(name=name, attempt=given.restart_count),
+        image=cri.ImageSpec(image=given.image.id, user_specified_image=spec.get("image", "")),
+        command=_expand(spec.get("command") or (), values),
+        args=_expand(spec.get("args") or (), values),
+        working_dir=spec.get("workingDir") or "",
+        envs=[cri.KeyValue(key=key, value=os.fsencode(value)) for key, value in values.items()],
+        mounts=given.mounts,
+        devices=given.devices,
+        labels=labels.container_labels(spec, pod),
+        annotations={
+            **given.annotations,
+            **labels.container_annotations(
+                spec, pod, given.restart_count, legacy_hash=node.legacy_container_hash
+            ),
+        },
+        log_path=f"{name}/{given.restart_count}.log",
+        stdin=bool(spec.get("stdin")),
+        stdin_once=bool(spec.get("stdinOnce")),
+        tty=bool(spec.get("tty")),
+        CDI_devices=[cri.CDIDevice(name=device) for device in given.cdi_devices],
+    )
+    stop_signal = (spec.get("lifecycle") or {}).get("stopSignal")
+    if stop_signal:
+        name = stop_signal.replace("+", "PLUS").replace("-", "MINUS")
+        config.MergeFrom(cri.ContainerConfig(stop_signal=name))
+    if given.users is not None:
+        # Files keep their owners: the kernel shows them inside as if there were no other users.
+        for mount in config.mounts:
+            mount.uidMappings.extend(given.users.uids)
+            mount.gidMappings.extend(given.users.gids)
+    config.linux.resources.CopyFrom(linux_resources(pod, spec, node))
+    config.linux.security_context.CopyFrom(_security(pod, spec, given, node))
+    return config
+
+
+def _expand(texts: Sequence[str], values: dict[str, str]) -> list[str]:
+    """For a field that can hold UTF-8 alone."""
+    return [os.fsencode(text).decode("utf-8", "replace") for text in pod_util.expand_all(texts, values)]
+
+
+def linux_resources(pod: meta.Object, spec: meta.Object, node: Node) -> cri.LinuxContainerResources:
+    limited = {**spec, "resources": resources.effective(pod, spec.get("resources") or {})}
+    zero = Fraction(0)
+    requests, limits = resources.container_requests(limited), resources.container_limits(limited)
+    made = cri.LinuxContainerResources(
+        cpu_shares=resources.cpu_shares(resources.milli(requests.get("cpu", zero))),
+        memory_limit_in_bytes=resources.whole(limits.get("memory", zero)),
+        oom_score_adj=resources.oom_score_adj(pod, spec, node.memory_capacity),
+    )
+    if any(node.huge_pages.values()):
+        # Here, as below: few machines have that.
+        from control_plane.node.kubelet import huge_pages
+
+        made.hugepage_limits.extend(huge_pages.limits(limited, node.huge_pages))
+    if node.enforce_cpu_limits:
+        quota = resources.cpu_quota(resources.milli(limits.get("cpu", zero)), node.cpu_period)
+        made.cpu_quota = quota
+        made.cpu_period = node.cpu_period
+    if node.cgroup_v2:
+        made.unified["memory.oom.group"] = "0" if node.kill_alone else "1"
+        if node.tiered_memory or node.throttling is not None:
+            from control_plane.node.kubelet import memory_qos
+
+            qos = memory_qos.of_container(
+                pod,
+                spec,
+                factor=node.throttling,
+                tiered=node.tiered_memory,
+                allocatable=node.allocatable_memory(),
+            )
+            made.unified.update(qos)
+    if node.swap_counted and node.cgroup_v2:
+        share = swap.limit(pod, spec, node.memory_capacity, node.swap_for_pods) if node.swap_for_pods else 0
+        made.unified["memory.swap.max"] = str(share)
+    elif node.swap_counted:
+        # Memory and swap together: no swap.
+        made.memory_swap_limit_in_bytes = made.memory_limit_in_bytes
+    return made
+
+
+def _security(
+    pod: meta.Object, spec: meta.Object, given: Inputs, node: Node
+) -> cri.LinuxContainerSecurityContext:
+    context = effective_context(pod, spec)
+    check_non_root(context, given.image)
+    pod_context = pod_util.spec_of(pod).get("securityContext") or {}
+    privileged = bool(context.get("privileged"))
+    made = cri.LinuxContainerSecurityContext(
+        privileged=privileged,
+        readonly_rootfs=bool(context.get("readOnlyRootFilesystem")),
+        supplemental_groups=_groups(pod_context),
+        supplemental_groups_policy=_groups_policy(pod_context),
+        no_new_privs=context.get("allowPrivilegeEscalation") is False,
+        namespace_options=_namespaces(pod, given.target_id, given.users),
+        seccomp=_seccomp(context.get("seccompProfile"), node, privileged),
+    )
+    profile = _apparmor(context.get("appArmorProfile"))
+    if profile is not None:
+        made.apparmor.CopyFrom(profile)
+    capabilities = context.get("capabilities") or {}
+    made.capabilities.add_capabilities.extend(capabilities.get("add") or ())
+    made.capabilities.drop_capabilities.extend(capabilities.get("drop") or ())
+    if context.get("seLinuxOptions"):
+        made.selinux_options.CopyFrom(_selinux(context["seLinuxOptions"]))
+    if context.get("runAsUser") is not None:
+        made.run_as_user.value = int(context["runAsUser"])
+    elif given.image.HasField("uid"):
+        made.run_as_user.value = given.image.uid.value
+    elif given.image.username:
+        made.run_as_username = given.image.username
+    else:
+        made.run_as_user.value = 0
+    if context.get("runAsGroup") is not None:
+        made.run_as_group.value = int(context["runAsGroup"])
+    if context.get("procMount") != "Unmasked" and not privileged:
+        made.masked_paths.extend(MASKED_PATHS)
+        made.readonly_paths.extend(READONLY_PATHS)
+    return made
+
+
+def _seccomp(profile: Mapping[str, Any] | None, node: Node, privileged: bool) -> cri.SecurityProfile:
+    kind = (profile or {}).get("type") or ("RuntimeDefault" if node.seccomp_default else "Unconfined")
+    if privileged:
+        kind = "Unconfined"
+    if kind == "Localhost":
+        path = os.path.join(node.root_dir, _SAFE_SECCOMP_ROOT, (profile or {}).get("localhostProfile") or "")
+        return cri.SecurityProfile(profile_type=cri.SecurityProfile.Localhost, localhost_ref=path)
+    if kind == "RuntimeDefault":
+        return cri.SecurityProfile(profile_type=cri.SecurityProfile.RuntimeDefault)
+    return cri.SecurityProfile(profile_type=cri.SecurityProfile.Unconfined)
+
+
+def _apparmor(profile: Mapping[str, Any] | None) -> cri.SecurityProfile | None:
+    if not profile:
+        return None
+    if profile.get("type") == "Localhost":
+        return cri.SecurityProfile(
+            profile_type=cri.SecurityProfile.Localhost, localhost_ref=profile.get("localhostProfile") or ""
+        )
+    kind = cri.SecurityProfile.RuntimeDefault
+    if profile.get("type") == "Unconfined":
+        kind = cri.SecurityProfile.Unconfined
+    return cri.SecurityProfile(profile_type=kind)
+
+
+def volume_mount(
+    mount: meta.Object, host_path: str, *, recursive: bool, read_only: bool = False, relabel: bool = False
+) -> cri.Mount:
+    """``read_only``: the volume itself is. ``recursive``: the runtime can make what lies below so too.
+    ``relabel``: it gives all files the container's label.
+
+    Raises ConfigFault: recursive read-only demanded where the runtime cannot do it.
+    """
+    wanted = mount.get("recursiveReadOnly") or "Disabled"
+    if wanted == "Enabled" and not recursive:
+        raise ConfigFault("recursive read-only mounts are not supported by the container runtime")
+    return cri.Mount(
+        container_path=mount["mountPath"],
+        host_path=host_path,
+        readonly=read_only or bool(mount.get("readOnly")),
+        propagation=_PROPAGATION[mount.get("mountPropagation") or ""],
+        recursive_read_only=recursive and wanted in ("Enabled", "IfPossible"),
+        selinux_relabel=relabel,
+    )

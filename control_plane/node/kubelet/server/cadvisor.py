@@ -1,0 +1,117 @@
+"""/metrics/cadvisor: what dashboards and alerts for Kubernetes are made of, by container and pod.
+
+The runtime knows processor time and memory; the rest is read from the cgroups of the containers and, for the
+network, from the sandbox's namespace.
+
+Source: google/cadvisor metrics/prometheus.go, kubernetes pkg/kubelet/server/server.go (labels).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.node.kubelet import machine, pod_util
+from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.runtime import cache, cgroups
+from control_plane.node.kubelet.server import kernel_stats
+from control_plane.node.kubelet.server.stats import Usage, line
+
+_CFS_PERIOD: Final = 100_000
+
+Families = dict[str, list[str]]
+
+
+class Cadvisor:
+    """``manager`` None: without cgroups of its own the kubelet tells what the runtime says."""
+
+    def __init__(
+        self,
+        manager: cgroups.CgroupManager | None,
+        status: cache.RuntimeCache,
+        facts: machine.Machine,
+    ) -> None:
+        self._cgroups = manager
+        self._cache = status
+        self._facts = facts
+
+    def metrics(self, pods: Sequence[meta.Object], usages: Sequence[Usage], node_cpu: int) -> str:
+        """Reads a few files for each container: for a thread. ``node_cpu``: nanoseconds since boot."""
+        families: Families = defaultdict(list)
+        by_pod: dict[str, list[Usage]] = defaultdict(list)
+        for usage in usages:
+            by_pod[usage.pod_uid].append(usage)
+        for pod in pods:
+            self._pod(pod, by_pod.get(meta.uid_of(pod), ()), families)
+        self._node(node_cpu, families)
+        text = []
+        for name, lines in sorted(families.items()):
+            text.append(f"# TYPE {name} {'counter' if name.endswith('_total') else 'gauge'}")
+            text += lines
+        return "\n".join(text) + "\n"
+
+    def _pod(self, pod: meta.Object, usages: Sequence[Usage], families: Families) -> None:
+        status = self._cache.get(meta.uid_of(pod))
+        name = cgroups.pod_name(pod)
+        whose = {"namespace": meta.namespace_of(pod), "pod": meta.name_of(pod)}
+        for usage in usages:
+            found = status.find(usage.name)
+            labels = {
+                "container": usage.name,
+                "id": self._cgroups.container_path(name, usage.id) if self._cgroups else f"/{usage.id}",
+                "image": found.image if found is not None else "",
+                "name": usage.id,
+                **whose,
+            }
+            _add(families, labels, _runtime(usage))
+            if found is not None:
+                _add(families, labels, _limits(found))
+            if self._cgroups is not None:
+                read = self._cgroups.reader(name, usage.id)
+                _add(families, labels, kernel_stats.samples(read, self._cgroups.v2))
+        if self._cgroups is not None and status.sandboxes and not pod_util.is_host_network(pod):
+            seen = kernel_stats.sandbox_network(self._cgroups.reader(name, status.sandboxes[0].id))
+            labels = {"container": "", "id": self._cgroups.parent_of(name), "image": "", "name": "", **whose}
+            _add(families, labels, kernel_stats.network(seen))
+
+    def _node(self, cpu: int, families: Families) -> None:
+        labels = {"container": "", "id": "/", "image": "", "name": "", "namespace": "", "pod": ""}
+        memory = machine.memory()
+        figures: tuple[kernel_stats.Sample, ...] = (
+            ("cpu_usage_seconds_total", {"cpu": "total"}, cpu / 1e9),
+            ("memory_working_set_bytes", {}, memory.working_set),
+            ("memory_usage_bytes", {}, memory.usage),
+            ("spec_memory_limit_bytes", {}, self._facts.memory),
+        )
+        _add(families, labels, figures)
+        labels = {
+            "machine_id": self._facts.machine_id,
+            "system_uuid": self._facts.system_uuid,
+            "boot_id": self._facts.boot_id,
+        }
+        families["machine_cpu_cores"].append(line("machine_cpu_cores", labels, self._facts.cpus))
+        families["machine_memory_bytes"].append(line("machine_memory_bytes", labels, self._facts.memory))
+
+
+def _add(families: Families, labels: Mapping[str, str], found: Iterable[kernel_stats.Sample]) -> None:
+    for name, more, value in found:
+        full = f"container_{name}"
+        families[full].append(line(full, {**labels, **more}, value))
+
+
+def _runtime(usage: Usage) -> Iterator[kernel_stats.Sample]:
+    yield "cpu_usage_seconds_total", {"cpu": "total"}, usage.cpu_total / 1e9
+    yield "memory_working_set_bytes", {}, usage.working_set
+    yield "memory_usage_bytes", {}, usage.usage
+    yield "fs_usage_bytes", {}, usage.layer_bytes
+    yield "start_time_seconds", {}, usage.started_at
+
+
+def _limits(status: state.ContainerStatus) -> Iterator[kernel_stats.Sample]:
+    yield "spec_memory_limit_bytes", {}, status.memory_limit
+    yield "spec_cpu_shares", {}, status.cpu_shares
+    yield "spec_cpu_period", {}, _CFS_PERIOD
+    if status.cpu_quota > 0:
+        yield "spec_cpu_quota", {}, status.cpu_quota

@@ -1,0 +1,55 @@
+"""Checkpoints of running containers: ``POST /checkpoint/<namespace>/<pod>/<container>`` (KEP-2008).
+
+The runtime writes an archive below ``<root>/checkpoints``, readable by root alone: it holds the container's
+memory, with all secrets in it. Nobody deletes it but people.
+
+Source: kubernetes pkg/kubelet/server/server.go (checkpoint), pkg/kubelet/kubelet.go (CheckpointContainer).
+"""
+
+from __future__ import annotations
+
+import os
+from datetime import datetime
+
+from control_plane.api import meta
+from control_plane.api.errors import StatusError
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri import client
+
+
+def seconds(given: list[str]) -> int:
+    """``timeout`` of the query, the last one; 0 leaves it to the runtime. Raises StatusError."""
+    try:
+        return int(given[-1]) if given else 0
+    except ValueError as error:
+        raise StatusError(404, "NotFound", "cannot parse value of timeout parameter") from error
+
+
+async def make(
+    runtime: client.RuntimeClient,
+    root_dir: str,
+    pod: meta.Object,
+    name: str,
+    container_id: str,
+    now: datetime,
+    timeout: int,
+) -> str:
+    """Where the archive is. Raises StatusError."""
+    folder = os.path.join(root_dir, "checkpoints")
+    os.makedirs(folder, mode=0o700, exist_ok=True)
+    stamp = meta.format_time(now)
+    path = os.path.join(folder, f"checkpoint-{pod_util.full_name(pod)}-{name}-{stamp}.tar")
+    try:
+        await runtime.checkpoint_container(container_id, path, timeout)
+    except client.RuntimeCallError as error:
+        why = str(error)
+        if error.unimplemented:
+            why = (
+                "the container runtime does not support checkpoints, which need at least containerd "
+                "2.0 or CRI-O 1.25"
+            )
+        elif "criu" in error.details.lower():
+            why = f"{error}: the runtime needs the program criu on this node"
+        where = f"{meta.namespace_of(pod)}/{meta.name_of(pod)}/{name}"
+        raise StatusError(500, "InternalError", f"checkpointing of {where} failed ({why})") from error
+    return path

@@ -1,0 +1,63 @@
+"""What the kubelet, all pods together and other processes use: ``systemContainers`` of the summary.
+
+Source: kubernetes pkg/kubelet/server/stats/summary_sys_containers.go.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from control_plane.node.kubelet.runtime import cgroups
+from control_plane.node.kubelet.server import kernel_stats
+
+_PODS: Final = ("kubepods",)
+
+Rate = Callable[[str, int], int]
+"""(name, nanoseconds of processor time so far) -> nanoseconds a second since the last time."""
+
+
+def own_cgroup(text: str) -> Mapping[str, str]:
+    """Paths by controller, from /proc/self/cgroup; cgroup v2 has one for all, with an empty name."""
+    lines = (line.split(":", 2) for line in text.splitlines())
+    return {name: path for _, names, path in lines for name in names.split(",")}
+
+
+def entries(
+    manager: cgroups.CgroupManager, rate: Rate, now: str, *, started: str, booted: str, system: str = ""
+) -> Iterator[dict[str, Any]]:
+    """``started``: when the kubelet did; ``system``: the cgroup of other processes, where they have one."""
+    mine = own_cgroup(kernel_stats.proc("self/cgroup"))
+
+    def read_own(controller: str, file: str) -> str:
+        return manager.at(controller, mine.get("" if manager.v2 else controller, "/"), file)
+
+    read_pods = functools.partial(manager.file, _PODS)
+    found: list[tuple[str, str, kernel_stats.Read]] = [
+        ("kubelet", started, read_own),
+        ("pods", booted, read_pods),
+    ]
+    if system:
+        found.append(("misc", booted, lambda controller, file: manager.at(controller, system, file)))
+    for name, since, read in found:
+        yield {"name": name, "startTime": since, **_figures(name, read, manager.v2, rate, now)}
+
+
+def _figures(name: str, read: kernel_stats.Read, v2: bool, rate: Rate, now: str) -> dict[str, Any]:
+    if v2:
+        total = kernel_stats.keyed(read("cpu", "cpu.stat")).get("usage_usec", 0) * 1000
+    else:
+        total = int(read("cpuacct", "cpuacct.usage") or 0)
+    memory = cgroups.memory(read, v2)
+    left = {} if memory.limit is None else {"availableBytes": max(0, memory.limit - memory.working_set)}
+    return {
+        "cpu": {"time": now, "usageNanoCores": rate(name, total), "usageCoreNanoSeconds": total},
+        "memory": {
+            "time": now,
+            **left,
+            "usageBytes": memory.usage,
+            "workingSetBytes": memory.working_set,
+            "rssBytes": memory.rss,
+        },
+    }

@@ -1,0 +1,81 @@
+"""The certificate that the kubelet serves with, and the CA of its clients: from files, which may change.
+
+Source: kubernetes cmd/kubelet/app/server.go (InitializeTLS), pkg/kubelet/certificate/kubelet.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import ssl
+
+from control_plane.component_base import serving
+from control_plane.component_base.ciphers import openssl_ciphers
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.certificates import keys
+from control_plane.node.kubelet.certificates import manager as certificates
+from control_plane.node.kubelet.options import Options
+
+
+class ServingFiles:
+    """``addresses``: the node's, for a certificate of its own making."""
+
+    def __init__(self, options: Options, addresses: tuple[str, ...]) -> None:
+        self._options = options
+        self._addresses = addresses
+        self._signed = ""
+        self._context: ssl.SSLContext | None = None
+        self._read: dict[str, int] = {}
+
+    def use(self, path: str) -> None:
+        """New connections are served with the pair in ``path``."""
+        self._signed = path
+        if self._context is not None:
+            self._context.load_cert_chain(path)
+
+    @property
+    def changed(self) -> bool:
+        """Whether files of the operator's are not those any more that ``context`` has read."""
+        return self._read != self._stamps()
+
+    def _stamps(self) -> dict[str, int]:
+        config = self._options.config
+        paths = config.tls_cert_file, config.tls_private_key_file, config.authentication.x509.client_ca_file
+        return {path: os.stat(path).st_mtime_ns for path in paths if path and os.path.exists(path)}
+
+    async def context(self) -> ssl.SSLContext:
+        """Raises UsageError: a file cannot be used."""
+        config, stamps = self._options.config, self._stamps()
+        certificate, key = await self._pair()
+        context = serving.tls_context(certificate, key, config.authentication.x509.client_ca_file)
+        context.minimum_version = serving.TLS_VERSIONS[config.tls_min_version]
+        if config.tls_cipher_suites:
+            context.set_ciphers(openssl_ciphers(config.tls_cipher_suites))
+        self._context, self._read = context, stamps
+        return context
+
+    async def _pair(self) -> tuple[str, str]:
+        config, folder = self._options.config, self._options.cert_dir
+        if config.tls_cert_file:
+            return config.tls_cert_file, config.tls_private_key_file
+        if self._signed:
+            return self._signed, self._signed
+        interim = certificates.client_store(folder).current
+        if config.server_tls_bootstrap and os.path.exists(interim):
+            # Until the serving certificate is signed; nobody can verify it, just as a self-signed one.
+            return interim, interim
+        certificate, key = (os.path.join(folder, f"kubelet.{end}") for end in ("crt", "key"))
+        # An empty file is what a power cut left of an earlier release's write.
+        if not all(os.path.exists(path) and os.path.getsize(path) for path in (certificate, key)):
+            await self._make_self_signed(certificate, key)
+        return certificate, key
+
+    async def _make_self_signed(self, certificate: str, key: str) -> None:
+        os.makedirs(self._options.cert_dir, mode=0o750, exist_ok=True)
+        name = self._options.node_name
+        pair = await keys.self_signed(f"{name}@self-signed", (name,), self._addresses)
+        # Without the certificate a crash in between leads to a new pair, not to a mismatched one.
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(certificate)
+        for path, text in ((key, pair.key), (certificate, pair.document)):
+            atomic_write.write(path, text.encode("ascii"))

@@ -1,0 +1,91 @@
+"""How full the volumes of drivers are, as the drivers say: for /stats/summary and /metrics.
+
+Asked for in turns of a minute, apart from all other figures: a driver may take its time.
+
+Source: kubernetes pkg/kubelet/server/stats/volume_stat_calculator.go,
+pkg/kubelet/metrics/collectors/volume_stats.go.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from prometheus_client import Gauge
+
+from control_plane.api import meta
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.volumes import manager
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+_SECONDS: Final = 60.0
+_FIELDS: Final = {
+    csi.VolumeUsage.BYTES: ("capacityBytes", "usedBytes", "availableBytes"),
+    csi.VolumeUsage.INODES: ("inodes", "inodesUsed", "inodesFree"),
+}
+_GAUGES: Final = {
+    field: Gauge(f"kubelet_volume_stats_{name}", text, ["namespace", "persistentvolumeclaim"])
+    for field, name, text in (
+        ("capacityBytes", "capacity_bytes", "Capacity in bytes of the volume"),
+        ("availableBytes", "available_bytes", "Number of available bytes in the volume"),
+        ("usedBytes", "used_bytes", "Number of used bytes in the volume"),
+        ("inodes", "inodes", "Maximum number of inodes in the volume"),
+        ("inodesFree", "inodes_free", "Number of free inodes in the volume"),
+        ("inodesUsed", "inodes_used", "Number of used inodes in the volume"),
+    )
+}
+
+
+def entry(
+    name: str, claim: str, namespace: str, usage: Sequence[csi.VolumeUsage], now: str
+) -> dict[str, Any]:
+    """One volume of a pod in the summary."""
+    made: dict[str, Any] = {"time": now, "name": name}
+    if claim:
+        made["pvcRef"] = {"name": claim, "namespace": namespace}
+    for one in usage:
+        made.update(zip(_FIELDS.get(one.unit, ()), (one.total, one.used, one.available), strict=False))
+    return made
+
+
+class VolumeStats:
+    def __init__(
+        self, volumes: manager.VolumeManager, pods: Callable[[], Sequence[meta.Object]], clock: Clock
+    ) -> None:
+        self._volumes = volumes
+        self._pods = pods
+        self._clock = clock
+        self._entries: dict[str, list[dict[str, Any]]] = {}
+
+    def of(self, uid: str) -> Sequence[Mapping[str, Any]]:
+        return self._entries.get(uid, ())
+
+    async def run(self) -> None:
+        while True:
+            await self.measure()
+            await self._clock.sleep(_SECONDS)
+
+    async def measure(self) -> None:
+        now = meta.format_time(self._clock.now())
+        found: dict[str, list[dict[str, Any]]] = {}
+        for pod in self._pods():
+            uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
+            for name, mounted in self._volumes.mounted(uid).items():
+                try:
+                    usage = await self._volumes.usage(mounted)
+                except VolumeError as error:
+                    log.info("cannot get the statistics of volume %s: %s", mounted.path, error)
+                    continue
+                if usage:
+                    found.setdefault(uid, []).append(entry(name, mounted.claim, namespace, usage, now))
+        self._entries = found
+        for gauge in _GAUGES.values():
+            gauge.clear()
+        for one in (one for entries in found.values() for one in entries if "pvcRef" in one):
+            for field, gauge in _GAUGES.items():
+                if field in one:
+                    gauge.labels(one["pvcRef"]["namespace"], one["pvcRef"]["name"]).set(one[field])

@@ -1,0 +1,174 @@
+"""What a kubelet needs before it runs pods: a fitting host, a runtime that answers, a client certificate.
+
+Each step waits as long as it takes, and ends early when the kubelet is told to stop.
+
+Source: kubernetes cmd/kubelet/app/server.go (run, buildKubeletClientConfig), pkg/kubelet/kubelet.go
+(PreInitRuntimeService), KEP-4033 (KubeletCgroupDriverFromCRI).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Coroutine
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from control_plane.client import config as client_config
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import config as kubelet_config
+from control_plane.node.kubelet import machine
+from control_plane.node.kubelet.certificates import manager as certificates
+from control_plane.node.kubelet.cri import client as cri_client
+from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.runtime import cgroups
+
+log = logging.getLogger(__name__)
+
+_RUNTIME_RETRY_SECONDS: Final = 1.0
+#: Source: kubernetes pkg/kubelet/cm/container_manager_linux.go (setupKernelTunables).
+_KERNEL: Final = {
+    "vm/overcommit_memory": 1,
+    "vm/panic_on_oom": 0,
+    "kernel/panic": 10,
+    "kernel/panic_on_oops": 1,
+    "kernel/keys/root_maxkeys": 1_000_000,
+    "kernel/keys/root_maxbytes": 25_000_000,
+}
+_T = TypeVar("_T")
+
+
+class RuntimeIdentity(msgspec.Struct, frozen=True):
+    """``version`` is the node status' form: ``containerd://2.1.0``."""
+
+    name: str
+    version: str
+
+
+def node_addresses(options: Options) -> tuple[str, ...]:
+    """The addresses given by flag, else the one found. Raises UsageError."""
+    if options.node_ips:
+        return options.node_ips
+    found = machine.address_of_name(options.node_name) or machine.default_address()
+    if not found:
+        raise UsageError("cannot find this node's address; set it with --node-ip")
+    return (found,)
+
+
+def check_host(config: kubelet_config.KubeletConfiguration) -> None:
+    """Raises UsageError for a host the kubelet must not run on."""
+    if config.fail_swap_on and machine.discover().swap > 0:
+        raise UsageError(
+            "running with swap on is not supported, please disable swap or set failSwapOn to false"
+        )
+    if config.memory_swap.swap_behavior == "LimitedSwap" and not cgroups.is_v2():
+        log.warning("memorySwap: containers get no swap, as this host has cgroup v1")
+    if config.protect_kernel_defaults:
+        _check_kernel()
+    if config.fail_cgroup_v1 and not cgroups.is_v2():
+        raise UsageError("kubelet is configured to not run on a host using cgroup v1 (failCgroupV1)")
+
+
+def _check_kernel(folder: str = "/proc/sys") -> None:
+    """Raises UsageError: the kernel does not behave as a node's should (protectKernelDefaults)."""
+    wrong = []
+    for name, wanted in _KERNEL.items():
+        with open(os.path.join(folder, name), encoding="ascii") as stream:
+            found = int(stream.read())
+        if found != wanted:
+            wrong.append(f"{name.replace('/', '.')}={wanted} (it is {found})")
+    if wrong:
+        raise UsageError(
+            f"protectKernelDefaults: set these with sysctl, or disable the option: {', '.join(wrong)}"
+        )
+
+
+async def runtime_identity(
+    runtime: cri_client.RuntimeClient, endpoint: str, clock: Clock, stop: asyncio.Event
+) -> RuntimeIdentity | None:
+    """Who answers at the runtime's endpoint; None when ``stop`` comes first."""
+    told = False
+    while not stop.is_set():
+        try:
+            version = await runtime.version()
+        except cri_client.RuntimeCallError as error:
+            if not told:
+                log.warning("waiting for %s: %s", endpoint, error)
+                told = True
+            await clock.sleep(_RUNTIME_RETRY_SECONDS)
+            continue
+        found = RuntimeIdentity(version.runtime_name, f"{version.runtime_name}://{version.runtime_version}")
+        log.info("container runtime %s", found.version)
+        return found
+    return None
+
+
+async def credentials(
+    options: Options, clock: Clock, stop: asyncio.Event
+) -> client_config.ClientConfig | None:
+    """How to reach the API server.
+
+    None for a kubelet on its own. Waits for a certificate to be signed.
+    """
+    if not options.kubeconfig:
+        return None
+    try:
+        return await until(
+            certificates.client_credentials(
+                options.kubeconfig,
+                options.bootstrap_kubeconfig,
+                options.cert_dir,
+                options.node_name,
+                clock,
+            ),
+            stop,
+        )
+    except client_config.ConfigError as error:
+        raise UsageError(str(error)) from error
+
+
+async def cgroup_driver(runtime: cri_client.RuntimeClient, configured: str) -> str:
+    """The runtime's cgroup driver where it tells it (KubeletCgroupDriverFromCRI), else the configured one."""
+    try:
+        answer = await runtime.runtime_config()
+    except cri_client.RuntimeCallError as error:
+        if not error.unimplemented:
+            log.info("the runtime does not report its cgroup driver: %s", error)
+        return configured
+    return "cgroupfs" if answer.linux.cgroup_driver else "systemd"
+
+
+async def image_folder(runtime: cri_client.RuntimeClient, root_dir: str) -> str:
+    """Where the runtime keeps its images: their disk may be one of its own."""
+    try:
+        found = (await runtime.image_fs_info()).image_filesystems
+    except cri_client.RuntimeCallError as error:
+        log.warning("the runtime does not report its image filesystem: %s", error)
+        return root_dir
+    path = found[0].fs_id.mountpoint if found else ""
+    return path if os.path.isdir(path) else root_dir
+
+
+async def container_folder(runtime: cri_client.RuntimeClient) -> str:
+    """Where the runtime keeps writable layers; empty if that is with the images. Source: KEP-4191."""
+    try:
+        found = (await runtime.image_fs_info()).container_filesystems
+    except cri_client.RuntimeCallError:
+        return ""  # ``image_folder`` has logged it
+    return found[0].fs_id.mountpoint if found and os.path.isdir(found[0].fs_id.mountpoint) else ""
+
+
+async def until(work: Coroutine[Any, Any, _T], stop: asyncio.Event) -> _T | None:
+    """The result of ``work``, or None when ``stop`` comes first."""
+    task = asyncio.ensure_future(work)
+    waiter = asyncio.ensure_future(stop.wait())
+    try:
+        await asyncio.wait([task, waiter], return_when=asyncio.FIRST_COMPLETED)
+        return task.result() if task.done() else None
+    finally:
+        for one in (task, waiter):
+            one.cancel()
+        await asyncio.gather(task, waiter, return_exceptions=True)

@@ -1,0 +1,130 @@
+"""The conditions of a pod that are this node's to write. Pure.
+
+Source: kubernetes pkg/kubelet/status/generate.go, pkg/kubelet/types/pod_status.go.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.status.facts import Input, restarting
+
+OWNED = (
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    "PodScheduled",
+    "PodResizePending",
+    "PodResizeInProgress",
+    "AllContainersRestarting",
+)
+
+
+def make(
+    given: Input, phase: str, containers: list[meta.Object], inits: list[meta.Object]
+) -> list[meta.Object]:
+    """All conditions of the pod, those of others included, for its statuses of containers and its phase."""
+    pod = given.pod
+    unready = [status["name"] for status in containers if not status["ready"]]
+    unready += [
+        status["name"]
+        for container, status in zip(pod_util.init_containers(pod), inits, strict=True)
+        if pod_util.is_sidecar(container) and not status["ready"]
+    ]
+    made = bool(given.runtime.sandboxes and given.runtime.sandboxes[0].ready) and (
+        pod_util.is_host_network(pod) or bool(given.runtime.ips)
+    )
+    if phase == "Succeeded":
+        over: meta.Object = {"status": "False", "reason": "PodCompleted"}
+        ready = containers_ready = over
+        initialized: meta.Object = {"status": "True", "reason": "PodCompleted"}
+    elif phase == "Failed":
+        ready = containers_ready = {"status": "False", "reason": "PodFailed"}
+        initialized = _initialized(given, inits)
+    else:
+        message = f"containers with unready status: [{' '.join(unready)}]"
+        containers_ready = (
+            {"status": "False", "reason": "ContainersNotReady", "message": message}
+            if unready
+            else {"status": "True"}
+        )
+        ready = containers_ready if unready else _gates(pod)
+        initialized = _initialized(given, inits)
+    wanted = [
+        {"type": "PodReadyToStartContainers", "status": "True" if made else "False"},
+        {"type": "Initialized", **initialized},
+        {"type": "Ready", **ready},
+        {"type": "ContainersReady", **containers_ready},
+        {"type": "PodScheduled", "status": "True"},
+    ]
+    if pod_util.may_restart_all(pod):
+        wanted.append({"type": "AllContainersRestarting", **_all_restarting(given, phase)})
+    wanted += given.resize
+    if given.disruption:
+        why = {"reason": "TerminationByKubelet", "message": given.disruption}
+        wanted.append({"type": "DisruptionTarget", "status": "True", **why})
+    return merge_conditions(
+        given.old.get("conditions") or [], wanted, given.now, meta.metadata(pod).get("generation")
+    )
+
+
+def _all_restarting(given: Input, phase: str) -> meta.Object:
+    over = {"Succeeded": "PodCompleted", "Failed": "PodFailed"}.get(phase)
+    if over is not None:
+        return {"status": "False", "reason": over}
+    names = {container["name"] for container in pod_util.all_containers(given.pod)}
+    if not restarting(given) or not any(status.name in names for status in given.runtime.containers):
+        return {"status": "False"}
+    why = {"reason": "RestartAllContainersStarted", "message": "container exited with restart policy rule"}
+    return {"status": "True", **why}
+
+
+def _initialized(given: Input, inits: list[meta.Object]) -> meta.Object:
+    containers = pod_util.init_containers(given.pod)
+    incomplete = []
+    for container, status in zip(containers, inits, strict=True):
+        done = bool(status["started"]) if pod_util.is_sidecar(container) else bool(status["ready"])
+        if not done:
+            incomplete.append(status["name"])
+    mains = [given.runtime.find(main["name"]) for main in pod_util.containers(given.pod)]
+    if not incomplete or any(status is not None for status in mains):
+        return {"status": "True"}
+    message = f"containers with incomplete status: [{' '.join(incomplete)}]"
+    return {"status": "False", "reason": "ContainersNotInitialized", "message": message}
+
+
+def _gates(pod: meta.Object) -> meta.Object:
+    conditions = {entry["type"]: entry for entry in (pod.get("status") or {}).get("conditions") or ()}
+    for gate in pod_util.spec_of(pod).get("readinessGates") or ():
+        kind = gate["conditionType"]
+        if kind not in conditions:
+            message = f'corresponding condition of pod readiness gate "{kind}" does not exist.'
+            return {"status": "False", "reason": "ReadinessGatesNotReady", "message": message}
+        if conditions[kind].get("status") != "True":
+            found = conditions[kind].get("status")
+            message = f'the status of pod readiness gate "{kind}" is not "True", but {found}'
+            return {"status": "False", "reason": "ReadinessGatesNotReady", "message": message}
+    return {"status": "True"}
+
+
+def merge_conditions(
+    old: list[meta.Object], wanted: list[meta.Object], now: datetime, generation: int | None = None
+) -> list[meta.Object]:
+    """``wanted`` with the transition times of ``old`` where the status is the same, and what others wrote."""
+    known = {condition["type"]: condition for condition in old}
+    result = []
+    for condition in wanted:
+        before = known.pop(condition["type"], None)
+        same = before is not None and before.get("status") == condition["status"]
+        moment = before.get("lastTransitionTime") if same and before is not None else None
+        made = {"type": condition["type"], "status": condition["status"], "lastProbeTime": None}
+        made["lastTransitionTime"] = moment or meta.format_time(now)
+        made.update({key: condition[key] for key in ("reason", "message") if condition.get(key)})
+        if generation:
+            made["observedGeneration"] = generation
+        result.append(made)
+    result += [condition for kind, condition in known.items() if kind not in OWNED]
+    return result

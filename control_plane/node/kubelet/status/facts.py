@@ -1,0 +1,60 @@
+"""What a pod's status is computed from."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+
+import msgspec
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_actions, pod_util
+from control_plane.node.kubelet.cri.state import PodRuntimeStatus
+
+
+class Probes(msgspec.Struct, frozen=True):
+    """Latest results by container id. Absent: no result yet."""
+
+    readiness: Mapping[str, bool]
+    startup: Mapping[str, bool]
+
+
+class Input(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything a status depends on.
+
+    ``ending``: the pod is being killed, ``terminal``: nothing of it runs any more, ``disruption``: why it
+    fails, if that is for the node's sake.
+    ``waiting``: why a container could not be started, (reason, message) by name. ``actuated``: resources that
+    running containers have, where a resize is still on its way to them; ``resize``: its conditions.
+    ``devices``: the health of those that a container has.
+    """
+
+    pod: meta.Object
+    runtime: PodRuntimeStatus
+    old: meta.Object
+    probes: Probes
+    waiting: Mapping[str, tuple[str, str]]
+    host_ips: tuple[str, ...]
+    now: datetime
+    terminal: bool = False
+    ending: bool = False
+    failure: tuple[str, str] | None = None
+    disruption: str = ""
+    actuated: Mapping[str, meta.Object] = msgspec.field(default_factory=dict)
+    resize: Sequence[meta.Object] = ()
+    #: The pod with the resources that it still has, while a resize is in progress.
+    before_resize: meta.Object | None = None
+    #: Whether the pod's runtime handler supports recursive read-only mounts.
+    recursive_read_only: bool = False
+    devices: Mapping[str, list[meta.Object]] = msgspec.field(default_factory=dict)
+
+
+def restarting(given: Input) -> bool:
+    """Whether the pod begins anew in its sandbox: the condition stays until all containers are gone."""
+    if given.terminal or not pod_util.may_restart_all(given.pod):
+        return False
+    told = any(
+        item["type"] == "AllContainersRestarting" and item["status"] == "True"
+        for item in given.old.get("conditions") or ()
+    )
+    return told or bool(pod_actions.restart_askers(given.pod, given.runtime))

@@ -1,0 +1,327 @@
+"""Computes a pod's status from its spec and what the runtime says. Pure.
+
+Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus, getPhase,
+convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.cri.state import ContainerStatus, State
+from control_plane.node.kubelet.status import conditions, pod_resources
+from control_plane.node.kubelet.status.facts import Input, restarting
+
+RESTARTING = "RestartingAllContainers"
+_REMOVED = "The container is removed because RestartAllContainers in place"
+_LOST = "The container could not be located when the pod was deleted.  The container used to be Running"
+_LOST_AT_END = "The container could not be located when the pod was terminated"
+_UNKNOWN_END = {"exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": None, "finishedAt": None}
+
+
+def rejected(pod: meta.Object, reason: str, message: str, old: meta.Object, now: datetime) -> meta.Object:
+    """The status of a pod that this node never took: no condition of a kubelet's holds for it.
+
+    Source: kubernetes pkg/kubelet/kubelet.go (rejectPod), status/status_manager.go (mergePodStatus).
+    """
+    status: meta.Object = {
+        "phase": "Failed",
+        "reason": reason,
+        "message": message,
+        "qosClass": pod_util.qos_class(pod),
+        "startTime": old.get("startTime") or meta.format_time(now),
+    }
+    generation = meta.metadata(pod).get("generation")
+    if generation:
+        status["observedGeneration"] = generation
+    others = [one for one in old.get("conditions") or () if one["type"] not in conditions.OWNED]
+    return {**status, "conditions": others} if others else status
+
+
+def pod_status(given: Input) -> meta.Object:
+    """The whole status; ``old`` is the one last known to the API."""
+    pod, old = given.pod, given.old
+    containers = [_container_status(given, one, main=True) for one in pod_util.containers(pod)]
+    inits = [_container_status(given, one, main=False) for one in pod_util.init_containers(pod)]
+    ephemeral = [_container_status(given, one, main=False) for one in pod_util.ephemeral_containers(pod)]
+    if given.terminal:
+        _settle(given, containers, inits)
+    phase = _phase(given, containers, inits)
+    status: meta.Object = {"phase": phase}
+    if given.failure is not None:
+        status["phase"], (status["reason"], status["message"]) = "Failed", given.failure
+    elif phase == old.get("phase") and old.get("reason"):
+        status.update({key: old[key] for key in ("reason", "message") if key in old})
+    status["startTime"] = old.get("startTime") or meta.format_time(given.now)
+    status["qosClass"] = pod_util.qos_class(pod)
+    if given.host_ips:
+        status["hostIP"] = given.host_ips[0]
+        status["hostIPs"] = [{"ip": address} for address in given.host_ips]
+    ips = _pod_ips(given, over=status["phase"] in ("Succeeded", "Failed"))
+    if ips:
+        status["podIP"] = ips[0]
+        status["podIPs"] = [{"ip": address} for address in ips]
+    generation = meta.metadata(pod).get("generation")
+    if generation:
+        status["observedGeneration"] = generation
+    status["conditions"] = conditions.make(given, status["phase"], containers, inits)
+    status |= pod_resources.of(pod, given.before_resize, running=status["phase"] == "Running")
+    if inits:
+        status["initContainerStatuses"] = inits
+    status["containerStatuses"] = containers
+    if ephemeral:
+        status["ephemeralContainerStatuses"] = ephemeral
+    for kept in ("nominatedNodeName", "resourceClaimStatuses", "extendedResourceClaimStatus", "resize"):
+        if kept in old:
+            status[kept] = old[kept]
+    return status
+
+
+def _pod_ips(given: Input, *, over: bool) -> tuple[str, ...]:
+    if pod_util.is_host_network(given.pod):
+        return given.host_ips
+    if given.runtime.ips:
+        return given.runtime.ips
+    known = tuple(entry["ip"] for entry in given.old.get("podIPs") or ())
+    # A sandbox that was stopped has given its address back, and the pod's last status still tells of it.
+    return known if over or given.terminal or given.ending or not given.runtime.sandboxes else ()
+
+
+def _settle(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> None:
+    """Nothing runs any more: what has begun and shows no end has failed, what never began stays waiting.
+
+    Source: kubernetes pkg/kubelet/status/status_manager.go (TerminatePod).
+    """
+    begun = [index for index, one in enumerate(inits) if _has_begun(one)]
+    lost = inits[: begun[-1] + 1 if begun else 1]
+    if _was_initialized(given, containers, inits):
+        lost += containers
+    for status in lost:
+        if "terminated" not in status["state"]:
+            status["state"] = {"terminated": {**_UNKNOWN_END, "message": _LOST_AT_END}}
+
+
+def _has_begun(status: meta.Object) -> bool:
+    return "waiting" not in status["state"] or "terminated" in (status.get("lastState") or {})
+
+
+def _was_initialized(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> bool:
+    """Whether main containers could ever start."""
+    if not inits or any(map(_has_begun, containers)):
+        return True
+    if pod_util.is_sidecar(pod_util.init_containers(given.pod)[-1]):
+        told = _old_status(given, inits[-1]["name"]) or {}
+        return bool(told.get("started"))
+    ends = [inits[-1][field].get("terminated") for field in ("state", "lastState")]
+    return any(end is not None and end["exitCode"] == 0 for end in ends)
+
+
+def _started(given: Input, container: meta.Object, status: ContainerStatus) -> bool:
+    if status.state is not State.RUNNING:
+        return False
+    return not container.get("startupProbe") or given.probes.startup.get(status.id) is True
+
+
+def _ready(given: Input, container: meta.Object, status: ContainerStatus, main: bool) -> bool:
+    if not main and not pod_util.is_sidecar(container):
+        return status.state is State.EXITED and status.exit_code == 0
+    if not _started(given, container, status):
+        return False
+    return not container.get("readinessProbe") or given.probes.readiness.get(status.id) is True
+
+
+def _container_status(given: Input, container: meta.Object, *, main: bool) -> meta.Object:
+    name = container["name"]
+    found = given.runtime.all_of(name)
+    current = found[0] if found else None
+    result: meta.Object = {
+        "name": name,
+        "state": {},
+        "lastState": {},
+        "ready": False,
+        "restartCount": 0,
+        "image": container.get("image", ""),
+        "imageID": "",
+        "started": False,
+    }
+    mounts = [_mount_status(given, mount) for mount in container.get("volumeMounts") or ()]
+    if mounts:
+        result["volumeMounts"] = mounts
+    if current is None:
+        return _without_container(given, container, main, result)
+    result.update(
+        containerID=current.container_id,
+        image=current.image or container.get("image", ""),
+        imageID=current.image_ref,
+        restartCount=current.restart_count,
+        state=_state(current),
+        started=_started(given, container, current),
+        ready=_ready(given, container, current, main),
+    )
+    if len(found) > 1 and found[1].state is State.EXITED:
+        result["lastState"] = _state(found[1])
+    elif current.restart_count > 0:
+        # The dead predecessor may be collected already: what was known of it is kept.
+        result["lastState"] = _old_last_state(given, name, current)
+    reason = given.waiting.get(name)
+    may_run = not given.terminal and (current.state is not State.RUNNING)
+    if reason is not None and may_run:
+        result["lastState"] = result["state"] if current.state is State.EXITED else result["lastState"]
+        result["state"] = {"waiting": _waiting(*reason)}
+    elif current.state is State.CREATED:
+        result["state"] = {"waiting": {"reason": "ContainerCreating"}}
+    _resources(container, current, given.actuated, result)
+    if name in given.devices:
+        result["allocatedResourcesStatus"] = given.devices[name]
+    if current.user is not None:
+        uid, gid, groups = current.user
+        result["user"] = {"linux": {"uid": uid, "gid": gid, "supplementalGroups": list(groups)}}
+    return result
+
+
+def _without_container(given: Input, container: meta.Object, main: bool, result: meta.Object) -> meta.Object:
+    name = container["name"]
+    old = _old_status(given, name)
+    if old is not None and "waiting" not in (old.get("state") or {}) and restarting(given):
+        why = {"reason": RESTARTING, "message": _REMOVED}
+        ended = {"exitCode": 137, **why, "startedAt": None, "finishedAt": None}
+        result.update(state={"waiting": why}, lastState={"terminated": ended})
+        result["restartCount"] = old.get("restartCount", 0) + 1
+        return result
+    if old is not None and "running" in (old.get("state") or {}):
+        # It ran and the runtime has forgotten it: nobody can tell how it ended.
+        result.update(restartCount=old.get("restartCount", 0), imageID=old.get("imageID", ""))
+        result["restartCount"] += not meta.is_deleting(given.pod)
+        result["lastState"] = {"terminated": {**_UNKNOWN_END, "message": _LOST}}
+    elif old is not None and "terminated" in (old.get("state") or {}):
+        result.update({key: value for key, value in old.items() if key != "ready"})
+        if main or not pod_util.is_sidecar(container):
+            result["ready"] = bool(old.get("ready"))
+        return result
+    elif old is not None:
+        result.update(restartCount=old.get("restartCount", 0), lastState=old.get("lastState") or {})
+    reason = given.waiting.get(name)
+    if reason is not None:
+        result["state"] = {"waiting": _waiting(*reason)}
+    else:
+        has_init = bool(pod_util.init_containers(given.pod))
+        result["state"] = {"waiting": {"reason": "PodInitializing" if has_init else "ContainerCreating"}}
+    return result
+
+
+def _waiting(reason: str, message: str) -> meta.Object:
+    return {"reason": reason, "message": message} if message else {"reason": reason}
+
+
+def _old_status(given: Input, name: str) -> meta.Object | None:
+    for field in ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"):
+        for status in given.old.get(field) or ():
+            if status.get("name") == name:
+                found: meta.Object = status
+                return found
+    return None
+
+
+def _old_last_state(given: Input, name: str, current: ContainerStatus) -> meta.Object:
+    old = _old_status(given, name)
+    if old is None:
+        return {}
+    if old.get("containerID") != current.container_id and "terminated" in (old.get("state") or {}):
+        return {"terminated": old["state"]["terminated"]}
+    return old.get("lastState") or {}
+
+
+def _state(status: ContainerStatus) -> meta.Object:
+    if status.state is State.RUNNING:
+        return {"running": {"startedAt": nano_time(status.started_at)}}
+    if status.state is State.EXITED:
+        ended: meta.Object = {
+            "exitCode": status.exit_code,
+            "reason": status.reason or ("Completed" if status.exit_code == 0 else "Error"),
+            "startedAt": nano_time(status.started_at),
+            "finishedAt": nano_time(status.finished_at),
+            "containerID": status.container_id,
+        }
+        if status.message:
+            ended["message"] = status.message
+        return {"terminated": ended}
+    return {"waiting": {}}
+
+
+def nano_time(nanoseconds: int) -> str:
+    """A moment of the runtime's: 0, of a container that never started, is 1970."""
+    return meta.format_time(datetime.fromtimestamp(nanoseconds // 1_000_000_000, UTC))
+
+
+def _resources(
+    container: meta.Object, current: ContainerStatus, actuated: Mapping[str, meta.Object], result: meta.Object
+) -> None:
+    allocated = container.get("resources") or {}
+    if allocated.get("requests"):
+        result["allocatedResources"] = allocated["requests"]
+    present = actuated.get(container["name"], allocated) if current.state is State.RUNNING else allocated
+    result["resources"] = {key: present[key] for key in ("limits", "requests") if present.get(key)}
+
+
+def _mount_status(given: Input, mount: meta.Object) -> meta.Object:
+    status = {"name": mount["name"], "mountPath": mount["mountPath"]}
+    if mount.get("readOnly"):
+        status["readOnly"] = True
+        # The status says what became of IfPossible.
+        wanted = mount.get("recursiveReadOnly") in ("Enabled", "IfPossible")
+        status["recursiveReadOnly"] = "Enabled" if wanted and given.recursive_read_only else "Disabled"
+    return status
+
+
+def _phase(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> str:
+    pod, old_phase = given.pod, given.old.get("phase")
+    if old_phase in ("Succeeded", "Failed"):
+        return str(old_phase)
+    if given.failure is not None:
+        return "Failed"
+    policies = {container["name"]: container for container in pod_util.all_containers(pod)}
+    for status in inits:
+        container = policies[status["name"]]
+        if pod_util.is_sidecar(container):
+            if not _any_started(containers) and not status["started"] and not given.terminal:
+                return "Pending"
+            continue
+        ended = status["state"].get("terminated")
+        if ended is None:
+            return "Pending" if not given.terminal else "Failed"
+        if ended["exitCode"] != 0:
+            again = pod_util.restarts_after(pod, container, ended["exitCode"])
+            return "Pending" if again and not given.terminal else "Failed"
+    return _main_phase(given, containers, policies)
+
+
+def _any_started(containers: list[meta.Object]) -> bool:
+    return any(status.get("containerID") for status in containers)
+
+
+def _main_phase(given: Input, containers: list[meta.Object], specs: Mapping[str, meta.Object]) -> str:
+    running = waiting = failed = succeeded = again = 0
+    for status in containers:
+        state, last = status["state"], status["lastState"]
+        if "running" in state:
+            running += 1
+        elif "terminated" in state:
+            code = state["terminated"]["exitCode"]
+            failed, succeeded = (failed + 1, succeeded) if code else (failed, succeeded + 1)
+            again += pod_util.restarts_after(given.pod, specs[status["name"]], code)
+        elif "terminated" in last:
+            code = last["terminated"]["exitCode"]
+            failed, succeeded = (failed + 1, succeeded) if code else (failed, succeeded + 1)
+            again += 1
+        else:
+            waiting += 1
+    if given.terminal:
+        return "Failed" if failed or waiting or running else "Succeeded"
+    if waiting:
+        return "Pending"
+    if running or again:
+        return "Running"
+    return "Failed" if failed else "Succeeded"

@@ -1,0 +1,289 @@
+"""Sends pod statuses to the API: at once, only what changed, one request at a time for each pod.
+
+A status set while another is under way replaces it; when the API cannot be reached the latest is tried again.
+A pod that is over and marked as deleted is then deleted for good, with its uid as precondition.
+
+Source: kubernetes pkg/kubelet/status/status_manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import metrics, pod_util
+from control_plane.node.kubelet.status import conditions
+
+log = logging.getLogger(__name__)
+
+_RETRY_SECONDS: Final = 1.0
+_CONTAINERS: Final = {
+    "container": "containerStatuses",
+    "init_container": "initContainerStatuses",
+    "ephemeral_container": "ephemeralContainerStatuses",
+}
+_REPLACED_LISTS: Final = ("podIPs", "hostIPs")
+_OWN_FIELDS: Final = (
+    "phase",
+    "conditions",
+    "message",
+    "reason",
+    "hostIP",
+    "hostIPs",
+    "podIP",
+    "podIPs",
+    "startTime",
+    "initContainerStatuses",
+    "containerStatuses",
+    "ephemeralContainerStatuses",
+    "qosClass",
+    "observedGeneration",
+    "allocatedResources",
+    "resources",
+)
+
+
+def difference(old: meta.Object, new: meta.Object) -> dict[str, Any]:
+    """A strategic merge patch of the status: changed fields, null for those that went.
+
+    Conditions that others have written are theirs: what this node remembers of them may be old.
+    """
+    patch: dict[str, Any] = {}
+    for field in _OWN_FIELDS:
+        before, after = old.get(field), new.get(field)
+        if meta.equivalent(before, after) or (not before and not after):
+            continue
+        if after is None:
+            patch[field] = None
+        elif field == "conditions":
+            known = {condition["type"]: condition for condition in before or ()}
+            # Conditions are merged by type, key by key: what is gone must be said to be.
+            changed = [
+                {**dict.fromkeys(known.get(condition["type"], ())), **condition}
+                for condition in after
+                if not meta.equivalent(known.get(condition["type"]), condition)
+                and (condition["type"] in conditions.OWNED or condition["type"] not in known)
+            ]
+            present = {condition["type"] for condition in after}
+            changed += [
+                {"type": kind, "$patch": "delete"}
+                for kind in known
+                if kind in conditions.OWNED and kind not in present
+            ]
+            if changed:
+                patch[field] = changed
+        elif field in _REPLACED_LISTS and before:
+            patch[field] = [*after, {"$patch": "replace"}]
+        else:
+            patch[field] = _replacing(before, after)
+    return patch
+
+
+def _replacing(before: Any, after: Any) -> Any:
+    """Maps are merged key by key, so keys that are gone must be set to null."""
+    if not isinstance(before, dict) or not isinstance(after, dict):
+        return after
+    return dict.fromkeys(before) | {key: _replacing(before.get(key), value) for key, value in after.items()}
+
+
+def _count_ends(old: meta.Object, new: meta.Object) -> None:
+    """Containers that have ended since, for the metric."""
+    for kind, field in _CONTAINERS.items():
+        before = {one["name"]: one.get("state") or {} for one in old.get(field) or ()}
+        for one in new.get(field) or ():
+            ended = one["state"].get("terminated")
+            if ended and "terminated" not in before.get(one["name"], {}):
+                code, reason = str(ended["exitCode"]), ended.get("reason") or ""
+                metrics.TERMINATED_CONTAINERS.labels(kind, code, reason).inc()
+
+
+class _Entry:
+    """``told``: the status that the API has."""
+
+    def __init__(self, pod: meta.Object, told: meta.Object) -> None:
+        self.pod = pod
+        self.status = told
+        self.known = told
+        self.dirty = False
+        self.deletable = False
+        self.task: asyncio.Task[None] | None = None
+        self.written = False
+        self.version = _version(pod)
+        """Of the newest object that the API has shown."""
+        self.news: meta.Object | None = None
+        """That object's status, until it has been compared with ours."""
+
+    def hear(self, shown: meta.Object) -> None:
+        if _version(shown) > self.version:
+            self.version, self.news = _version(shown), shown.get("status") or {}
+
+
+def _version(shown: meta.Object) -> int:
+    version = meta.resource_version_of(shown)
+    return int(version) if version.isdigit() else 0
+
+
+class Watcher(Protocol):
+    """Who is told of pods on this node, whatever the API server knows of them."""
+
+    def changed(self, pod: meta.Object) -> None:
+        """``pod`` has its new status."""
+
+    def ended(self, pod: meta.Object) -> None:
+        """Nothing of it runs any more, and it has no volumes."""
+
+
+class StatusManager:
+    """``target`` maps a pod to the API object that shows its status, see ``MirrorClient``."""
+
+    watcher: Watcher | None = None
+
+    def __init__(
+        self,
+        client: rest.Client | None,
+        group: asyncio.TaskGroup,
+        clock: Clock,
+        target: Callable[[meta.Object], meta.Object | None],
+    ) -> None:
+        self._client = client
+        self._group = group
+        self._clock = clock
+        self._target = target
+        self._entries: dict[str, _Entry] = {}
+
+    def get(self, pod: meta.Object) -> meta.Object:
+        """The newest status of the pod: ours, or the one the API has."""
+        entry = self._entries.get(meta.uid_of(pod))
+        return entry.status if entry is not None else self._told(pod)
+
+    def own(self, pod: meta.Object) -> meta.Object | None:
+        """The status that this kubelet has found; None for a pod that it has not looked at yet."""
+        entry = self._entries.get(meta.uid_of(pod))
+        return entry.status if entry is not None else None
+
+    def with_status(self, pod: meta.Object) -> meta.Object:
+        return {**pod, "status": self.get(pod)}
+
+    def _told(self, pod: meta.Object) -> meta.Object:
+        """A static pod goes on from what an earlier kubelet has told of it; but it may run again."""
+        shown = self._target(pod) or pod
+        status: meta.Object = shown.get("status") or {}
+        if shown is pod:
+            return status
+        return {key: value for key, value in status.items() if key not in ("phase", "reason", "message")}
+
+    def set(self, pod: meta.Object, status: meta.Object) -> None:
+        uid = meta.uid_of(pod)
+        entry = self._entries.get(uid)
+        if self.watcher is not None and (entry is None or entry.status != status):
+            self.watcher.changed({**pod, "status": status})
+        if entry is None:
+            entry = self._entries[uid] = _Entry(pod, self._told(pod))
+        entry.pod = pod
+        if entry.status == status and not entry.dirty and entry.known is entry.status:
+            return
+        _count_ends(entry.status, status)
+        entry.status = status
+        self._kick(entry)
+
+    def ended(self, pod: meta.Object) -> None:
+        """Nothing of the pod runs any more, and it has no volumes."""
+        if self.watcher is not None:
+            self.watcher.ended(pod)
+
+    def delete_when_sent(self, pod: meta.Object) -> None:
+        """The pod holds no resources any more: its API object may go once its last status is there."""
+        entry = self._entries.setdefault(meta.uid_of(pod), _Entry(pod, self._told(pod)))
+        entry.pod = pod
+        entry.deletable = True
+        self._kick(entry)
+
+    def observe(self, pod: meta.Object) -> None:
+        """Called with every new version of the pod from the API.
+
+        Puts right what others changed of our status.
+        """
+        entry = self._entries.get(meta.uid_of(pod))
+        if entry is None:
+            return
+        entry.pod = pod
+        entry.hear(pod)
+        if entry.task is None:
+            self._compare(entry)
+
+    def _compare(self, entry: _Entry) -> None:
+        """What the API shows may be another's doing, or that of a write whose answer was lost."""
+        news, entry.news = entry.news, None
+        if news is not None and difference(news, entry.status):
+            entry.known = news
+            self._kick(entry)
+
+    def target_appeared(self, pod: meta.Object) -> None:
+        """A mirror has been seen: if it never got the status of its static pod, it needs it."""
+        entry = self._entries.get(meta.uid_of(pod))
+        if entry is not None and not (entry.written and self._told(pod).get("containerStatuses")):
+            entry.known = {}
+            self._kick(entry)
+
+    def forget(self, uid: str) -> None:
+        entry = self._entries.pop(uid, None)
+        if entry is not None and entry.task is not None:
+            entry.task.cancel()
+
+    def _kick(self, entry: _Entry) -> None:
+        entry.dirty = True
+        if self._client is not None and entry.task is None:
+            entry.task = self._group.create_task(self._send(entry), name=f"status-{meta.name_of(entry.pod)}")
+
+    async def _send(self, entry: _Entry) -> None:
+        try:
+            while entry.dirty:
+                entry.dirty = False
+                if not await self._send_once(entry):
+                    entry.dirty = True
+                    await self._clock.sleep(_RETRY_SECONDS)
+                elif not entry.dirty:
+                    self._compare(entry)
+        finally:
+            entry.task = None
+
+    async def _send_once(self, entry: _Entry) -> bool:
+        """False when it must be tried again."""
+        assert self._client is not None
+        shown = self._target(entry.pod)
+        if shown is None:
+            return True
+        status, name, namespace = entry.status, meta.name_of(shown), meta.namespace_of(shown)
+        patch = difference(entry.known, status)
+        try:
+            if patch:
+                answer = await self._client.patch(
+                    resources.PODS,
+                    name,
+                    {"metadata": {"uid": meta.uid_of(shown)}, "status": patch},
+                    namespace,
+                    patch_type=rest.STRATEGIC,
+                    subresource="status",
+                )
+                entry.written = True
+                entry.hear(answer)
+            entry.known = status
+            if entry.deletable and not pod_util.is_static(entry.pod) and status is entry.status:
+                await self._client.delete(
+                    resources.PODS, name, namespace, grace_period_seconds=0, uid=meta.uid_of(shown)
+                )
+        except rest.Unavailable as error:
+            log.info("status of %s cannot be sent now: %s", pod_util.display(entry.pod), error)
+            return False
+        except errors.StatusError as error:
+            if errors.is_not_found(error) or errors.is_conflict(error):
+                # Gone, or replaced by another pod of that name: nobody reads this status any more.
+                return True
+            log.warning("the status update of %s was rejected: %s", pod_util.display(entry.pod), error)
+            return False
+        return True

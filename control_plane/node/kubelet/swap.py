@@ -1,0 +1,58 @@
+"""Swap for containers: who may use how much, and what is used. cgroup v2 alone can divide it.
+
+Source: KEP-2400, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from fractions import Fraction
+from typing import NamedTuple
+
+from control_plane.api import meta
+from control_plane.node.kubelet import machine, pod_util, resources
+
+
+class Swap(NamedTuple):
+    """Bytes."""
+
+    used: int
+    available: int
+
+
+def limit(pod: meta.Object, container: meta.Object, memory: int, swap: int) -> int:
+    """With LimitedSwap: a container's share of the machine's swap is its request's share of the memory.
+
+    None for pods that are Guaranteed, BestEffort or critical, nor where the request is the limit.
+    """
+    if pod_util.qos_class(pod) != "Burstable" or pod_util.is_critical(pod):
+        return 0
+    zero = Fraction(0)
+    wanted = resources.container_requests(container).get("memory", zero)
+    most = resources.container_limits(container).get("memory", zero)
+    return 0 if wanted in (zero, most) or wanted > memory else int(wanted * swap / memory)
+
+
+def is_counted(root: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") -> bool:
+    """Whether the kernel can keep containers from swap."""
+    if os.path.exists(os.path.join(root, "memory", "memory.memsw.limit_in_bytes")):
+        return True
+    with open(own, encoding="ascii") as stream:
+        mine = next((line[3:].strip() for line in stream if line.startswith("0::")), "/")
+    return os.path.exists(os.path.join(root, mine.lstrip("/"), "memory.swap.max"))
+
+
+def of_machine() -> Swap | None:
+    """None: it has none."""
+    facts = machine.meminfo()
+    total, free = facts.get("SwapTotal", 0), facts.get("SwapFree", 0)
+    return Swap(total - free, free) if total else None
+
+
+def of_container(read: Callable[[str, str], str], whole: Swap) -> Swap | None:
+    """``read``: its control files of cgroup v2. None where they do not tell."""
+    used, most = (read("memory", f"memory.swap.{file}").strip() for file in ("current", "max"))
+    if not used.isdigit():
+        return None
+    return Swap(int(used), max(0, int(most) - int(used)) if most.isdigit() else whole.available)

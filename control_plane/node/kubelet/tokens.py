@@ -1,0 +1,81 @@
+"""Service-account tokens for projected volumes, by TokenRequest; renewed at 80 % of their life or after a
+day.
+
+Source: kubernetes pkg/kubelet/token/token_manager.go.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+
+_MAX_AGE: Final = 24 * 3600.0
+_MAX_JITTER: Final = 10.0
+_DEFAULT_EXPIRATION: Final = 3600
+
+
+class Token(msgspec.Struct, frozen=True):
+    """``expiration`` is ``expires`` as the API server wrote it."""
+
+    value: str
+    expires: float
+    lifetime: float
+    expiration: str
+
+    def needs_refresh(self, now: float, jitter: float) -> bool:
+        refresh = self.expires - 0.2 * self.lifetime
+        if self.lifetime > _MAX_AGE:
+            refresh = min(refresh, self.expires - self.lifetime + _MAX_AGE)
+        return now > refresh - jitter
+
+
+class TokenManager:
+    def __init__(self, client: rest.Client, clock: Clock) -> None:
+        self._client = client
+        self._clock = clock
+        self._cache: dict[tuple[str, str, tuple[str, ...], int], Token] = {}
+
+    async def token(self, pod: meta.Object, source: Mapping[str, Any]) -> Token:
+        """Raises StatusError or Unavailable when there is no valid token and none can be had."""
+        uid = meta.uid_of(pod)
+        account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
+        expiration = int(source.get("expirationSeconds") or _DEFAULT_EXPIRATION)
+        audiences = (source["audience"],) if source.get("audience") else ()
+        key = (uid, account, audiences, expiration)
+        cached = self._cache.get(key)
+        now = self._clock.now().timestamp()
+        if cached is not None and not cached.needs_refresh(now, random.uniform(0, _MAX_JITTER)):
+            return cached
+        request = {
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenRequest",
+            "spec": {
+                "audiences": list(audiences),
+                "expirationSeconds": expiration,
+                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": meta.name_of(pod), "uid": uid},
+            },
+        }
+        try:
+            answer = await self._client.create(
+                resources.SERVICE_ACCOUNTS, request, meta.namespace_of(pod), name=account, subresource="token"
+            )
+        except (errors.StatusError, rest.Unavailable):
+            if cached is not None and now < cached.expires:
+                return cached
+            raise
+        expires = meta.parse_time(answer["status"]["expirationTimestamp"]).timestamp()
+        lifetime = float((answer.get("spec") or {}).get("expirationSeconds") or expires - now)
+        expiration = answer["status"]["expirationTimestamp"]
+        made = self._cache[key] = Token(answer["status"]["token"], expires, lifetime, expiration)
+        return made
+
+    def forget(self, uid: str) -> None:
+        for key in [key for key in self._cache if key[0] == uid]:
+            del self._cache[key]

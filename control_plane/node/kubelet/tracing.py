@@ -1,0 +1,87 @@
+"""Spans of pods' syncs, and in them of calls to the runtime, which is told to go on with the trace.
+
+Source: kubernetes pkg/kubelet/kubelet.go (SyncPod, SyncTerminatingPod, SyncTerminatedPod),
+k8s.io/cri-client/pkg/remote_runtime.go, OpenTelemetry's conventions for gRPC.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from control_plane.api import meta
+from control_plane.component_base import tracing
+from control_plane.component_base.kubelet_configuration import Tracing
+from control_plane.lib.grpc.channel import Metadata
+from control_plane.lib.grpc.status import RpcError
+
+if TYPE_CHECKING:
+    from opentelemetry.sdk.trace import TracerProvider
+
+_STATUS = "rpc.response.status_code"
+
+
+class Spans:
+    """Without a provider there are none."""
+
+    def __init__(self, provider: TracerProvider | None = None) -> None:
+        self._provider = provider
+        self._tracer = provider.get_tracer("k8s.io/kubernetes/pkg/kubelet") if provider else None
+
+    @contextlib.contextmanager
+    def pod(self, name: str, pod: meta.Object, update_type: str = "") -> Iterator[None]:
+        """Around a piece of work for a pod."""
+        if self._tracer is None:
+            yield
+            return
+        attributes = {
+            "k8s.pod.uid": meta.uid_of(pod),
+            "k8s.pod": f"{meta.namespace_of(pod)}/{meta.name_of(pod)}",
+            "k8s.pod.name": meta.name_of(pod),
+            "k8s.namespace.name": meta.namespace_of(pod),
+            **({"k8s.pod.update_type": update_type} if update_type else {}),
+        }
+        with self._tracer.start_as_current_span(name, attributes=attributes):
+            yield
+
+    @contextlib.contextmanager
+    def call(self, path: str) -> Iterator[Metadata]:
+        """Around a call by gRPC, which takes the metadata along."""
+        if self._tracer is None:
+            yield ()
+            return
+        from opentelemetry.trace import SpanKind
+        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+        name = path.removeprefix("/")
+        attributes = {"rpc.method": name, "rpc.system.name": "grpc"}
+        with self._tracer.start_as_current_span(name, kind=SpanKind.CLIENT, attributes=attributes) as span:
+            carried: dict[str, str] = {}
+            TraceContextTextMapPropagator().inject(carried)
+            try:
+                yield tuple(carried.items())
+            except RpcError as error:
+                span.set_attribute(_STATUS, error.code.name)
+                raise
+            span.set_attribute(_STATUS, "OK")
+
+    def close(self) -> None:
+        """Sends what is left. Blocks for some seconds at most."""
+        if self._provider is not None:
+            tracing.close(self._provider)
+
+
+def build(wanted: Tracing | None, host_name: str) -> Spans:
+    """Raises: UsageError: OpenTelemetry is not installed."""
+    if wanted is None:
+        return Spans()
+    resource = {"service.name": "kubelet", "host.name": host_name}
+    return Spans(
+        tracing.provider(
+            "tracing in the kubelet's configuration",
+            wanted.endpoint,
+            wanted.sampling_rate_per_million,
+            resource,
+        )
+    )

@@ -1,0 +1,87 @@
+"""Trust anchors of ClusterTrustBundles, for projected volumes.
+
+The informer starts when the first pod asks: it holds every bundle of the cluster, and few clusters have any.
+
+Source: kubernetes pkg/kubelet/clustertrustbundle/clustertrustbundle_manager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from control_plane.api import meta, resources, selectors
+from control_plane.client import informer, rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.certificates import pem
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+_SYNC_SECONDS: Final = 10.0
+
+
+def choose(source: Mapping[str, Any], bundles: Iterable[meta.Object]) -> list[meta.Object]:
+    """The bundles that a clusterTrustBundle source means: one by name, or a signer's with certain labels.
+
+    No selector matches nothing, an empty one everything. Raises VolumeError: none, and it is not optional.
+    """
+    name = source.get("name")
+    if name is not None:
+        found = [bundle for bundle in bundles if meta.name_of(bundle) == name]
+        problem = f'clustertrustbundle.certificates.k8s.io "{name}" not found'
+    else:
+        selector = selectors.from_object(source.get("labelSelector"))
+        found = [
+            bundle
+            for bundle in bundles
+            if (bundle.get("spec") or {}).get("signerName") == source.get("signerName")
+            and selector.matches(meta.labels_of(bundle))
+        ]
+        problem = "combination of signerName and labelSelector matched zero ClusterTrustBundles"
+    if not found and not source.get("optional"):
+        raise VolumeError(problem)
+    return found
+
+
+def anchors(bundles: Iterable[meta.Object], salt: bytes) -> str:
+    """Every certificate once, in an order that only ``salt`` decides, so that nobody relies on one."""
+    found = {block for bundle in bundles for block in pem.contents(bundle["spec"]["trustBundle"])}
+    return pem.certificates(sorted(found, key=lambda block: hashlib.sha256(salt + block).digest()))
+
+
+class TrustBundles:
+    """``on_change`` is called with the uids of the pods that use bundles, whenever one changes."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        group: asyncio.TaskGroup,
+        clock: Clock,
+        on_change: Callable[[set[str]], None],
+    ) -> None:
+        self._informer = informer.Informer(client, resources.CLUSTER_TRUST_BUNDLES, clock=clock)
+        self._informer.on_change(lambda _: on_change(set(self._users)))
+        self._group = group
+        self._task: asyncio.Task[None] | None = None
+        self._users: set[str] = set()
+        self._salt = secrets.token_bytes(16)
+
+    async def anchors(self, uid: str, source: Mapping[str, Any]) -> str:
+        """The file of a clusterTrustBundle source in a pod's volume. Raises VolumeError."""
+        if self._task is None:
+            self._task = self._group.create_task(self._informer.run(), name="watch-clustertrustbundles")
+        try:
+            async with asyncio.timeout(_SYNC_SECONDS):
+                await self._informer.wait_for_sync()
+        except TimeoutError as error:
+            raise VolumeError("ClusterTrustBundle informer has not yet synced") from error
+        self._users.add(uid)
+        try:
+            return anchors(choose(source, self._informer.lister.list()), self._salt)
+        except ValueError as error:
+            raise VolumeError(f"while normalizing trust anchors: {error}") from error
+
+    def forget(self, uid: str) -> None:
+        self._users.discard(uid)

@@ -1,0 +1,140 @@
+"""User namespaces (``hostUsers: false``): each such pod has a range of the machine's user and group ids.
+
+    pods/<uid>/userns    the pod's range; it is free again when the pod's folder goes
+
+Ranges lie in what /etc/subuid and /etc/subgid give to the user ``kubelet``, or from the length of one on.
+Imported for the first pod that wants one.
+
+Source: kubernetes pkg/kubelet/userns/userns_manager.go, pkg/kubelet/kubelet_pods.go (getKubeletMappings).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import shutil
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from control_plane.component_base import subprocesses
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+
+#: Ranges are made of such units: what a file system's owner can be.
+UNIT: Final = 65536
+_USER: Final = "kubelet"
+_FILE: Final = "userns"
+
+Run = Callable[..., Awaitable[bytes]]
+
+
+class UsersFault(Exception):
+    """A pod cannot have a user namespace."""
+
+
+class _Mapping(msgspec.Struct, frozen=True, rename="camel"):
+    host_id: int
+    container_id: int
+    length: int
+
+
+class _File(msgspec.Struct, frozen=True):
+    uid_mappings: tuple[_Mapping] = msgspec.field(name="uidMappings")
+    gid_mappings: tuple[_Mapping] = msgspec.field(name="gidMappings")
+
+
+class UserNamespaces:
+    """``length``: ids for each pod."""
+
+    def __init__(self, root_dir: str, length: int, max_pods: int, run: Run = subprocesses.run) -> None:
+        self._folder = os.path.join(root_dir, "pods")
+        self._length, self._max_pods, self._run = length, max_pods, run
+        self._range: range | None = None
+
+    async def of(self, uid: str) -> cri.UserNamespace:
+        """The same at each call, as long as the pod's folder is there. Raises UsersFault."""
+        if self._range is None:
+            self._range = await self._given()
+        try:
+            first = self._read(uid)
+            if first is None:
+                taken = {self._read(other) for other in os.listdir(self._folder)}
+                first = next((start for start in self._range if start not in taken), None)
+                if first is None:
+                    raise UsersFault("could not find an empty slot to allocate a user namespace")
+                self._write(uid, first)
+        except OSError as error:
+            raise UsersFault(f"create user namespace: {error}") from error
+        mapping = cri.IDMapping(host_id=first, container_id=0, length=self._length)
+        return cri.UserNamespace(mode=cri.POD, uids=[mapping], gids=[mapping])
+
+    def _read(self, uid: str) -> int | None:
+        """The first id of a pod's range. Raises OSError, UsersFault."""
+        path = os.path.join(self._folder, uid, _FILE)
+        try:
+            with open(path, "rb") as stream:
+                found = msgspec.json.decode(stream.read(), type=_File)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except msgspec.DecodeError as error:
+            text = f"{path}: invalid user namespace mappings file: {error}; delete the pod with UID {uid}"
+            raise UsersFault(text) from error
+        [mapping] = found.uid_mappings
+        if found.gid_mappings != found.uid_mappings or mapping.container_id or mapping.length != self._length:
+            raise UsersFault(
+                f"{path}: not a range of {self._length} ids, as userNamespaces.idsPerPod requires; "
+                "drain the node before you change that setting"
+            )
+        return mapping.host_id
+
+    def _write(self, uid: str, first: int) -> None:
+        mappings = (_Mapping(first, 0, self._length),)
+        path = os.path.join(self._folder, uid, _FILE)
+        atomic_write.write(path, msgspec.json.encode(_File(mappings, mappings)))
+
+    async def _given(self) -> range:
+        """First ids of all ranges. Raises UsersFault."""
+        text = await self._subordinate()
+        if not text:
+            return range(self._length, self._length * (self._max_pods + 1), self._length)
+        return ranges(text, self._length, self._max_pods)
+
+    async def _subordinate(self) -> str:
+        """What the machine gives to the user, empty if there is none."""
+        with contextlib.suppress(KeyError):
+            pwd.getpwnam(_USER)
+            if shutil.which("getsubids"):
+                try:
+                    uids, gids = [
+                        (await self._run("getsubids", *option, _USER)).decode() for option in ((), ("-g",))
+                    ]
+                except subprocesses.CommandError as error:
+                    raise UsersFault(f"cannot read the ids of user {_USER}: {error}") from error
+                if uids != gids:
+                    raise UsersFault(
+                        f"user {_USER} has different subuids and subgids: {uids.strip()!r}, {gids.strip()!r}"
+                    )
+                return uids
+        return ""
+
+
+def ranges(text: str, length: int, max_pods: int) -> range:
+    """Of ``getsubids``' answer: ``0: kubelet 65536 7208960``. Raises UsersFault."""
+    lines = text.split("\n")
+    fields = lines[0].split()
+    if len([line for line in lines if line.strip()]) != 1 or len(fields) != 4:
+        raise UsersFault(f"user {_USER} must have one range of subordinate ids, got {text.strip()!r}")
+    first, count = int(fields[2]), int(fields[3])
+    problem = ""
+    if first % length or first < length:
+        problem = f"must begin at a multiple of {length}, not at {first}"
+    elif count % length:
+        problem = f"must be a multiple of {length} long, not {count}"
+    elif count // length < max_pods:
+        problem = f"are not enough for {max_pods} pods: {count}"
+    if problem:
+        raise UsersFault(f"subordinate ids of user {_USER} {problem}")
+    return range(first, first + count, length)

@@ -1,0 +1,127 @@
+"""Publishes a set of files so that a reader never sees half of an update.
+
+Files lie in ``..<time>``; ``..data`` is a symbolic link to it, swapped by rename; each visible name is a link
+through ``..data``. Invariant: whatever moment a container reads, all files come from one update.
+
+Source: kubernetes pkg/volume/util/atomic_writer.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+
+from control_plane.lib.files import safe_remove
+
+_DATA: Final = "..data"
+_NEW_DATA: Final = "..data_tmp"
+
+
+class File(msgspec.Struct, frozen=True):
+    content: bytes
+    mode: int
+    uid: int | None = None
+
+
+class PathError(ValueError):
+    """A path that would leave its volume."""
+
+
+def check_path(path: str) -> None:
+    """Raises PathError: absolute, empty, with ``..``, or beginning with ``..``."""
+    parts = path.split("/")
+    if os.path.normpath(path) == "." or path.startswith("/"):
+        raise PathError(f"invalid path: must be relative path: {path}")
+    if ".." in parts or os.path.normpath(path).startswith(".."):
+        raise PathError(f"invalid path: must not contain '..': {path}")
+
+
+def write(target: str, payload: Mapping[str, File], group: int | None = None) -> bool:
+    """Makes ``target`` show exactly ``payload`` (paths to files); False when it already did."""
+    for path in payload:
+        check_path(path)
+    payload = {os.path.normpath(path): file for path, file in payload.items()}
+    link = os.path.join(target, _DATA)
+    old = os.readlink(link) if os.path.islink(link) else ""
+    if "/" in old or old == ".." or not old.startswith(".."):
+        old = ""  # not a directory that was created here
+    if old and _same(os.path.join(target, old), payload):
+        _link_names(target, payload)
+        return False
+    stamp = datetime.now(UTC).strftime("..%Y_%m_%d_%H_%M_%S.")
+    fresh = tempfile.mkdtemp(prefix=stamp, dir=target)
+    try:
+        _fill(fresh, payload, group)
+    except OSError:
+        safe_remove.remove_tree(fresh)
+        raise
+    temporary = os.path.join(target, _NEW_DATA)
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(temporary)
+    os.symlink(os.path.basename(fresh), temporary)
+    os.rename(temporary, link)
+    _link_names(target, payload)
+    if old:
+        safe_remove.remove_tree(os.path.join(target, old))
+    return True
+
+
+def _fill(directory: str, payload: Mapping[str, File], group: int | None) -> None:
+    for path, file in payload.items():
+        _write_file(directory, path, file, group)
+    for base, _, _ in os.walk(directory):
+        if group is not None:
+            os.chown(base, -1, group)
+        os.chmod(base, 0o755 if group is None else 0o2775)
+
+
+def is_filled(target: str) -> bool:
+    """Whether ``target`` shows what an earlier ``write`` put there."""
+    return os.path.isdir(os.path.join(target, _DATA))
+
+
+def _write_file(base: str, path: str, file: File, group: int | None) -> None:
+    full = os.path.join(base, path)
+    os.makedirs(os.path.dirname(full), mode=0o755, exist_ok=True)
+    descriptor = os.open(full, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with os.fdopen(descriptor, "wb") as stream:
+        stream.write(file.content)
+        mode = file.mode
+        if file.uid is not None or group is not None:
+            os.fchown(descriptor, -1 if file.uid is None else file.uid, -1 if group is None else group)
+        if group is not None:
+            mode |= 0o440
+        os.fchmod(descriptor, mode)
+
+
+def _same(base: str, payload: Mapping[str, File]) -> bool:
+    present = {
+        os.path.relpath(os.path.join(folder, name), base)
+        for folder, _, names in os.walk(base)
+        for name in names
+    }
+    if present != set(payload):
+        return False
+    for path, file in payload.items():
+        with open(os.path.join(base, path), "rb") as stream:
+            if stream.read() != file.content:
+                return False
+    return True
+
+
+def _link_names(target: str, payload: Mapping[str, File]) -> None:
+    """One link for each first path element; those that are no longer wanted go."""
+    wanted = {path.split("/")[0] for path in payload}
+    for name in os.listdir(target):
+        if not name.startswith("..") and name not in wanted:
+            os.unlink(os.path.join(target, name))
+    for name in wanted:
+        visible = os.path.join(target, name)
+        if not os.path.islink(visible):
+            os.symlink(os.path.join(_DATA, name), visible)

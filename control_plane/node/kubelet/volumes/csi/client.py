@@ -1,0 +1,140 @@
+"""Calls a CSI driver's node service, and the registration service that comes with it, over unix sockets.
+
+Source: github.com/container-storage-interface/spec/spec.md, kubernetes pkg/volume/csi/csi_client.go.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final, TypeVar
+
+from google.protobuf.message import Message
+from prometheus_client import Histogram
+
+from control_plane.lib.grpc import messages
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
+
+TIMEOUT: Final = 120.0
+_REGISTRATION_TIMEOUT: Final = 10.0
+_OPERATIONS: Final = Histogram(
+    "csi_operations_seconds",
+    "Container Storage Interface operation duration with gRPC error code status total",
+    ["driver_name", "method_name", "grpc_status_code"],
+    buckets=(0.1, 0.25, 0.5, 1, 2.5, 5, 10, 15, 25, 50, 120, 300, 600),
+)
+#: After these nobody can tell whether the driver did, or still does, what was asked.
+_UNCERTAIN: Final = frozenset(
+    {Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, Code.ABORTED}
+)
+_INFEASIBLE: Final = frozenset({Code.INVALID_ARGUMENT, Code.OUT_OF_RANGE, Code.NOT_FOUND})
+_Answer = TypeVar("_Answer", bound=Message)
+
+
+class DriverError(Exception):
+    """A driver refused, failed, or did not answer."""
+
+    def __init__(self, error: RpcError) -> None:
+        super().__init__(error.told)
+        self.code = error.code
+
+    @property
+    def final(self) -> bool:
+        """The driver has ended the operation and left nothing behind."""
+        return self.code not in _UNCERTAIN
+
+    @property
+    def infeasible(self) -> bool:
+        """Trying again will never help."""
+        return self.code in _INFEASIBLE
+
+
+async def _ask(
+    channel: Channel, path: str, request: Message, answer: type[_Answer], timeout: float
+) -> _Answer:
+    try:
+        return messages.decode(answer, await channel.unary(path, request.SerializeToString(), timeout))
+    except RpcError as error:
+        raise DriverError(error) from error
+
+
+class Registration:
+    """The socket by which a plug-in introduces itself."""
+
+    def __init__(self, socket: str) -> None:
+        self._channel = Channel(f"unix://{socket}")
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+    async def info(self) -> registration.PluginInfo:
+        path = "/pluginregistration.Registration/GetInfo"
+        request = registration.InfoRequest()
+        return await _ask(self._channel, path, request, registration.PluginInfo, _REGISTRATION_TIMEOUT)
+
+    async def notify(self, error: str) -> None:
+        """Tells the plug-in that it is registered, or (``error`` not empty) why not."""
+        path = "/pluginregistration.Registration/NotifyRegistrationStatus"
+        request = registration.RegistrationStatus(plugin_registered=not error, error=error)
+        answer = registration.RegistrationStatusResponse
+        await _ask(self._channel, path, request, answer, _REGISTRATION_TIMEOUT)
+
+
+class Driver:
+    """The node service of one driver. Every method raises DriverError."""
+
+    def __init__(self, name: str, socket: str) -> None:
+        self.name = name
+        self.socket = socket
+        self._channel = Channel(f"unix://{socket}")
+        self._capabilities: frozenset[int] | None = None
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+    def started_anew(self) -> None:
+        """What the driver said of itself may no longer hold."""
+        self._capabilities = None
+
+    async def _call(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:
+        path, started, code = f"/csi.v1.Node/{method}", time.perf_counter(), Code.OK
+        try:
+            return await _ask(self._channel, path, request, answer, TIMEOUT)
+        except DriverError as error:
+            code = error.code
+            raise
+        finally:
+            _OPERATIONS.labels(self.name, path, code.name).observe(time.perf_counter() - started)
+
+    async def can(self, capability: csi.NodeServiceCapability.RPC.Type) -> bool:
+        if self._capabilities is None:
+            request, answer = csi.NodeGetCapabilitiesRequest(), csi.NodeGetCapabilitiesResponse
+            found = await self._call("NodeGetCapabilities", request, answer)
+            self._capabilities = frozenset(one.rpc.type for one in found.capabilities)
+        return capability in self._capabilities
+
+    async def info(self) -> csi.NodeGetInfoResponse:
+        return await self._call("NodeGetInfo", csi.NodeGetInfoRequest(), csi.NodeGetInfoResponse)
+
+    async def stage(self, request: csi.NodeStageVolumeRequest) -> None:
+        await self._call("NodeStageVolume", request, csi.NodeStageVolumeResponse)
+
+    async def publish(self, request: csi.NodePublishVolumeRequest) -> None:
+        await self._call("NodePublishVolume", request, csi.NodePublishVolumeResponse)
+
+    async def unpublish(self, volume_id: str, target: str) -> None:
+        request = csi.NodeUnpublishVolumeRequest(volume_id=volume_id, target_path=target)
+        await self._call("NodeUnpublishVolume", request, csi.NodeUnpublishVolumeResponse)
+
+    async def unstage(self, volume_id: str, staging: str) -> None:
+        request = csi.NodeUnstageVolumeRequest(volume_id=volume_id, staging_target_path=staging)
+        await self._call("NodeUnstageVolume", request, csi.NodeUnstageVolumeResponse)
+
+    async def expand(self, request: csi.NodeExpandVolumeRequest) -> None:
+        await self._call("NodeExpandVolume", request, csi.NodeExpandVolumeResponse)
+
+    async def stats(self, volume_id: str, path: str) -> csi.NodeGetVolumeStatsResponse:
+        request = csi.NodeGetVolumeStatsRequest(volume_id=volume_id, volume_path=path)
+        return await self._call("NodeGetVolumeStats", request, csi.NodeGetVolumeStatsResponse)

@@ -1,0 +1,125 @@
+"""What CSI volumes need to know from the API server.
+
+The attach/detach controller attaches volumes and notes them in the status of this node; a kubelet mounts
+nothing that is not there, and says itself which volumes it uses, so that none is taken away under it.
+
+Source: kubernetes pkg/volume/csi/csi_attacher.go, pkg/volume/util/operationexecutor/operation_generator.go
+(GenerateVerifyControllerAttachedVolumeFunc).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.api import errors, meta, resources, volume_names
+from control_plane.client import informer, rest
+from control_plane.lib.grpc.status import Code
+from control_plane.node.kubelet import tokens
+from control_plane.node.kubelet.volumes.csi import source as sources
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+_SYNC_SECONDS: Final = 10.0
+
+
+class Cluster:
+    def __init__(
+        self,
+        client: rest.Client,
+        node_name: str,
+        node: informer.Informer,
+        drivers: informer.Informer,
+        token_manager: tokens.TokenManager,
+    ) -> None:
+        self._client = client
+        self._node_name = node_name
+        self._node = node
+        self._drivers = drivers
+        self._tokens = token_manager
+        self._changed = asyncio.Event()
+        for source in (node, drivers):
+            source.on_change(lambda _: self._changed.set())
+
+    def policy_now(self, driver: str) -> sources.Policy:
+        return sources.policy(self._drivers.lister.get(driver))
+
+    async def policy(self, driver: str) -> sources.Policy:
+        """Raises VolumeError while it cannot be known."""
+        try:
+            async with asyncio.timeout(_SYNC_SECONDS):
+                await self._drivers.wait_for_sync()
+        except TimeoutError as error:
+            raise VolumeError("CSIDrivers has not been synced yet") from error
+        return self.policy_now(driver)
+
+    async def attached(self, name: str, driver: str) -> bool:
+        """Waits until the volume of that unique name may be used on this node.
+
+        False: it needs not be attached after all, as the cluster has learned of its driver meanwhile.
+        """
+        while self.policy_now(driver).attach_required:
+            self._changed.clear()
+            status = (self._node.lister.get(self._node_name) or {}).get("status") or {}
+            attached = {one["name"] for one in status.get("volumesAttached") or ()}
+            if name in attached and name in (status.get("volumesInUse") or ()):
+                return True
+            await self._changed.wait()
+        return False
+
+    async def is_exhausted(self, source: sources.Source) -> bool:
+        """Whether attaching the volume has failed because the node has no free slot."""
+        name = volume_names.attachment(source.driver, source.handle, self._node_name)
+        try:
+            attachment = await self._client.get(resources.VOLUME_ATTACHMENTS, name)
+        except (errors.StatusError, rest.Unavailable):
+            return False  # The pod keeps waiting, and the next timeout asks again.
+        failure = (attachment.get("status") or {}).get("attachError") or {}
+        return bool(failure.get("errorCode") == Code.RESOURCE_EXHAUSTED.value)
+
+    async def publish_context(self, source: sources.Source) -> dict[str, str]:
+        """What the driver's controller said when it attached the volume. Raises VolumeError."""
+        name = volume_names.attachment(source.driver, source.handle, self._node_name)
+        try:
+            attachment = await self._client.get(resources.VOLUME_ATTACHMENTS, name)
+        except (errors.StatusError, rest.Unavailable) as error:
+            raise VolumeError(
+                f"volume {source.handle} has GET error for volume attachment {name}: {error}"
+            ) from error
+        status = attachment.get("status") or {}
+        if meta.is_deleting(attachment):
+            raise VolumeError("volume attachment is being deleted")
+        if not status.get("attached"):
+            raise VolumeError(f"volume {source.handle} is not attached for volume attachment {name}")
+        return dict(status.get("attachmentMetadata") or {})
+
+    async def secret(self, reference: sources.SecretRef | None) -> dict[str, str]:
+        """Raises VolumeError."""
+        if reference is None:
+            return {}
+        try:
+            found = await self._client.get(resources.SECRETS, reference.name, reference.namespace)
+        except (errors.StatusError, rest.Unavailable) as error:
+            raise VolumeError(
+                f"failed to find the secret {reference.name} in the namespace {reference.namespace}: {error}"
+            ) from error
+        try:
+            return {key: base64.b64decode(value).decode() for key, value in (found.get("data") or {}).items()}
+        except UnicodeDecodeError as error:
+            raise VolumeError(f"secret {reference.name} contains data that is not UTF-8 text") from error
+
+    async def pod_tokens(self, pod: meta.Object, requests: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+        """Tokens of the pod's service account by audience, as drivers expect them. Raises VolumeError."""
+        if not requests:
+            return {}
+        made = {}
+        for request in requests:
+            try:
+                token = await self._tokens.token(pod, request)
+            except (errors.StatusError, rest.Unavailable) as error:
+                raise VolumeError(f"failed to get service account token attributes: {error}") from error
+            audience = request.get("audience") or ""
+            made[audience] = {"token": token.value, "expirationTimestamp": token.expiration}
+        return {"csi.storage.k8s.io/serviceAccount.tokens": json.dumps(made, separators=(",", ":"))}

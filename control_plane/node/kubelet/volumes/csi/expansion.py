@@ -1,0 +1,172 @@
+"""The node's part of making a volume larger: its file system grows after the storage behind it did.
+
+Somebody enlarges the storage and the PersistentVolume: a controller, which then marks the claim, or for local
+volumes the administrator. The node lets the file system grow and writes the claim's new capacity.
+
+Source: kubernetes pkg/volume/util/operationexecutor/node_expander.go, pkg/volume/util/resize_util.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from control_plane.api import errors, meta, quantity, resources
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+from control_plane.lib.grpc.status import Code
+from control_plane.node.kubelet.volumes.csi import client
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+_ASKED: Final = frozenset({"NodeResizePending", "NodeResizeInProgress"})
+_OVER: Final = frozenset({"Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError"})
+
+_NOT_ON_NODES: Final = "volume.kubernetes.io/node-expansion-not-required"
+
+Record = Callable[[meta.Object, str, str, str], None]
+"""(object, event type, reason, message)"""
+
+
+class Target(msgspec.Struct, frozen=True):
+    """A mounted volume. ``lock`` is held by every operation on it.
+
+    ``grow`` takes the new size and tells whether there was something to do. Raises VolumeError, DriverError.
+    """
+
+    name: str
+    path: str
+    lock: asyncio.Lock
+    grow: Callable[[str], Awaitable[bool]]
+
+
+def _storage(amounts: meta.Object | None) -> str:
+    return str((amounts or {}).get("storage") or "0")
+
+
+def resize_status(claim: meta.Object) -> str:
+    return str(((claim.get("status") or {}).get("allocatedResourceStatuses") or {}).get("storage") or "")
+
+
+def is_due(claim: meta.Object, volume: meta.Object, known: str) -> bool:
+    """Whether this node has to do something; ``known`` is the size that it has made already.
+
+    A claim for many nodes is marked done by the first of them; the others go by the size. So does every node
+    where no controller marks claims: local volumes have none, and drivers may have an older one.
+    """
+    size = _storage(volume["spec"].get("capacity"))
+    if resize_status(claim):
+        return resize_status(claim) in _ASKED
+    shared = "ReadWriteMany" in (claim["spec"].get("accessModes") or ())
+    shared = shared and _NOT_ON_NODES not in meta.annotations_of(claim)
+    unmarked = not (claim.get("status") or {}).get("allocatedResources")
+    return (shared or unmarked) and quantity.compare(size, known) > 0
+
+
+def status_of(claim: meta.Object, state: str, condition: meta.Object | None = None) -> meta.Object:
+    """The claim's status with another state of its resize and ``condition`` in the place of older ones."""
+    status = dict(claim.get("status") or {})
+    states = {key: value for key, value in (status.pop("allocatedResourceStatuses", None) or {}).items()}
+    states.pop("storage", None)
+    if state:
+        states["storage"] = state
+    if states:
+        status["allocatedResourceStatuses"] = states
+    if condition is not None or not state:
+        kept = [one for one in status.get("conditions") or () if one["type"] not in _OVER]
+        status["conditions"] = [*kept, *([condition] if condition else [])]
+    return status
+
+
+class Expander:
+    """``expand`` is called for every mounted volume at every sync of its pod."""
+
+    def __init__(self, api: rest.Client, clock: Clock, node_name: str, record: Record) -> None:
+        self._api = api
+        self._clock = clock
+        self._node_name = node_name
+        self._record = record
+        self._sizes: dict[str, str] = {}
+        #: Paths of volumes that could not grow, and of those that cannot while they are mounted.
+        self._failed: set[str] = set()
+        self._not_in_use: set[str] = set()
+
+    def forget(self, uid: str) -> None:
+        for path in [path for path in self._sizes if uid in path]:
+            del self._sizes[path]
+            self._failed.discard(path)
+            self._not_in_use.discard(path)
+
+    async def expand(self, pod: meta.Object, claim: meta.Object, volume: meta.Object, target: Target) -> None:
+        size = _storage(volume["spec"].get("capacity"))
+        present = _storage((claim.get("status") or {}).get("capacity"))
+        due = is_due(claim, volume, self._sizes.setdefault(target.path, present))
+        if not due or target.path in self._not_in_use:
+            return
+        async with target.lock:
+            try:
+                # Another pod's sync may have done it while this one waited.
+                claim = await self._api.get(
+                    resources.PERSISTENT_VOLUME_CLAIMS, meta.name_of(claim), meta.namespace_of(claim)
+                )
+                if is_due(claim, volume, self._sizes[target.path]):
+                    await self._expand(pod, claim, target, size)
+            except (errors.StatusError, rest.Unavailable) as error:
+                # The volume can be used as it is; the next sync tries again.
+                log.warning("cannot expand %s: %s", target.path, error)
+
+    async def _expand(self, pod: meta.Object, claim: meta.Object, target: Target, size: str) -> None:
+        marked = bool(resize_status(claim))
+        if marked:
+            claim = await self._write(claim, status_of(claim, "NodeResizeInProgress"))
+        try:
+            done = await target.grow(size)
+        except (client.DriverError, VolumeError) as error:
+            text = f'NodeExpandVolume.NodeExpandVolume failed for volume "{target.name}" : {error}'
+            self._record({"apiVersion": "v1", "kind": "Pod", **pod}, "Warning", "VolumeResizeFailed", text)
+            if isinstance(error, client.DriverError) and error.final:
+                await self._give_up(claim, target, size, error)
+            return
+        if done:
+            text = f'MountVolume.NodeExpandVolume succeeded for volume "{target.name}" {self._node_name}'
+            for kind, about in (("Pod", pod), ("PersistentVolumeClaim", claim)):
+                self._record(
+                    {"apiVersion": "v1", "kind": kind, **about}, "Normal", "FileSystemResizeSuccessful", text
+                )
+        capacity = (claim.get("status") or {}).get("capacity") or {}
+        if marked or quantity.compare(size, _storage(capacity)) > 0:
+            status = {**status_of(claim, ""), "capacity": {**capacity, "storage": size}}
+            await self._write(claim, status)
+        self._sizes[target.path] = size
+
+    async def _give_up(
+        self, claim: meta.Object, target: Target, size: str, error: client.DriverError
+    ) -> None:
+        """Whoever asks for another size after a failure shall get that: its controller begins anew."""
+        if error.code is Code.FAILED_PRECONDITION:
+            self._not_in_use.add(target.path)
+        asked = _storage((claim["spec"].get("resources") or {}).get("requests"))
+        another = target.path in self._failed and quantity.compare(asked, size) != 0
+        self._failed.add(target.path)
+        if resize_status(claim):
+            state = "NodeResizeInfeasible" if error.infeasible or another else "NodeResizeInProgress"
+            await self._write(claim, status_of(claim, state, self._condition(error)))
+
+    async def _write(self, claim: meta.Object, status: meta.Object) -> meta.Object:
+        if status == claim.get("status"):
+            return claim
+        return await self._api.update_status(resources.PERSISTENT_VOLUME_CLAIMS, {**claim, "status": status})
+
+    def _condition(self, error: Exception) -> meta.Object:
+        now = meta.format_time(self._clock.now())
+        return {
+            "type": "NodeResizeError",
+            "status": "True",
+            "lastTransitionTime": now,
+            "message": f"failed to expand pvc with {error}",
+        }

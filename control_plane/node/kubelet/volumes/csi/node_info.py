@@ -1,0 +1,122 @@
+"""Tells the cluster which CSI drivers this node has: its CSINode, an annotation and labels of its Node.
+
+Source: kubernetes pkg/volume/csi/nodeinfomanager/nodeinfomanager.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Final
+
+from control_plane.api import errors, meta, resources
+from control_plane.client import rest
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
+
+_NODE_IDS: Final = "csi.volume.kubernetes.io/nodeid"
+_TRIES: Final = 4
+_INT32_MAX: Final = 2**31 - 1
+
+
+def node_patch(node: meta.Object, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
+    """The merge patch that notes a driver at a Node (``info`` None: takes its id away); empty: nothing to do.
+
+    Raises RegistrationFailed: a label of the driver's topology has another value already.
+    """
+    ids = json.loads(meta.annotations_of(node).get(_NODE_IDS) or "{}")
+    wanted = {name: value for name, value in ids.items() if name != driver}
+    labels: dict[str, str] = {}
+    if info is not None:
+        wanted[driver] = info.node_id
+        present = meta.labels_of(node)
+        for key, value in info.accessible_topology.segments.items():
+            if present.get(key, value) != value:
+                raise RegistrationFailed(
+                    f'detected topology value collision: driver reported "{key}":"{value}" but existing '
+                    f'label is "{key}":"{present[key]}"'
+                )
+            if key not in present:
+                labels[key] = value
+    patch: meta.Object = {}
+    if wanted != ids:
+        text = json.dumps(wanted, separators=(",", ":"), sort_keys=True) if wanted else None
+        patch["annotations"] = {_NODE_IDS: text}
+    if labels:
+        patch["labels"] = labels
+    return {"metadata": patch} if patch else {}
+
+
+def with_driver(csi_node: meta.Object, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
+    """The CSINode with the driver as it is now, or (``info`` None) without it."""
+    drivers = {one["name"]: one for one in csi_node["spec"].get("drivers") or ()}
+    if info is None:
+        drivers.pop(driver, None)
+    else:
+        entry: meta.Object = {"name": driver, "nodeID": info.node_id}
+        if info.accessible_topology.segments:
+            entry["topologyKeys"] = sorted(info.accessible_topology.segments)
+        if info.max_volumes_per_node > 0:
+            entry["allocatable"] = {"count": min(info.max_volumes_per_node, _INT32_MAX)}
+        drivers[driver] = entry
+    return {**csi_node, "spec": {**csi_node["spec"], "drivers": list(drivers.values())}}
+
+
+class NodeInfo:
+    """Writes of one node. Every method raises StatusError and Unavailable."""
+
+    def __init__(self, client: rest.Client, node_name: str) -> None:
+        self._client = client
+        self._name = node_name
+        self._lock = asyncio.Lock()
+
+    async def install(self, driver: str, info: csi.NodeGetInfoResponse) -> None:
+        """Raises RegistrationFailed for what the driver must not say."""
+        if not info.node_id:
+            raise RegistrationFailed("error adding CSI driver node info: driverNodeID must not be empty")
+        await self._write(driver, info)
+
+    async def uninstall(self, driver: str) -> None:
+        await self._write(driver, None)
+
+    async def _write(self, driver: str, info: csi.NodeGetInfoResponse | None) -> None:
+        async with self._lock:
+            node = await self._client.get(resources.NODES, self._name)
+            patch = node_patch(node, driver, info)
+            if patch:
+                await self._client.patch(resources.NODES, self._name, patch)
+            for attempt in range(_TRIES):
+                present = await self._csi_node(node)
+                wanted = with_driver(present, driver, info)
+                if meta.equivalent(wanted, present):
+                    return
+                try:
+                    await self._client.update(resources.CSI_NODES, wanted)
+                    return
+                except errors.StatusError as error:
+                    if not errors.is_conflict(error) or attempt == _TRIES - 1:
+                        raise
+
+    async def ensure(self, node: meta.Object) -> None:
+        """Every node has a CSINode, with drivers or without."""
+        async with self._lock:
+            await self._csi_node(node)
+
+    async def _csi_node(self, node: meta.Object) -> meta.Object:
+        """The node's CSINode; one that belonged to an earlier node of this name is made anew."""
+        try:
+            found = await self._client.get(resources.CSI_NODES, self._name)
+            if any(owner.get("uid") == meta.uid_of(node) for owner in meta.owner_references(found)):
+                return found
+            await self._client.delete(resources.CSI_NODES, self._name, uid=meta.uid_of(found))
+        except errors.StatusError as error:
+            if not errors.is_not_found(error):
+                raise
+        owner = {"apiVersion": "v1", "kind": "Node", "name": self._name, "uid": meta.uid_of(node)}
+        fresh: meta.Object = {
+            "apiVersion": resources.CSI_NODES.api_version,
+            "kind": resources.CSI_NODES.kind,
+            "metadata": {"name": self._name, "ownerReferences": [owner]},
+            "spec": {"drivers": []},
+        }
+        return await self._client.create(resources.CSI_NODES, fresh)

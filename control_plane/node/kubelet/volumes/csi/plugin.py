@@ -1,0 +1,139 @@
+"""The CSI part of a kubelet as the volume manager sees it, put together.
+
+The interface is small: a volume is mounted for a pod, everything of a pod is unmounted, and some questions.
+Whatever goes wrong is a VolumeError with the words for the event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.api import errors, meta
+from control_plane.client import informer, rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import tokens
+from control_plane.node.kubelet.volumes.csi import (
+    client,
+    cluster,
+    expansion,
+    layout,
+    node_info,
+    registration,
+    source,
+    volumes,
+)
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+_RETRY_SECONDS: Final = 1.0
+
+
+class CsiPlugin:
+    def __init__(
+        self,
+        api: rest.Client,
+        clock: Clock,
+        *,
+        root_dir: str,
+        node_name: str,
+        node: informer.Informer,
+        drivers: informer.Informer,
+        token_manager: tokens.TokenManager,
+        on_in_use_change: Callable[[], None],
+        expander: expansion.Expander,
+        others: Mapping[str, registration.Other],
+    ) -> None:
+        self._cluster = cluster.Cluster(api, node_name, node, drivers, token_manager)
+        self._node_info = node_info.NodeInfo(api, node_name)
+        self.drivers = registration.Drivers(
+            root_dir,
+            self._node_info,
+            clock,
+            lambda name: self._cluster.policy_now(name).refresh_seconds,
+            others,
+        )
+        places = layout.Layout(root_dir, node_name)
+        self.volumes = volumes.CsiVolumes(places, self.drivers, self._cluster, clock, on_in_use_change)
+        self._expander = expander
+        self._clock = clock
+        self._nodes: asyncio.Queue[meta.Object] = asyncio.Queue()
+
+    async def secret(self, namespace: str, name: str) -> Mapping[str, str]:
+        """The data of a Secret. Raises VolumeError."""
+        return await self._cluster.secret(source.SecretRef(namespace, name))
+
+    # ---- the node
+    def node_registered(self, node: meta.Object) -> None:
+        """There is a Node object, at start or after somebody deleted it."""
+        self._nodes.put_nowait(node)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.drivers.run(), name="csi-drivers")
+            group.create_task(self._keep_csi_node(), name="csi-node")
+
+    async def _keep_csi_node(self) -> None:
+        while True:
+            node = await self._nodes.get()
+            while True:
+                try:
+                    await self._node_info.ensure(node)
+                except (errors.StatusError, rest.Unavailable) as error:
+                    log.warning("cannot write the CSINode, trying again: %s", error)
+                    await self._clock.sleep(_RETRY_SECONDS)
+                else:
+                    break
+            self.drivers.tell_again()
+
+    # ---- volumes
+    async def mount_inline(self, pod: meta.Object, name: str, given: Mapping[str, Any]) -> volumes.Mount:
+        with _told():
+            return await self.volumes.mount(pod, source.of_pod(pod, name, given))
+
+    async def mount_claimed(
+        self,
+        pod: meta.Object,
+        claim: meta.Object,
+        volume: meta.Object,
+        *,
+        read_only: bool,
+        labels: Sequence[str] = (),
+    ) -> volumes.Mount:
+        """``labels``: what containers ask SELinux for."""
+        with _told():
+            mount = await self.volumes.mount(pod, source.of_volume(volume, read_only=read_only), labels)
+            target = expansion.Target(
+                mount.source.name,
+                mount.place.path,
+                self.volumes.lock_of(mount.source),
+                lambda size: self.volumes.grow(mount, size),
+            )
+            await self._expander.expand(pod, claim, volume, target)
+        return mount
+
+    async def unmount_pod(self, uid: str) -> None:
+        """Raises OSError too, when something stays mounted."""
+        with _told():
+            await self.volumes.unmount_pod(uid)
+
+    async def usage(self, mount: volumes.Mount) -> Sequence[csi.VolumeUsage]:
+        """Bytes and inodes of a mounted volume; nothing where the driver does not count them."""
+        with _told():
+            driver = await self.volumes.driver(mount.source.driver)
+            if not await driver.can(volumes.Can.GET_VOLUME_STATS):
+                return ()
+            return (await driver.stats(mount.source.handle, mount.place.path)).usage
+
+
+@contextlib.contextmanager
+def _told() -> Iterator[None]:
+    try:
+        yield
+    except client.DriverError as error:
+        raise VolumeError(str(error)) from error

@@ -1,0 +1,12 @@
+"""Regenerates the messages from the proto files:
+``python -m control_plane.node.kubelet.volumes.csi.proto.generate``."""
+
+from __future__ import annotations
+
+import pathlib
+import sys
+
+from control_plane.node.kubelet.cri.proto import generate
+
+if __name__ == "__main__":
+    sys.exit(generate.main(pathlib.Path(__file__).parent))

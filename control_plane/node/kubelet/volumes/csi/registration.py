@@ -1,0 +1,245 @@
+"""Finds the sockets of plug-ins below ``<root>/plugins_registry`` and keeps the list of CSI drivers.
+
+A plug-in puts its socket there and waits to be asked who it is; it goes when its socket does. One that cannot
+be registered is told why and tried again.
+
+Source: kubernetes pkg/kubelet/pluginmanager (plugin_watcher.go, reconciler.go, operation_generator.go),
+pkg/volume/csi/csi_plugin.go (RegistrationHandler).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import math
+import os
+import stat
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, Protocol
+
+import msgspec
+
+from control_plane.api import errors
+from control_plane.client import rest
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.volumes.csi import client
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
+
+log = logging.getLogger(__name__)
+
+_SCAN_SECONDS: Final = 1.0
+_FIRST_LOOK_SECONDS: Final = 10.0
+_KIND: Final = "CSIPlugin"
+
+
+class RegistrationFailed(Exception):
+    """Why a plug-in is not taken; it is told."""
+
+
+class Told(Protocol):
+    """Who tells the cluster which drivers there are."""
+
+    async def install(self, driver: str, info: csi.NodeGetInfoResponse) -> None: ...
+
+    async def uninstall(self, driver: str) -> None: ...
+
+
+class Other(Protocol):
+    """Takes plug-ins of another kind than CSI drivers."""
+
+    async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
+        """Raises: RegistrationFailed."""
+
+    async def forget(self, name: str, endpoint: str = "") -> None:
+        """One instance of a plugin is gone. During a rolling update there are several."""
+
+
+class _Socket(msgspec.Struct):
+    """One socket as it was found. ``driver`` is empty until it is registered; ``order`` grows with each
+    registration."""
+
+    made: tuple[int, int]
+    driver: str = ""
+    kind: str = _KIND
+    endpoint: str = ""
+    order: int = 0
+    next_try: float = 0.0
+
+
+class Drivers:
+    """``get`` finds the registered driver of a name."""
+
+    def __init__(
+        self,
+        root_dir: str,
+        cluster: Told,
+        clock: Clock,
+        refresh_seconds: Callable[[str], float],
+        others: Mapping[str, Other],
+    ) -> None:
+        """``refresh_seconds``: how often a driver is asked for its limits again; 0 for never. ``others``: who
+        takes plug-ins of other types."""
+        self._folder = os.path.join(root_dir, "plugins_registry")
+        self._cluster = cluster
+        self._clock = clock
+        self._refresh_seconds = refresh_seconds
+        self._others = others
+        self._sockets: dict[str, _Socket] = {}
+        self._drivers: dict[str, client.Driver] = {}
+        self._asked: dict[str, float] = {}
+        self._backoff = Backoff(0.5, 120.0)
+        self._looked = asyncio.Event()
+        self._order = itertools.count(1)
+
+    async def get(self, name: str) -> client.Driver | None:
+        """None for a driver that is not registered.
+
+        After a start of the kubelet it waits a little for those that are there to be found again.
+        """
+        if name not in self._drivers:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FIRST_LOOK_SECONDS):
+                    await self._looked.wait()
+        return self._drivers.get(name)
+
+    def tell_again(self) -> None:
+        """The node is new to the cluster: every driver is to be noted at it."""
+        for name in self._asked:
+            self._asked[name] = -math.inf
+
+    def refresh_soon(self, name: str) -> None:
+        """The driver's volume limit has turned out to be wrong: the next look asks for it again."""
+        if name in self._asked:
+            self._asked[name] = -math.inf
+
+    async def run(self) -> None:
+        os.makedirs(self._folder, mode=0o750, exist_ok=True)
+        try:
+            while True:
+                await self.look()
+                self._looked.set()
+                await self._clock.sleep(_SCAN_SECONDS)
+        finally:
+            for driver in self._drivers.values():
+                await driver.close()
+
+    async def look(self) -> None:
+        """Takes in what has changed since the last look."""
+        present = _sockets(self._folder)
+        for path, known in sorted(self._sockets.items(), key=lambda item: item[1].order):
+            if present.get(path) != known.made:
+                del self._sockets[path]
+                # The registrar of a driver that starts anew makes its socket again: that is no farewell.
+                if known.driver and path not in present:
+                    await self._guarded(self._forget(known), f"cannot deregister {known.driver}")
+        now = self._clock.monotonic()
+        entries = [(path, self._sockets.setdefault(path, _Socket(made))) for path, made in present.items()]
+        due = [(path, entry) for path, entry in entries if not entry.driver and entry.next_try <= now]
+        await asyncio.gather(*(self._try(path, entry) for path, entry in due))
+        for name, driver in self._drivers.items():
+            period = self._refresh_seconds(name)
+            if now - self._asked[name] >= (period or math.inf):
+                self._asked[name] = now
+                await self._guarded(self._refresh(name, driver), f"cannot get the volume limits of {name}")
+
+    async def _try(self, path: str, entry: _Socket) -> None:
+        plugin = client.Registration(path)
+        try:
+            info = await plugin.info()
+            problem = ""
+            try:
+                if info.type in self._others:
+                    endpoint = info.endpoint or path
+                    await self._others[info.type].register(info.name, endpoint, info.supported_versions)
+                else:
+                    await self._register(path, info)
+                entry.driver, entry.kind = info.name, info.type
+                entry.endpoint, entry.order = info.endpoint or path, next(self._order)
+            except (RegistrationFailed, client.DriverError, errors.StatusError, rest.Unavailable) as error:
+                problem = f"plugin registration failed with err: {error}"
+                log.warning("%s: %s", path, problem)
+            await plugin.notify(problem)
+        except client.DriverError as error:
+            log.info("%s does not respond: %s", path, error)
+        finally:
+            await plugin.close()
+        if entry.driver:
+            self._backoff.forget(path)
+        else:
+            now = self._clock.monotonic()
+            self._backoff.advance(path, now)
+            entry.next_try = now + self._backoff.delay(path)
+
+    async def _register(self, path: str, info: registration.PluginInfo) -> None:
+        if info.type != _KIND:
+            raise RegistrationFailed(f"no handler registered for plugin type: {info.type} at socket {path}")
+        if not any(version.lstrip("v").split(".")[0] == "1" for version in info.supported_versions):
+            versions = " ".join(info.supported_versions)
+            raise RegistrationFailed(
+                f"none of the CSI versions reported by this driver are supported: [{versions}]"
+            )
+        endpoint, known = info.endpoint or path, self._drivers.get(info.name)
+        driver = (
+            known if known is not None and known.socket == endpoint else client.Driver(info.name, endpoint)
+        )
+        driver.started_anew()
+        try:
+            await self._cluster.install(info.name, await driver.info())
+        except BaseException:
+            if driver is not known:
+                await driver.close()
+            raise
+        self._drivers[info.name] = driver
+        self._asked[info.name] = self._clock.monotonic()
+        log.info("registered the CSI driver %s at %s", info.name, endpoint)
+        if known is not None and driver is not known:
+            await known.close()
+
+    async def _forget(self, gone: _Socket) -> None:
+        name = gone.driver
+        others = [one for one in self._sockets.values() if (one.driver, one.kind) == (name, gone.kind)]
+        if any(one.endpoint == gone.endpoint for one in others):
+            return
+        was_newest = all(one.order < gone.order for one in others)
+        if was_newest:
+            # A rolling update has failed: the instances that it was to replace register again.
+            for one in others:
+                one.driver = ""
+        if gone.kind in self._others:
+            await self._others[gone.kind].forget(name, gone.endpoint)
+            return
+        if not was_newest:
+            return
+        driver = self._drivers.pop(name, None)
+        if driver is not None:
+            await driver.close()
+        log.info("the CSI driver %s was unregistered", name)
+        await self._cluster.uninstall(name)
+
+    async def _refresh(self, name: str, driver: client.Driver) -> None:
+        await self._cluster.install(name, await driver.info())
+
+    async def _guarded(self, work: Awaitable[None], what: str) -> None:
+        try:
+            await work
+        except (client.DriverError, errors.StatusError, rest.Unavailable, RegistrationFailed) as error:
+            log.warning("%s: %s", what, error)
+
+
+def _sockets(folder: str) -> dict[str, tuple[int, int]]:
+    """Every socket below the folder by path, with what tells it from one made later at the same place."""
+    found: dict[str, tuple[int, int]] = {}
+    for base, _, names in os.walk(folder):
+        for name in names:
+            path = os.path.join(base, name)
+            try:
+                facts = os.lstat(path)
+            except FileNotFoundError:
+                continue
+            if stat.S_ISSOCK(facts.st_mode) and not name.startswith("."):
+                found[path] = (facts.st_ino, facts.st_ctime_ns)
+    return found

@@ -1,0 +1,363 @@
+"""Mounts volumes of CSI drivers for pods, and takes them down again.
+
+A volume is attached to the node (by a controller), staged once on it, and published for each pod. Everything
+here may be cut short and called again: drivers answer repeated calls the same way, and notes on disk tell
+what has to be undone. Operations on one volume never overlap.
+
+Source: kubernetes pkg/kubelet/volumemanager (reconciler, reconstruct.go), pkg/volume/csi/csi_mounter.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.api import meta, quantity
+from control_plane.lib.clock import Clock
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.volumes import ownership
+from control_plane.node.kubelet.volumes.csi import client, layout
+from control_plane.node.kubelet.volumes.csi import source as sources
+from control_plane.node.kubelet.volumes.csi.cluster import Cluster
+from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
+from control_plane.node.kubelet.volumes.csi.registration import Drivers
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+ATTACH_SECONDS: Final = 123.0
+_FIRST_PAUSE: Final = 0.5
+_LONGEST_PAUSE: Final = 120.0
+Can = csi.NodeServiceCapability.RPC
+
+
+class AttachTimeout(VolumeError):
+    """The volume was not attached to this node in time."""
+
+
+class AttachLimitExceeded(AttachTimeout):
+    """The driver says that the node cannot attach more volumes. Source: KEP-4876."""
+
+
+class StageFailed(VolumeError):
+    """The driver could not make the volume ready on this node."""
+
+    operation = "MountVolume.MountDevice"
+
+
+class _Volume:
+    """One volume on this node. ``pods``: uids that have it or are about to; ``staged``: where, if it is."""
+
+    def __init__(self, driver: str, lifecycle: str) -> None:
+        self.driver = driver
+        self.lifecycle = lifecycle
+        self.lock = asyncio.Lock()
+        self.pods: set[str] = set()
+        self.staged: layout.Place | None = None
+        #: Whether staging has ended well in the life of this process.
+        self.certain = False
+        self.pause = 0.0
+        self.next_try = 0.0
+        #: What all its pods have it mounted with, by SELinux.
+        self.label = ""
+
+
+class Mount(msgspec.Struct, frozen=True):
+    """A published volume. ``path`` is where containers get it from; ``staging`` is empty without staging."""
+
+    source: sources.Source
+    place: layout.Place
+    path: str
+    staging: str
+
+
+class CsiVolumes:
+    """``on_in_use_change`` is called when ``in_use`` tells something new."""
+
+    def __init__(
+        self,
+        places: layout.Layout,
+        drivers: Drivers,
+        cluster: Cluster,
+        clock: Clock,
+        on_in_use_change: Callable[[], None],
+    ) -> None:
+        self._layout = places
+        self._drivers = drivers
+        self._cluster = cluster
+        self._clock = clock
+        self._on_in_use_change = on_in_use_change
+        self._volumes: dict[str, _Volume] = {}
+        self._mounts: dict[str, Mount] = {}
+
+    def recover(self, uids: list[str], *, with_selinux: bool = False) -> None:
+        """Reads the notes of an earlier kubelet about these pods and about what is staged. ``with_selinux``:
+        the node has it, and did not only have it then."""
+        for place in self._layout.staged():
+            volume = self._volume(place)
+            volume.label = place.label if with_selinux else ""
+            volume.staged = msgspec.structs.replace(place, label=volume.label)
+        for uid in uids:
+            for place in self._layout.published(uid):
+                self._volume(place).pods.add(uid)
+
+    def in_use(self) -> list[str]:
+        """Unique names of the attached volumes that must stay so, and of those that are waited for."""
+        return sorted(
+            name
+            for name, volume in self._volumes.items()
+            if volume.lifecycle == sources.PERSISTENT
+            and self._cluster.policy_now(volume.driver).attach_required
+        )
+
+    def lock_of(self, source: sources.Source) -> asyncio.Lock:
+        """Held by every operation on the volume."""
+        return self._volume(source).lock
+
+    def _volume(self, known: sources.Source | layout.Place) -> _Volume:
+        return self._volumes.setdefault(known.unique_name, _Volume(known.driver, known.lifecycle))
+
+    async def driver(self, name: str) -> client.Driver:
+        """Raises VolumeError: it is not registered."""
+        found = await self._drivers.get(name)
+        if found is None:
+            raise VolumeError(f"driver name {name} not found in the list of registered CSI drivers")
+        return found
+
+    # ---- up
+    async def mount(self, pod: meta.Object, source: sources.Source, labels: Sequence[str] = ()) -> Mount:
+        """Does all that is needed for the pod to have the volume. ``labels``: what its containers ask SELinux
+        for.
+
+        Raises VolumeError, DriverError, OSError.
+        """
+        rules = await self._cluster.policy(source.driver)
+        sources.check_mode(source, rules)
+        target = self._layout.target(source, meta.uid_of(pod))
+        present = self._mounts.get(target.path)
+        if present is not None and not rules.republish:
+            return present
+        volume = self._volume(source)
+        if meta.uid_of(pod) not in volume.pods:
+            self._agree(volume, source, labels if rules.selinux_mount else ())
+            volume.pods.add(meta.uid_of(pod))
+            self._on_in_use_change()
+        context: dict[str, str] = {}
+        if source.lifecycle == sources.PERSISTENT and rules.attach_required:
+            try:
+                async with asyncio.timeout(ATTACH_SECONDS):
+                    attached = await self._cluster.attached(source.unique_name, source.driver)
+            except TimeoutError as error:
+                if rules.refresh_seconds and await self._cluster.is_exhausted(source):
+                    self._drivers.refresh_soon(source.driver)
+                    raise AttachLimitExceeded("timed out waiting for the condition") from error
+                raise AttachTimeout("timed out waiting for the condition") from error
+            context = await self._cluster.publish_context(source) if attached else {}
+        driver = await self.driver(source.driver)
+        group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
+        delegated = group if group is not None and await driver.can(Can.VOLUME_MOUNT_GROUP) else None
+        capability = sources.capability(
+            source,
+            exact_modes=await driver.can(Can.SINGLE_NODE_MULTI_WRITER),
+            group=delegated,
+            label=volume.label,
+        )
+        async with volume.lock:
+            staging = ""
+            if source.lifecycle == sources.PERSISTENT:
+                staging = await self._stage(driver, source, volume, capability, context)
+            request = csi.NodePublishVolumeRequest(
+                volume_id=source.handle,
+                publish_context=context,
+                staging_target_path=staging,
+                target_path=target.path,
+                volume_capability=capability,
+                readonly=source.read_only,
+            )
+            await self._describe(request, pod, source, rules)
+            await self._publish(driver, request, target, again=present is not None)
+            if present is not None:
+                return present
+            if group is not None and delegated is None and sources.owns_by_group(source, rules):
+                await self._give_to_group(pod, target.path, int(group))
+            path = self._layout.link_device(target) if target.block else target.path
+            made = self._mounts[target.path] = Mount(source, target, path, staging)
+        return made
+
+    def _agree(self, volume: _Volume, source: sources.Source, labels: Sequence[str]) -> None:
+        """A mount has one label for all pods. Raises VolumeError."""
+        if not labels and not volume.label:
+            return
+        # Few machines have SELinux.
+        from control_plane.node.kubelet.volumes import selinux
+
+        volume.label = selinux.agree(
+            labels,
+            volume.label if volume.pods else None,
+            volume=source.name,
+            plugin=f"kubernetes.io/csi/{source.driver}",
+            modes=source.access_modes,
+        )
+
+    async def _stage(
+        self,
+        driver: client.Driver,
+        source: sources.Source,
+        volume: _Volume,
+        capability: csi.VolumeCapability,
+        context: Mapping[str, str],
+    ) -> str:
+        """The staging path, empty for a driver that needs none.
+
+        What an earlier kubelet staged is staged again, which changes nothing.
+        """
+        place, needed = self._layout.staging(source), await driver.can(Can.STAGE_UNSTAGE_VOLUME)
+        place = msgspec.structs.replace(place, label=volume.label)
+        # Its last pods have gone, and could not be followed by the mount.
+        if (
+            volume.staged is not None
+            and volume.staged.label != volume.label
+            and not await self._unstage(volume, volume.staged)
+        ):
+            raise StageFailed(f"the volume is still mounted with the SELinux label {volume.staged.label!r}")
+        if volume.staged is not None and volume.certain:
+            return place.path if needed else ""
+        request = csi.NodeStageVolumeRequest(
+            volume_id=source.handle,
+            publish_context=context,
+            staging_target_path=place.path,
+            volume_capability=capability,
+            secrets=await self._cluster.secret(source.stage_secret),
+            volume_context=source.attributes,
+        )
+        self._layout.note(place)
+        os.makedirs(place.path, mode=0o750, exist_ok=True)
+        fresh, volume.staged = volume.staged is None, place
+        try:
+            if needed:
+                await driver.stage(request)
+        except client.DriverError as error:
+            if fresh and error.final:
+                with contextlib.suppress(OSError):
+                    self._layout.forget(place)
+                    volume.staged = None
+            raise StageFailed(str(error)) from error
+        volume.certain = True
+        return place.path if needed else ""
+
+    async def _describe(
+        self,
+        request: csi.NodePublishVolumeRequest,
+        pod: meta.Object,
+        source: sources.Source,
+        rules: sources.Policy,
+    ) -> None:
+        """Puts in what the driver is told of the volume and the pod."""
+        request.secrets.update(await self._cluster.secret(source.publish_secret))
+        request.volume_context.update(source.attributes)
+        if rules.pod_info:
+            request.volume_context.update(sources.pod_attributes(pod, source.lifecycle))
+        given = await self._cluster.pod_tokens(pod, rules.tokens)
+        (request.secrets if rules.tokens_in_secrets else request.volume_context).update(given)
+
+    async def _publish(
+        self,
+        driver: client.Driver,
+        request: csi.NodePublishVolumeRequest,
+        target: layout.Place,
+        *,
+        again: bool,
+    ) -> None:
+        self._layout.note(target)
+        try:
+            await driver.publish(request)
+        except client.DriverError as error:
+            if error.final and not again:
+                # What is mounted after all cannot be removed, and so stays noted.
+                with contextlib.suppress(OSError):
+                    self._layout.forget(target)
+            raise
+
+    async def _give_to_group(self, pod: meta.Object, path: str, group: int) -> None:
+        context = pod_util.spec_of(pod).get("securityContext") or {}
+        careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
+        await asyncio.to_thread(ownership.give_to_group, path, group, on_root_mismatch=careful)
+
+    async def grow(self, mount: Mount, size: str) -> bool:
+        """Asks the driver to fill a volume's new size, if it does that. The caller has the volume's lock.
+
+        Raises VolumeError, DriverError.
+        """
+        driver = await self.driver(mount.source.driver)
+        if not await driver.can(Can.EXPAND_VOLUME):
+            return False
+        exact = await driver.can(Can.SINGLE_NODE_MULTI_WRITER)
+        request = csi.NodeExpandVolumeRequest(
+            volume_id=mount.source.handle,
+            volume_path=mount.place.path,
+            staging_target_path=mount.staging,
+            capacity_range=csi.CapacityRange(required_bytes=quantity.value(size)),
+            volume_capability=sources.capability(mount.source, exact_modes=exact),
+            secrets=await self._cluster.secret(mount.source.expand_secret),
+        )
+        await driver.expand(request)
+        return True
+
+    # ---- down
+    async def unmount_pod(self, uid: str) -> None:
+        """Takes down all that the pod has. Raises VolumeError, DriverError, OSError when something stays."""
+        for place in self._layout.published(uid, strict=True):
+            volume = self._volume(place)
+            driver = await self.driver(place.driver)
+            async with volume.lock:
+                await driver.unpublish(place.handle, place.path)
+                self._layout.forget(place)
+                self._mounts.pop(place.path, None)
+        for name, volume in list(self._volumes.items()):
+            if uid in volume.pods:
+                volume.pods.discard(uid)
+                await self._leave(name, volume)
+
+    async def tidy(self) -> None:
+        """Takes down staged volumes that no pod has, where that did not work before."""
+        for name, volume in list(self._volumes.items()):
+            if not volume.pods and not volume.lock.locked():
+                await self._leave(name, volume)
+
+    async def _leave(self, name: str, volume: _Volume) -> None:
+        """Unstages a volume that nobody has any more. A failure is tried again by ``tidy``."""
+        async with volume.lock:
+            if volume.pods or self._volumes.get(name) is not volume:
+                return
+            if volume.staged is not None and not await self._unstage(volume, volume.staged):
+                return
+            if volume.pods:
+                # Somebody came meanwhile and waits for the lock.
+                return
+            del self._volumes[name]
+        self._on_in_use_change()
+
+    async def _unstage(self, volume: _Volume, place: layout.Place) -> bool:
+        now = self._clock.monotonic()
+        if now < volume.next_try:
+            return False
+        # Whatever comes of this, nobody may count on the volume before it is staged again.
+        volume.certain = False
+        try:
+            driver = await self.driver(place.driver)
+            if await driver.can(Can.STAGE_UNSTAGE_VOLUME):
+                await driver.unstage(place.handle, place.path)
+            self._layout.forget(place)
+        except (VolumeError, client.DriverError, OSError) as error:
+            volume.pause = min(max(volume.pause * 2, _FIRST_PAUSE), _LONGEST_PAUSE)
+            volume.next_try = now + volume.pause
+            log.warning("cannot unstage %s, trying again in %g s: %s", place.unique_name, volume.pause, error)
+            return False
+        volume.staged, volume.pause = None, 0.0
+        return True

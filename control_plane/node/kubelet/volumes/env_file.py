@@ -1,0 +1,59 @@
+"""Variables that an init container has written into a file of a volume (``fileKeyRef``).
+
+A line is ``NAME='value'``: values stand in single quotes, may have several lines, and are taken as they are.
+
+Source: KEP-3721, kubernetes pkg/kubelet/util/env/env_util.go.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+_BLANK: Final = " \t"
+
+
+def parse(text: str, key: str) -> str:
+    """The value of ``key``; empty where there is none. Raises ValueError: the file is not of this form."""
+    lines = iter(enumerate(text.split("\n"), 1))
+    for number, line in lines:
+        line = line.lstrip(_BLANK)
+        if not line or line.startswith("#"):
+            continue
+        name, equals, value = line.partition("=")
+        if not equals or not name or name != name.rstrip(_BLANK):
+            raise ValueError(f"line {number}: expected NAME='value'")
+        if value.startswith((" ", "\t")):
+            # As in a shell: the variable is empty, and what follows is another word.
+            if name == key:
+                return ""
+            continue
+        if not value.startswith("'"):
+            raise ValueError(f"line {number}: the value must be in single quotes")
+        found, quote, rest = value[1:].partition("'")
+        while not quote:
+            following = next(lines, None)
+            if following is None:
+                raise ValueError(f"line {number}: the single quote is not closed")
+            more, quote, rest = following[1].partition("'")
+            found += f"\n{more}"
+        if rest.strip(_BLANK) and not rest.lstrip(_BLANK).startswith("#"):
+            raise ValueError(f"line {number}: unexpected text after the value")
+        if name == key:
+            return found
+    return ""
+
+
+def read(volume: str, path: str, key: str) -> str:
+    """The value of ``key`` in a file of a volume, no link of which leads out of it. Raises VolumeError."""
+    try:
+        with untrusted.beneath(volume, path) as handle, untrusted.open_regular(handle) as stream:
+            text = stream.read(limits.ENV_FILE_BYTES + 1)
+        if len(text) > limits.ENV_FILE_BYTES:
+            raise ValueError("the file is too large")
+        return parse(text.decode("utf-8", "surrogateescape"), key)
+    except (OSError, ValueError) as error:
+        raise VolumeError("couldn't parse env file") from error

@@ -1,0 +1,52 @@
+"""hostPath volumes: the check or creation their type asks for.
+
+Source: kubernetes pkg/volume/hostpath/host_path.go.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from typing import Final
+
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+_CHECKS: Final[dict[str, tuple[Callable[[int], bool], str]]] = {
+    "Directory": (stat.S_ISDIR, "directory"),
+    "DirectoryOrCreate": (stat.S_ISDIR, "directory"),
+    "File": (stat.S_ISREG, "file"),
+    "FileOrCreate": (stat.S_ISREG, "file"),
+    "Socket": (stat.S_ISSOCK, "socket file"),
+    "CharDevice": (stat.S_ISCHR, "character device"),
+    "BlockDevice": (stat.S_ISBLK, "block device"),
+}
+
+
+def has_backsteps(path: str) -> bool:
+    return ".." in path.split("/")
+
+
+def prepare(path: str, kind: str) -> None:
+    """Raises VolumeError when ``path`` is not what ``kind`` says, or leads upwards."""
+    if has_backsteps(path):
+        raise VolumeError(f"invalid HostPath `{path}`: must not contain '..'")
+    if not kind:
+        return
+    if kind not in _CHECKS:
+        raise VolumeError(f"hostPath type check failed: {kind} is an invalid volume type")
+    if not os.path.exists(path):
+        if kind == "DirectoryOrCreate":
+            os.makedirs(path, mode=0o755)
+        elif kind == "FileOrCreate":
+            try:
+                os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o644))
+            except OSError as error:
+                raise VolumeError(f"hostPath type check failed: {error}") from error
+    is_right, noun = _CHECKS[kind]
+    try:
+        mode = os.stat(path).st_mode
+    except OSError:
+        mode = 0
+    if not is_right(mode):
+        raise VolumeError(f"hostPath type check failed: {path} is not a {noun}")

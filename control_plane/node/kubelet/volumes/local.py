@@ -1,0 +1,177 @@
+"""Local volumes: folders and block devices of this machine that are persistent volumes.
+
+    pods/<uid>/volumes/kubernetes.io~local-volume/<volume>   what a pod has: a bind mount
+    plugins/kubernetes.io/local-volume/mounts/<volume>       a device's file system, for all pods of the node
+
+Folders and mounts are the only state, so a new kubelet takes down what an older one made. Invariant: a pod's
+folder is there before anything is mounted for it, and goes last.
+
+Source: kubernetes pkg/volume/local/local.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import stat
+import weakref
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.component_base import subprocesses
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.volumes import file_systems, host_path, mounts, ownership
+from control_plane.node.kubelet.volumes.csi import expansion
+from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+PLUGIN: Final = "kubernetes.io/local-volume"
+_ESCAPED: Final = "kubernetes.io~local-volume"
+
+Record = Callable[[meta.Object, str, str, str, str], None]
+"""(pod, event type, reason, message, field path)"""
+
+
+class LocalVolumes:
+    def __init__(self, root: str, record: Record, run: file_systems.Run = subprocesses.run) -> None:
+        self._root = root
+        self._record = record
+        self._run = run
+        self._ready: set[str] = set()
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+
+    def _lock_of(self, name: str) -> asyncio.Lock:
+        """Held by every operation on the volume."""
+        return self._locks.setdefault(name, asyncio.Lock())
+
+    def _target(self, uid: str, name: str = "") -> str:
+        return os.path.join(self._root, "pods", uid, "volumes", _ESCAPED, name)
+
+    def _staged(self, name: str) -> str:
+        return os.path.join(self._root, "plugins", PLUGIN, "mounts", name)
+
+    async def mount(self, pod: meta.Object, volume: meta.Object, *, read_only: bool) -> str:
+        """The folder that containers get. Raises VolumeError, OSError."""
+        name, uid = meta.name_of(volume), meta.uid_of(pod)
+        target = self._target(uid, name)
+        async with self._lock_of(name):
+            if target not in self._ready:
+                os.makedirs(target, mode=0o750, exist_ok=True)
+                if target not in mounts.mount_points_below(target):
+                    try:
+                        await self._mount(pod, volume, target, read_only=read_only)
+                    except subprocesses.CommandError as error:
+                        raise VolumeError(str(error)) from error
+                self._ready.add(target)
+        return target
+
+    async def _mount(self, pod: meta.Object, volume: meta.Object, target: str, *, read_only: bool) -> None:
+        name, spec = meta.name_of(volume), volume["spec"]
+        path, options = spec["local"]["path"], spec.get("mountOptions") or ()
+        source = os.path.realpath(path)
+        if is_device(path):
+            source = self._staged(name)
+            os.makedirs(source, mode=0o750, exist_ok=True)
+            if source not in mounts.mount_points_below(source):
+                kind = spec["local"].get("fsType") or "ext4"
+                await file_systems.mount_device(path, source, kind, options, self._run, read_only=read_only)
+        if not read_only:
+            await self._give_to_group(pod, name, source)
+        await file_systems.bind(source, target, options, self._run, read_only=read_only)
+
+    async def _give_to_group(self, pod: meta.Object, name: str, source: str) -> None:
+        context = pod_util.spec_of(pod).get("securityContext") or {}
+        group = context.get("fsGroup")
+        if group is None:
+            return
+        if self._pods_with(name) - {meta.uid_of(pod)}:
+            present = os.stat(source).st_gid
+            if present != int(group):
+                text = (
+                    f"The requested fsGroup is {group}, but the volume {name} has GID {present}. "
+                    "The volume may not be shareable."
+                )
+                self._record(pod, "Warning", "AlreadyMountedVolume", text, "")
+            return
+        careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
+        await asyncio.to_thread(ownership.give_to_group, source, int(group), on_root_mismatch=careful)
+
+    def _pods_with(self, name: str) -> set[str]:
+        with contextlib.suppress(FileNotFoundError):
+            uids = os.listdir(os.path.join(self._root, "pods"))
+            return {uid for uid in uids if os.path.isdir(self._target(uid, name))}
+        return set()
+
+    def target(self, pod: meta.Object, volume: meta.Object) -> expansion.Target:
+        """For the volume's expansion."""
+        name = meta.name_of(volume)
+        path = self._target(meta.uid_of(pod), name)
+        return expansion.Target(name, path, self._lock_of(name), lambda _: self._grow(volume))
+
+    async def _grow(self, volume: meta.Object) -> bool:
+        spec, name = volume["spec"], meta.name_of(volume)
+        if spec.get("volumeMode") != "Block" and is_device(spec["local"]["path"]):
+            try:
+                await file_systems.grow(spec["local"]["path"], self._staged(name), self._run)
+            except subprocesses.CommandError as error:
+                raise VolumeError(str(error)) from error
+        return True
+
+    async def unmount_pod(self, uid: str) -> None:
+        """Raises OSError when something stays."""
+        try:
+            names = os.listdir(self._target(uid))
+        except FileNotFoundError:
+            return
+        for name in names:
+            target = self._target(uid, name)
+            async with self._lock_of(name):
+                self._ready.discard(target)
+                for point in mounts.mount_points_below(target):
+                    mounts.unmount(point, lazy=True)
+                if not self._pods_with(name) - {uid}:
+                    self._unstage(name)
+                os.rmdir(target)
+
+    def _unstage(self, name: str) -> None:
+        staged = self._staged(name)
+        for point in mounts.mount_points_below(staged):
+            mounts.unmount(point)
+        with contextlib.suppress(FileNotFoundError):
+            os.rmdir(staged)
+
+
+def is_device(path: str) -> bool:
+    """Whether a local volume's path is a block device. Raises VolumeError: neither that nor a folder."""
+    if host_path.has_backsteps(path):
+        raise VolumeError(f"invalid path: {path} must not contain '..'")
+    try:
+        mode = os.stat(path).st_mode
+    except FileNotFoundError as error:
+        raise VolumeError(f'path "{path}" does not exist') from error
+    if not stat.S_ISBLK(mode) and not stat.S_ISDIR(mode):
+        raise VolumeError("only directory and block device are supported")
+    return stat.S_ISBLK(mode)
+
+
+def usage(path: str) -> Sequence[VolumeUsage]:
+    """How full the file system of a mounted volume is. Raises VolumeError."""
+    try:
+        return figures(os.statvfs(path))
+    except OSError as error:
+        raise VolumeError(str(error)) from error
+
+
+def figures(facts: os.statvfs_result) -> Sequence[VolumeUsage]:
+    size, free, available = (
+        number * facts.f_frsize for number in (facts.f_blocks, facts.f_bfree, facts.f_bavail)
+    )
+    inodes = VolumeUsage(
+        unit=VolumeUsage.INODES,
+        total=facts.f_files,
+        used=facts.f_files - facts.f_ffree,
+        available=facts.f_ffree,
+    )
+    return VolumeUsage(unit=VolumeUsage.BYTES, total=size, used=size - free, available=available), inodes

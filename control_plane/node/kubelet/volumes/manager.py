@@ -1,0 +1,446 @@
+"""Sets up and tears down the volumes of pods on disk, below ``<root>/pods/<uid>/volumes``.
+
+``mount`` is level-triggered: called at every sync of a pod it creates what is missing and brings ConfigMaps,
+Secrets and tokens up to date. What is mounted stays so when its source is gone.
+
+Source: kubernetes pkg/kubelet/volumemanager, pkg/volume/emptydir.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from control_plane.api import meta, quantity
+from control_plane.lib.files import safe_remove
+from control_plane.node.kubelet import environment, metrics, pod_util, resources
+from control_plane.node.kubelet.volumes import atomic_writer, host_path, local, mounts, payload
+from control_plane.node.kubelet.volumes.csi import expansion
+from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
+from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
+from control_plane.node.kubelet.volumes.csi.volumes import AttachLimitExceeded, AttachTimeout
+from control_plane.node.kubelet.volumes.csi.volumes import Mount as CsiMount
+from control_plane.node.kubelet.volumes.remote import volumes as remote
+
+#: Folders of the kinds whose contents the kubelet makes itself.
+_PLUGINS: Final = {
+    "emptyDir": "empty-dir",
+    "configMap": "configmap",
+    "secret": "secret",
+    "downwardAPI": "downward-api",
+    "projected": "projected",
+}
+#: Names in metrics of those without a directory of their own.
+_OTHERS: Final = {"hostPath": "host-path", "persistentVolumeClaim": "csi", "ephemeral": "csi"}
+
+
+class MountFailed(Exception):
+    """A volume could not be set up. The text is that of the FailedMount event.
+
+    ``rejection`` is the reason with which the pod fails, if waiting longer cannot help.
+    """
+
+    def __init__(self, volume: str, reason: Exception | str) -> None:
+        operation = getattr(reason, "operation", payload.VolumeError.operation)
+        text = f'{operation} failed for volume "{volume}" : {reason}'
+        self.rejection = ""
+        if isinstance(reason, AttachTimeout):
+            lead = "Unable to attach or mount volumes:"
+            if isinstance(reason, AttachLimitExceeded):
+                lead = "Node has reached its volume attachment limit, rejecting pod."
+                self.rejection = "VolumeAttachmentLimitExceeded"
+            text = (
+                f"{lead} unmounted volumes=[{volume}], "
+                f"unattached volumes=[{volume}], failed to process volumes=[]: {reason}"
+            )
+        super().__init__(text)
+
+
+class Mounted(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume as containers get it: ``path`` on the host, of a folder, a file, or (``device``) a device.
+
+    Where ``image`` (a volume's source) is set the runtime mounts it, and there is no path. ``relabel``: it
+    labels all files, for SELinux.
+    """
+
+    path: str
+    read_only: bool = False
+    device: bool = False
+    plugin: str = ""
+    claim: str = ""
+    csi: CsiMount | None = None
+    image: Mapping[str, Any] | None = None
+    relabel: bool = False
+
+
+class Sources(Protocol):
+    """Where volume contents come from: ``pods.references``."""
+
+    async def lookup(self, pod: meta.Object, kind: str, name: str) -> meta.Object | None: ...
+
+    async def projected(
+        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+    ) -> Mapping[str, str] | None: ...
+
+    async def claim(self, pod: meta.Object, name: str) -> tuple[meta.Object, meta.Object]: ...
+
+
+class VolumeManager:
+    """``csi`` and ``expander`` are None for a kubelet without an API server; ``files_context`` is SELinux's,
+    see ``selinux``, and None where there is none."""
+
+    def __init__(
+        self,
+        root: str,
+        sources: Sources,
+        capacity_memory: int,
+        record: local.Record,
+        csi: csi_plugin.CsiPlugin | None = None,
+        expander: expansion.Expander | None = None,
+        files_context: str | None = None,
+    ) -> None:
+        self._context = files_context
+        self._root = root
+        self._local = local.LocalVolumes(root, record)
+        self._expander = expander
+        self._remote = remote.RemoteVolumes(root, csi.secret if csi else remote.refuse)
+        self._sources = sources
+        self._memory = capacity_memory
+        self._csi = csi
+        self._mounted: dict[str, dict[str, Mounted]] = {}
+        self._failures: dict[str, tuple[MountFailed, ...]] = {}
+        if csi is not None:
+            csi.volumes.recover(self.pods_on_disk(), with_selinux=files_context is not None)
+
+    def pod_dir(self, uid: str) -> str:
+        return os.path.join(self._root, "pods", uid)
+
+    def prepare_pod(self, uid: str) -> None:
+        for part in ("", "volumes", "plugins", "containers"):
+            os.makedirs(os.path.join(self.pod_dir(uid), part), mode=0o750, exist_ok=True)
+
+    def mounted(self, uid: str) -> Mapping[str, Mounted]:
+        """The volumes of a pod by name, as last mounted."""
+        return self._mounted.get(uid, {})
+
+    async def usage(self, mounted: Mounted) -> Sequence[VolumeUsage]:
+        """How full a volume is, where that is known. Raises VolumeError."""
+        if mounted.plugin == local.PLUGIN and not mounted.device:
+            return local.usage(mounted.path)
+        if mounted.plugin in remote.PLUGINS and not mounted.device:
+            return local.figures(await self._remote.facts(mounted.path))
+        return await self._csi.usage(mounted.csi) if self._csi is not None and mounted.csi is not None else ()
+
+    def in_use(self) -> list[str]:
+        """Unique names of attached volumes, for the node's status."""
+        return self._csi.volumes.in_use() if self._csi is not None else []
+
+    async def mount(self, pod: meta.Object, facts: environment.Facts) -> Mapping[str, Mounted]:
+        """Every volume by name, all set up at once.
+
+        Raises:
+            MountFailed: the first that could not be.
+        """
+        containers = list(pod_util.all_containers(pod))
+        folders = {mount["name"] for one in containers for mount in one.get("volumeMounts") or ()}
+        devices = {device["name"] for one in containers for device in one.get("volumeDevices") or ()}
+        volumes = pod_util.spec_of(pod).get("volumes") or []
+        wanted = [volume for volume in volumes if volume["name"] in folders | devices]
+        # All are waited for: none may go on unattended when the pod is ended.
+        found = await asyncio.gather(
+            *(self._mount_one(pod, volume, facts, device=volume["name"] in devices) for volume in wanted),
+            return_exceptions=True,
+        )
+        uid = meta.uid_of(pod)
+        made: dict[str, Mounted] = {}
+        failures: list[MountFailed] = []
+        for volume, outcome in zip(wanted, found, strict=True):
+            name = volume["name"]
+            if isinstance(outcome, MountFailed):
+                before = self._mounted.get(uid, {}).get(name) or self._left_on_disk(uid, volume)
+                if before is None:
+                    raise outcome
+                failures.append(outcome)
+                made[name] = before
+            elif isinstance(outcome, BaseException):
+                raise outcome
+            else:
+                made[name] = outcome
+        self._mounted[uid] = made
+        self._failures[uid] = tuple(failures)
+        return made
+
+    def failures(self, uid: str) -> Sequence[MountFailed]:
+        """Volumes that the last ``mount`` could not bring up to date: they have what they had."""
+        return self._failures.get(uid, ())
+
+    def _left_on_disk(self, uid: str, volume: meta.Object) -> Mounted | None:
+        """A volume of files that was filled before this kubelet started."""
+        kind = next((key for key in volume if key != "name"), "emptyDir")
+        folder = os.path.join(
+            self.pod_dir(uid), "volumes", f"kubernetes.io~{_PLUGINS.get(kind, '')}", volume["name"]
+        )
+        if not atomic_writer.is_filled(folder):
+            return None
+        return Mounted(path=folder, read_only=True, relabel=self._context is not None)
+
+    def counts(self) -> Mapping[str, int]:
+        """How many volumes are mounted, by plug-in."""
+        return Counter(one.plugin for volumes in self._mounted.values() for one in volumes.values())
+
+    async def _mount_one(
+        self, pod: meta.Object, volume: meta.Object, facts: environment.Facts, *, device: bool
+    ) -> Mounted:
+        kind = next((key for key in volume if key != "name"), "emptyDir")
+        plugin = f"kubernetes.io/{_PLUGINS.get(kind) or _OTHERS.get(kind, kind)}"
+        with metrics.storage_operation("volume_mount", plugin):
+            mounted = await self._mount_kind(pod, volume, kind, facts, device=device)
+        if self._context is not None:
+            from control_plane.node.kubelet.volumes import selinux
+
+            relabel = selinux.is_labelled_by_runtime(kind, mounted)
+            mounted = msgspec.structs.replace(mounted, relabel=relabel)
+        return mounted if mounted.plugin else msgspec.structs.replace(mounted, plugin=plugin)
+
+    def _labels(self, pod: meta.Object, volume: str) -> tuple[str, ...] | None:
+        """What containers ask SELinux for; None where there is none."""
+        if self._context is None:
+            return None
+        from control_plane.node.kubelet.volumes import selinux
+
+        return selinux.labels(self._context, pod, volume)
+
+    async def _mount_kind(
+        self, pod: meta.Object, volume: meta.Object, kind: str, facts: environment.Facts, *, device: bool
+    ) -> Mounted:
+        name = volume["name"]
+        try:
+            if kind in ("persistentVolumeClaim", "ephemeral"):
+                return await self._claimed(pod, volume, device=device)
+            if kind in remote.KINDS:
+                path = await self._remote.mount(pod, name, volume, device=device)
+                return Mounted(path=path, read_only=bool(volume[kind].get("readOnly")))
+            if device:
+                raise payload.VolumeError(
+                    f"volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
+                )
+            if kind == "csi":
+                return await self._inline(pod, name, volume[kind])
+            if kind == "hostPath":
+                source = volume[kind]
+                host_path.prepare(source["path"], source.get("type") or "")
+                return Mounted(path=str(source["path"]))
+            if kind == "image":
+                return Mounted(path="", read_only=True, image=volume[kind])
+            if kind not in _PLUGINS:
+                raise MountFailed(name, f"volume plugin {kind!r} is not supported by this kubelet")
+            folder = os.path.join(
+                self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[kind]}", name
+            )
+            if kind == "emptyDir":
+                self._empty_dir(pod, folder, volume.get(kind) or {})
+                return Mounted(path=folder)
+            files = await self._files(pod, name, kind, volume[kind], facts)
+            self._publish(pod, folder, files, in_memory=kind != "configMap")
+            return Mounted(path=folder, read_only=True)
+        except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
+            raise MountFailed(name, error) from error
+
+    async def _inline(self, pod: meta.Object, name: str, source: Mapping[str, Any]) -> Mounted:
+        if self._csi is None:
+            raise payload.VolumeError("no API server is configured")
+        mount = await self._csi.mount_inline(pod, name, source)
+        return Mounted(path=mount.path, read_only=bool(source.get("readOnly")), csi=mount)
+
+    async def _claimed(self, pod: meta.Object, volume: meta.Object, *, device: bool) -> Mounted:
+        given = volume.get("persistentVolumeClaim") or {}
+        name = given.get("claimName") or f"{meta.name_of(pod)}-{volume['name']}"
+        claim, found = await self._sources.claim(pod, name)
+        if not given and not meta.is_controlled_by(claim, pod):
+            where = f"{meta.namespace_of(pod)}/{name}"
+            raise payload.VolumeError(
+                f"PVC {where} was not created for pod {pod_util.display(pod)} (pod is not owner)"
+            )
+        mode = found["spec"].get("volumeMode") or "Filesystem"
+        if device != (mode == "Block"):
+            field = "volumeDevices" if device else "volumeMounts"
+            raise payload.VolumeError(
+                f"volume {volume['name']} has volumeMode {mode}, but is specified in {field}"
+            )
+        read_only = bool(given.get("readOnly"))
+        if found["spec"].get("csi"):
+            if self._csi is None:
+                raise payload.VolumeError("no API server is configured")
+            try:
+                mount = await self._csi.mount_claimed(
+                    pod, claim, found, read_only=read_only, labels=self._labels(pod, volume["name"]) or ()
+                )
+            except payload.VolumeError as error:
+                shown = volume["name"] if isinstance(error, AttachTimeout) else meta.name_of(found)
+                raise MountFailed(shown, error) from error
+            return Mounted(path=mount.path, read_only=read_only, device=device, claim=name, csi=mount)
+        if found["spec"].get("local"):
+            path = await self._on_disk(pod, claim, found, read_only=read_only)
+            return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=local.PLUGIN)
+        if plugin := next((f"kubernetes.io/{kind}" for kind in remote.KINDS if found["spec"].get(kind)), ""):
+            path = await self._remote.mount(
+                pod,
+                meta.name_of(found),
+                found["spec"],
+                read_only=read_only,
+                device=device,
+                labels=self._labels(pod, volume["name"]),
+            )
+            return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=plugin)
+        return Mounted(path=_on_host(found["spec"]), read_only=read_only, device=device, claim=name)
+
+    async def _on_disk(
+        self, pod: meta.Object, claim: meta.Object, volume: meta.Object, *, read_only: bool
+    ) -> str:
+        """Where containers get a local volume from."""
+        path = str(volume["spec"]["local"]["path"])
+        if volume["spec"].get("volumeMode") != "Block":
+            path = await self._local.mount(pod, volume, read_only=read_only)
+        elif not local.is_device(path):
+            raise payload.VolumeError(f"{path} is not a block device")
+        if self._expander is not None and not read_only:
+            target = self._local.target(pod, volume)
+            await self._expander.expand(pod, claim, volume, target)
+        return path
+
+    async def _files(
+        self, pod: meta.Object, volume: str, kind: str, source: Mapping[str, Any], facts: environment.Facts
+    ) -> payload.Payload:
+        objects: dict[tuple[str, str], meta.Object | None] = {}
+        own: dict[int, Mapping[str, str]] = {}
+        parts = source.get("sources") or () if kind == "projected" else ({kind: source},)
+        for index, part in enumerate(parts):
+            for key, object_kind in (("configMap", "ConfigMap"), ("secret", "Secret")):
+                if part.get(key):
+                    name = part[key].get("secretName") or part[key].get("name") or ""
+                    objects[object_kind, name] = await self._sources.lookup(pod, object_kind, name)
+            texts = await self._sources.projected(pod, volume, index, part)
+            if texts is not None:
+                own[index] = texts
+
+        def lookup(object_kind: str, name: str) -> meta.Object | None:
+            return objects[object_kind, name]
+
+        namespace, mode = meta.namespace_of(pod), int(source.get("defaultMode", 0o644))
+        if kind == "configMap":
+            return payload.config_map(source, lookup, namespace, mode)
+        if kind == "secret":
+            return payload.secret(source, lookup, namespace, mode)
+        if kind == "downwardAPI":
+            return payload.downward_api(source, pod, facts, mode)
+        return payload.projected(source, pod, facts, lookup, own)
+
+    def _publish(self, pod: meta.Object, folder: str, files: payload.Payload, *, in_memory: bool) -> None:
+        os.makedirs(folder, mode=0o755, exist_ok=True)
+        if in_memory and not mounts.is_mount_point(folder):
+            # Secrets and tokens must never reach a disk.
+            mounts.mount_memory(folder, self._tmpfs_size(pod))
+        group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
+        _open_to_pod(folder, group, in_memory=in_memory)
+        atomic_writer.write(folder, files, None if group is None else int(group))
+
+    def _tmpfs_size(self, pod: meta.Object) -> int:
+        if shared := resources.shared_limits(pod).get("memory"):
+            return min(quantity.value(shared), self._memory)
+        limits = []
+        for container in pod_util.containers(pod):
+            limit = ((container.get("resources") or {}).get("limits") or {}).get("memory")
+            if limit is None:
+                return self._memory
+            limits.append(quantity.value(limit))
+        return min(sum(limits), self._memory) or self._memory
+
+    def _empty_dir(self, pod: meta.Object, folder: str, source: Mapping[str, Any]) -> None:
+        medium = source.get("medium") or ""
+        if medium not in ("", "Memory") and not medium.startswith("HugePages"):
+            raise payload.VolumeError(f'unknown storage medium "{medium}"')
+        present = os.path.isdir(folder)
+        os.makedirs(folder, mode=0o777, exist_ok=True)
+        if medium == "Memory" and not mounts.is_mount_point(folder):
+            size = self._tmpfs_size(pod)
+            if source.get("sizeLimit"):
+                size = min(size, quantity.value(source["sizeLimit"])) or size
+            mounts.mount_memory(folder, size)
+        elif medium.startswith("HugePages") and not mounts.is_mount_point(folder):
+            from control_plane.node.kubelet import huge_pages
+
+            try:
+                pages = huge_pages.page_size(pod, medium)
+            except ValueError as error:
+                raise payload.VolumeError(str(error)) from error
+            mounts.mount("nodev", folder, "hugetlbfs", 0, f"pagesize={pages}")
+        elif present:
+            return
+        group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
+        _open_to_pod(folder, group, in_memory=medium == "Memory")
+
+    async def unmount_pod(self, uid: str) -> None:
+        """Takes down all that is mounted for a pod and removes its directory.
+
+        Raises VolumeError, OSError when something stays.
+        """
+        folder = self.pod_dir(uid)
+        # Paths inside volumes hold those volumes.
+        for point in mounts.mount_points_below(os.path.join(folder, "volume-subpaths")):
+            mounts.unmount(point, lazy=True)
+        if self._expander is not None:
+            self._expander.forget(uid)
+        if self._csi is not None:
+            await self._csi.unmount_pod(uid)
+        await self._local.unmount_pod(uid)
+        await self._remote.unmount_pod(uid)
+        for point in mounts.mount_points_below(folder):
+            mounts.unmount(point, lazy=True)
+        left = mounts.mount_points_below(folder)
+        if left:
+            raise payload.VolumeError(f"{left[0]} is still mounted")
+        if os.path.isdir(folder):
+            # Millions of files take minutes, during which the other pods need the event loop.
+            await asyncio.to_thread(safe_remove.remove_tree, folder)
+        self._mounted.pop(uid, None)
+        self._failures.pop(uid, None)
+
+    async def tidy(self) -> None:
+        """Gives up what no pod has any more, where that did not work when the pod went."""
+        if self._csi is not None:
+            await self._csi.volumes.tidy()
+
+    def pods_on_disk(self) -> list[str]:
+        """uids that have a directory."""
+        try:
+            return os.listdir(os.path.join(self._root, "pods"))
+        except FileNotFoundError:
+            return []
+
+
+def _on_host(spec: Mapping[str, Any]) -> str:
+    """The path of a persistent volume that lies on this machine."""
+    if spec.get("hostPath"):
+        host_path.prepare(spec["hostPath"]["path"], spec["hostPath"].get("type") or "")
+        return str(spec["hostPath"]["path"])
+    kinds = [
+        key
+        for key in spec
+        if isinstance(spec[key], dict) and key not in ("capacity", "claimRef", "nodeAffinity")
+    ]
+    raise payload.VolumeError(
+        f"persistent volume of kind {', '.join(kinds)} is not supported by this kubelet"
+    )
+
+
+def _open_to_pod(directory: str, group: int | None, *, in_memory: bool) -> None:
+    """Sets the group and mode of a volume's top directory. A tmpfs keeps its sticky bit."""
+    if group is not None:
+        os.chown(directory, -1, int(group))
+    os.chmod(directory, 0o777 | (stat.S_ISVTX if in_memory else 0) | (0 if group is None else stat.S_ISGID))

@@ -1,0 +1,163 @@
+"""The files of configMap, secret, downwardAPI and projected volumes. Pure: what the API server gives to one
+pod alone (tokens, trust anchors, certificates) is handed in.
+
+Source: kubernetes pkg/volume/{configmap,secret,downwardapi,projected}.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from control_plane.api import meta
+from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet.volumes.atomic_writer import File
+
+
+class VolumeError(Exception):
+    """A volume that cannot be set up now; the message goes into the FailedMount event."""
+
+    operation = "MountVolume.SetUp"
+
+
+Lookup = Callable[[str, str], meta.Object | None]
+Payload = dict[str, File]
+
+
+def config_map(source: Mapping[str, Any], lookup: Lookup, namespace: str, default_mode: int) -> Payload:
+    name = source.get("name") or ""
+    obj = lookup("ConfigMap", name)
+    if obj is None:
+        if source.get("optional"):
+            return {}
+        raise VolumeError(f'configmap "{name}" not found')
+    data = {key: value.encode() for key, value in (obj.get("data") or {}).items()}
+    data.update((key, base64.b64decode(value)) for key, value in (obj.get("binaryData") or {}).items())
+    return _choose(source, data, "configmap references non-existent config key: {key}", default_mode)
+
+
+def secret(source: Mapping[str, Any], lookup: Lookup, namespace: str, default_mode: int) -> Payload:
+    name = source.get("secretName") or source.get("name") or ""
+    obj = lookup("Secret", name)
+    if obj is None:
+        if source.get("optional"):
+            return {}
+        raise VolumeError(f'secret "{name}" not found')
+    data = {key: base64.b64decode(value) for key, value in (obj.get("data") or {}).items()}
+    return _choose(source, data, "references non-existent secret key: {key}", default_mode)
+
+
+def _choose(source: Mapping[str, Any], data: Mapping[str, bytes], missing: str, default_mode: int) -> Payload:
+    items = source.get("items")
+    if not items:
+        return {key: File(content, default_mode) for key, content in data.items()}
+    chosen: Payload = {}
+    for item in items:
+        if item["key"] not in data:
+            if source.get("optional"):
+                continue
+            raise VolumeError(missing.format(key=item["key"]))
+        chosen[item["path"]] = File(data[item["key"]], _mode(item, default_mode))
+    return chosen
+
+
+def _mode(item: Mapping[str, Any], default: int) -> int:
+    mode = item.get("mode")
+    return default if mode is None else int(mode)
+
+
+def downward_api(
+    source: Mapping[str, Any], pod: meta.Object, facts: environment.Facts, default_mode: int
+) -> Payload:
+    files: Payload = {}
+    for item in source.get("items") or ():
+        try:
+            if item.get("fieldRef"):
+                text = environment.field_value(pod, item["fieldRef"]["fieldPath"], facts)
+            else:
+                reference = item["resourceFieldRef"]
+                owner = pod_util.find_container(pod, reference.get("containerName") or "")
+                if owner is None:
+                    raise VolumeError(f"container {reference.get('containerName')} not found")
+                text = environment.resource_value(owner, reference, facts.allocatable)
+        except environment.EnvironmentFault as error:
+            raise VolumeError(str(error)) from error
+        files[item["path"]] = File(text.encode(), _mode(item, default_mode))
+    return files
+
+
+def projected(
+    source: Mapping[str, Any],
+    pod: meta.Object,
+    facts: environment.Facts,
+    lookup: Lookup,
+    own: Mapping[int, Mapping[str, str]],
+) -> Payload:
+    """All sources together; ``own`` has the texts by path of those that are the pod's own, by their index."""
+    default_mode = int(source.get("defaultMode", 0o644))
+    namespace = meta.namespace_of(pod)
+    files: Payload = {}
+    for index, part in enumerate(source.get("sources") or ()):
+        if index in own:
+            mode, uid = own_file(pod, default_mode)
+            files.update((path, File(text.encode(), mode, uid)) for path, text in own[index].items())
+        elif part.get("configMap"):
+            files.update(config_map(part["configMap"], lookup, namespace, default_mode))
+        elif part.get("secret"):
+            files.update(secret(part["secret"], lookup, namespace, default_mode))
+        elif part.get("downwardAPI"):
+            files.update(downward_api(part["downwardAPI"], pod, facts, default_mode))
+        else:
+            raise VolumeError(f"projected volume source {', '.join(part)} is not supported by this kubelet")
+    return files
+
+
+def credential_texts(source: Mapping[str, Any], key: str, chain: str) -> dict[str, str]:
+    """What a podCertificate source puts at each path it names."""
+    texts = {"credentialBundlePath": key + chain, "keyPath": key, "certificateChainPath": chain}
+    return {source[field]: text for field, text in texts.items() if source.get(field)}
+
+
+def own_file(pod: meta.Object, default_mode: int) -> tuple[int, int | None]:
+    """Mode and owner of a file that only this pod gets: a token, a certificate, trust anchors.
+
+    Readable by the one user all containers run as, else by the default mode.
+    """
+    users = set()
+    pod_context = pod_util.spec_of(pod).get("securityContext") or {}
+    for container in pod_util.all_containers(pod):
+        context = container.get("securityContext") or {}
+        users.add(context.get("runAsUser", pod_context.get("runAsUser")))
+    user = users.pop() if len(users) == 1 else None
+    if user is not None:
+        return 0o600, int(user)
+    return (0o600, None) if pod_context.get("fsGroup") is not None else (default_mode, None)
+
+
+def references(pod: meta.Object) -> set[tuple[str, str]]:
+    """(kind, name) of every ConfigMap and Secret a pod's spec mentions."""
+    found: set[tuple[str, str]] = set()
+    spec = pod_util.spec_of(pod)
+    for container in pod_util.all_containers(pod):
+        for source in container.get("envFrom") or ():
+            _note(found, source.get("configMapRef"), source.get("secretRef"))
+        for entry in container.get("env") or ():
+            value = entry.get("valueFrom") or {}
+            _note(found, value.get("configMapKeyRef"), value.get("secretKeyRef"))
+    for volume in spec.get("volumes") or ():
+        _note(found, volume.get("configMap"), volume.get("secret"))
+        for part in (volume.get("projected") or {}).get("sources") or ():
+            _note(found, part.get("configMap"), part.get("secret"))
+    for pull in spec.get("imagePullSecrets") or ():
+        _note(found, None, pull)
+    return found
+
+
+def _note(
+    found: set[tuple[str, str]], config: Mapping[str, Any] | None, hidden: Mapping[str, Any] | None
+) -> None:
+    if config and config.get("name"):
+        found.add(("ConfigMap", config["name"]))
+    if hidden and (hidden.get("secretName") or hidden.get("name")):
+        found.add(("Secret", hidden.get("secretName") or hidden["name"]))

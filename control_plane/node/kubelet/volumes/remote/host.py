@@ -1,0 +1,91 @@
+"""What the machine has for volumes of other machines: tools, and patience with servers that do not answer."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import threading
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from control_plane.component_base import subprocesses
+from control_plane.node.kubelet.volumes import file_systems, mounts
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+Answer = TypeVar("Answer")
+_PACKAGES: Final = {
+    "mount.nfs": "nfs-common (Debian, Ubuntu) or nfs-utils (Fedora, RHEL)",
+    "iscsiadm": "open-iscsi (Debian, Ubuntu) or iscsi-initiator-utils (Fedora, RHEL)",
+}
+_MORE: Final = "/usr/local/sbin:/usr/sbin:/sbin"
+_ANSWER_SECONDS: Final = 5.0
+_UNMOUNT_SECONDS: Final = 60.0
+
+
+def need(tool: str) -> None:
+    """Raises VolumeError, which names the package to install."""
+    if shutil.which(tool, path=f"{os.environ.get('PATH', os.defpath)}:{_MORE}") is None:
+        raise VolumeError(f"{tool} is not installed on this node; install the package {_PACKAGES[tool]}")
+
+
+class Questions:
+    """Calls functions that may never return, because a server is gone: each in a thread of its own, and none
+    twice at a time."""
+
+    def __init__(self, seconds: float = _ANSWER_SECONDS) -> None:
+        self._seconds = seconds
+        self._asked: dict[str, asyncio.Future[Any]] = {}
+
+    async def ask(self, path: str, function: Callable[[], Answer]) -> Answer:
+        """Raises VolumeError: there is no answer in time, or ``function`` raises it or OSError."""
+        loop = asyncio.get_running_loop()
+        answer = self._asked.get(path)
+        if answer is None:
+            answer = self._asked[path] = loop.create_future()
+            threading.Thread(target=self._work, args=(loop, path, function), daemon=True).start()
+        done, _ = await asyncio.wait({answer}, timeout=self._seconds)
+        if not done:
+            raise VolumeError(f"the server of {path} does not respond")
+        try:
+            found: Answer = answer.result()
+        except OSError as error:
+            raise VolumeError(str(error)) from error
+        return found
+
+    def _work(self, loop: asyncio.AbstractEventLoop, path: str, function: Callable[[], Any]) -> None:
+        found, fault = None, None
+        try:
+            found = function()
+        except (OSError, VolumeError) as error:
+            fault = error
+
+        def tell() -> None:
+            answer = self._asked.pop(path)
+            if fault is None:
+                answer.set_result(found)
+            else:
+                answer.set_exception(fault)
+                answer.exception()  # Nobody may wait any more.
+
+        with contextlib.suppress(RuntimeError):  # The loop has ended meanwhile.
+            loop.call_soon_threadsafe(tell)
+
+
+QUESTIONS: Final = Questions()
+"""Of this process."""
+
+
+async def unmount(target: str, run: file_systems.Run) -> None:
+    """As a process, which can wait for a server that is gone; after that by force. Raises VolumeError."""
+    reason = ""
+    for options in ((), ("-f",)):
+        if target not in mounts.mount_points_below(target):
+            return
+        try:
+            await run("umount", *options, target, timeout=_UNMOUNT_SECONDS)
+        except subprocesses.CommandError as error:
+            reason = str(error)
+    if target in mounts.mount_points_below(target):
+        raise VolumeError(f"{target} cannot be unmounted: {reason}")

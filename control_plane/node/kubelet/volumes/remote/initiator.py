@@ -1,0 +1,281 @@
+"""Brings disks of iSCSI targets to this machine, and gives them up: by ``iscsiadm`` and sysfs.
+
+Passwords go into open-iscsi's own records, which root alone reads: in arguments everybody on the machine
+would see them.
+
+Source: kubernetes pkg/volume/iscsi/iscsi_util.go, open-iscsi's README and usr/idbm.c (records).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import glob
+import logging
+import os
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.component_base import subprocesses
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet.volumes import file_systems
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+_PORT: Final = "3260"
+_NO_SESSIONS: Final = 21
+_DEVICE_SECONDS: Final = 10
+_LOGIN_SECONDS: Final = 150.0
+_DISCOVERY: Final = "discovery.sendtargets.auth."
+_SESSION: Final = "node.session.auth."
+_CREDENTIALS: Final = ("username", "password", "username_in", "password_in")
+_RECORDS: Final = ("etc/iscsi", "var/lib/iscsi")
+"""Where distributions have them."""
+_OWN_FACES: Final = "kubernetes-"
+
+
+class Disk(msgspec.Struct, frozen=True, kw_only=True):
+    """A LUN of a target, to which several portals may lead. ``initiator``: the name to log in with, where it
+    is not the machine's."""
+
+    portals: tuple[str, ...]
+    iqn: str
+    lun: int
+    face: str = "default"
+    initiator: str = ""
+
+    @property
+    def session_face(self) -> str:
+        """The interface that sessions are made by: another initiator's name needs one of its own."""
+        if not self.initiator:
+            return self.face
+        return f"{_OWN_FACES}{self.face}-{self.initiator.replace('/', '_')}"
+
+
+class Login(msgspec.Struct, frozen=True, kw_only=True):
+    """CHAP, with the keys of the Secret as open-iscsi names them."""
+
+    discovery: bool = False
+    session: bool = False
+    secret: Mapping[str, str] = {}
+
+
+def portal_of(text: str) -> str:
+    """With its port, and an IPv6 address in brackets."""
+    if text.count(":") > 1 and not text.startswith("["):
+        return f"[{text}]:{_PORT}"
+    return text if text.rpartition("]")[2].count(":") else f"{text}:{_PORT}"
+
+
+def udev_lun(lun: int) -> str:
+    """As udev writes it into the names below /dev/disk/by-path."""
+    return str(lun) if lun < 256 else f"0x{lun & 0xFFFF:04x}{lun >> 16:04x}00000000"
+
+
+class Initiator:
+    """``root`` is where the machine's files are."""
+
+    def __init__(self, run: file_systems.Run, root: str = "/", pause: float = 1.0) -> None:
+        self._run = run
+        self._root = root
+        self._pause = pause
+
+    async def portals_in_use(self, iqn: str) -> set[str]:
+        """Those with a session to the target. Raises CommandError."""
+        try:
+            out = await self._run("iscsiadm", "-m", "session")
+        except subprocesses.CommandError as error:
+            if error.code == _NO_SESSIONS:
+                return set()
+            raise
+        rows = (line.split() for line in out.decode().splitlines())
+        return {row[2].partition(",")[0] for row in rows if len(row) > 3 and row[3] == iqn}
+
+    async def attach(self, disk: Disk, login: Login, present: Collection[str]) -> str:
+        """The device; ``present`` are portals with a session. One of several portals is enough.
+
+        Raises VolumeError, CommandError.
+        """
+        await self._make_face(disk)
+        reason = ""
+        for portal in disk.portals:
+            if portal in present:
+                continue
+            try:
+                await self._log_in(disk, portal, login)
+            except (subprocesses.CommandError, VolumeError) as error:
+                log.warning("iscsi: %s of %s: %s", portal, disk.iqn, error)
+                reason = str(error)
+        self._scan(disk)
+        devices = await self._wait_for_devices(disk)
+        if not devices:
+            told = reason or f"the target has no LUN {disk.lun}, or it did not appear in time"
+            raise VolumeError(f"failed to get any path for iscsi disk, last err seen:\n{told}")
+        # Only who names several portals waits for multipathd.
+        for _ in range(_DEVICE_SECONDS if len(disk.portals) > 1 else 1):
+            if joined := self._multipath(devices):
+                return joined
+            if len(devices) > 1:
+                await asyncio.sleep(self._pause)
+        return devices[0]
+
+    async def detach(self, disk: Disk, sessions: Mapping[str, str]) -> None:
+        """Takes the disk's devices away, and ends ``sessions``: portals, with the interface of each.
+
+        Raises CommandError.
+        """
+        devices = self._devices(disk)
+        if joined := self._multipath(devices):
+            await self._try("multipath", "-f", joined)
+        for device in devices:
+            self._tell(f"sys/block/{os.path.basename(os.path.realpath(device))}/device/delete", "1")
+        for portal, face in sessions.items():
+            await self._node(disk.iqn, portal, face, "--logout", allowed=_NO_SESSIONS)
+            await self._node(disk.iqn, portal, face, "-o", "delete", allowed=_NO_SESSIONS)
+        for face in {face for face in sessions.values() if face.startswith(_OWN_FACES)}:
+            await self._try("iscsiadm", "-m", "iface", "-I", face, "-o", "delete")
+
+    # ---- sessions
+
+    async def _node(self, iqn: str, portal: str, face: str, *arguments: str, allowed: int = 0) -> None:
+        """Raises CommandError, unless with the code ``allowed``."""
+        try:
+            await self._run(
+                *("iscsiadm", "-m", "node", "-p", portal, "-T", iqn, "-I", face),
+                *arguments,
+                timeout=_LOGIN_SECONDS,
+            )
+        except subprocesses.CommandError as error:
+            if error.code != allowed:
+                raise
+
+    async def _try(self, *arguments: str) -> None:
+        try:
+            await self._run(*arguments)
+        except subprocesses.CommandError as error:
+            log.info("iscsi: %s", error)
+
+    async def _make_face(self, disk: Disk) -> None:
+        """Like the one that the volume names, with another initiator's name. Raises CommandError."""
+        if not disk.initiator:
+            return
+        out = await self._run("iscsiadm", "-m", "iface", "-I", disk.face, "-o", "show")
+        rows = [line.split(" = ", 1) for line in out.decode().splitlines() if line.startswith("iface.")]
+        settings = {row[0]: row[1].strip() for row in rows if len(row) == 2 and "<empty>" not in row[1]}
+        settings.pop("iface.iscsi_ifacename", None)
+        settings["iface.initiatorname"] = disk.initiator
+        face = ("iscsiadm", "-m", "iface", "-I", disk.session_face)
+        await self._try(*face, "-o", "new")
+        for name, value in settings.items():
+            await self._run(*face, "-o", "update", "-n", name, "-v", value)
+
+    async def _log_in(self, disk: Disk, portal: str, login: Login) -> None:
+        """Raises VolumeError, CommandError."""
+        found = ("iscsiadm", "-m", "discoverydb", "-t", "sendtargets", "-p", portal, "-I", disk.session_face)
+        address, _, port = portal.rpartition(":")
+        place = f"{address.strip('[]')},{port}"
+        await self._try(*found, "-o", "new")
+        if login.discovery:
+            self._write(f"send_targets/{place}/st_config", _DISCOVERY, chap(_DISCOVERY, login.secret))
+        try:
+            await self._run(*found, "--discover", timeout=_LOGIN_SECONDS)
+        except subprocesses.CommandError:
+            await self._try(*found, "-o", "delete")
+            raise
+        if login.discovery:
+            # The record outlives the volume: the credentials do not.
+            self._write(f"send_targets/{place}/st_config", _DISCOVERY, [f"{_DISCOVERY}authmethod = None"])
+        if login.session:
+            record = f"nodes/{disk.iqn}/{place},*/{disk.session_face}"
+            self._write(record, _SESSION, chap(_SESSION, login.secret))
+        # A machine that starts must not wait for the disks of pods.
+        node = (disk.iqn, portal, disk.session_face)
+        await self._node(*node, "-o", "update", "-n", "node.startup", "-v", "manual")
+        try:
+            await self._node(*node, "--login")
+        except subprocesses.CommandError:
+            await self._node(*node, "-o", "delete", allowed=_NO_SESSIONS)
+            raise
+
+    def _write(self, pattern: str, prefix: str, lines: Sequence[str]) -> None:
+        """Replaces settings in a record of open-iscsi's. Raises VolumeError, OSError."""
+        roots = (os.path.join(self._root, folder) for folder in _RECORDS)
+        found = [(path, folder) for folder in roots for path in glob.glob(os.path.join(folder, pattern))]
+        if not found:
+            raise VolumeError(f"open-iscsi did not create the record {pattern}")
+        for path, folder in found:
+            replace_settings(path, prefix, lines, os.path.join(folder, "kubernetes.new"))
+
+    # ---- devices
+
+    def _path(self, disk: Disk, portal: str) -> str:
+        """Of the device, as a pattern: hardware has its own address before that of the portal."""
+        address = portal.replace("[", "").replace("]", "")
+        name = f"*ip-{address}-iscsi-{glob.escape(disk.iqn)}-lun-{udev_lun(disk.lun)}"
+        return os.path.join(self._root, "dev/disk/by-path", name)
+
+    def _devices(self, disk: Disk) -> list[str]:
+        return [device for portal in disk.portals for device in glob.glob(self._path(disk, portal))]
+
+    def _scan(self, disk: Disk) -> None:
+        """Looks for this LUN alone: others of the target are not this machine's business."""
+        for path in glob.glob(os.path.join(self._root, "sys/class/iscsi_session/session*/targetname")):
+            with open(path, encoding="utf-8") as stream:
+                if stream.read().strip() != disk.iqn:
+                    continue
+            parts = os.path.realpath(os.path.dirname(path)).split("/")
+            host = next((part for part in parts if part.startswith("host")), "")
+            self._tell(f"sys/class/scsi_host/{host}/scan", f"0 0 {disk.lun}")
+
+    async def _wait_for_devices(self, disk: Disk) -> list[str]:
+        """All of them if they come in time, else those that did."""
+        found: list[str] = []
+        for _ in range(_DEVICE_SECONDS):
+            found = self._devices(disk)
+            if len(found) >= len(disk.portals):
+                break
+            await asyncio.sleep(self._pause)
+        return found
+
+    def _multipath(self, devices: Sequence[str]) -> str:
+        """The device that multipathd has made of these."""
+        for device in devices:
+            name = os.path.basename(os.path.realpath(device))
+            for slave in glob.glob(os.path.join(self._root, f"sys/block/dm-*/slaves/{name}")):
+                joined = os.path.dirname(os.path.dirname(slave))
+                with open(os.path.join(joined, "dm/uuid"), encoding="utf-8") as stream:
+                    if stream.read().startswith("mpath-"):
+                        return os.path.join(self._root, "dev", os.path.basename(joined))
+        return ""
+
+    def _tell(self, path: str, text: str) -> None:
+        """To the kernel; what is gone needs nothing any more."""
+        try:
+            with open(os.path.join(self._root, path), "w", encoding="utf-8") as stream:
+                stream.write(text)
+        except OSError as error:
+            log.info("iscsi: %s: %s", path, error)
+
+
+def chap(prefix: str, secret: Mapping[str, str]) -> list[str]:
+    """Settings of a record with the credentials of a Secret. Raises VolumeError."""
+    given = {f"{prefix}{name}": secret.get(f"{prefix}{name}", "") for name in _CREDENTIALS}
+    if not given[f"{prefix}username"] or not given[f"{prefix}password"]:
+        raise VolumeError(f"the Secret has no {prefix}username or no {prefix}password")
+    if any(set(value) & set("\r\n") for value in given.values()):
+        raise VolumeError("a name or password of the Secret has a line break")
+    return [f"{prefix}authmethod = CHAP", *(f"{key} = {value}" for key, value in given.items() if value)]
+
+
+def replace_settings(path: str, prefix: str, lines: Sequence[str], new: str) -> None:
+    """Replaces all settings of a record that begin with ``prefix``. ``new`` is the file's name until it is
+    whole: not in the same folder, where each file is a record. Raises OSError."""
+    with open(path, encoding="utf-8") as stream:
+        kept = [line.rstrip("\n") for line in stream if not line.startswith(prefix)]
+    end = next((index for index, line in enumerate(kept) if line.startswith("# END RECORD")), len(kept))
+    content = "\n".join([*kept[:end], *lines, *kept[end:]]) + "\n"
+    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as stream:
+        stream.write(content)
+    atomic_write.replace(new, path)

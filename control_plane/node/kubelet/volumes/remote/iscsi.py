@@ -1,0 +1,209 @@
+"""iSCSI volumes: a disk comes with its first pod of the node, and goes with its last.
+
+    plugins/kubernetes.io/iscsi/<hash>/disk.json     which disk, and the sessions that were made for it
+    plugins/kubernetes.io/iscsi/<hash>/mount         its file system
+    plugins/kubernetes.io/iscsi/<hash>/pods/<uid>~<volume>
+    pods/<uid>/volumes/kubernetes.io~iscsi/<volume>  what a pod has: a bind mount
+
+Invariant: notes are there before anything is done, and go when it is undone, so that a new kubelet takes down
+what an older one made. Sessions that were there before are not ours, and stay.
+
+Source: kubernetes pkg/volume/iscsi.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import glob
+import hashlib
+import logging
+import os
+import pathlib
+import weakref
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.component_base import subprocesses
+from control_plane.lib.files import atomic_write, safe_remove
+from control_plane.node.kubelet.volumes import file_systems, mounts, ownership
+from control_plane.node.kubelet.volumes.payload import VolumeError
+from control_plane.node.kubelet.volumes.remote import host, initiator
+
+log = logging.getLogger(__name__)
+
+Login = Callable[[], Awaitable[initiator.Login]]
+"""What to log in with, for whoever needs it. Raises VolumeError."""
+ESCAPED: Final = "kubernetes.io~iscsi"
+_PLUGIN: Final = "kubernetes.io/iscsi"
+
+
+class Notes(msgspec.Struct, frozen=True, kw_only=True):
+    """``ours``: portals that kubelets have logged in to, with the interfaces that they did it by; ``label``:
+    what it is mounted with, by SELinux."""
+
+    disk: initiator.Disk
+    ours: dict[str, str] = {}
+    label: str = ""
+
+
+class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+    """How a pod wants a disk. ``group``: to whom its files are given; ``device``: as it is; ``labels``: what
+    its containers ask SELinux for, if the node has it; ``modes``: how the volume may be used."""
+
+    kind: str = "ext4"
+    options: Sequence[str] = ()
+    read_only: bool = False
+    device: bool = False
+    group: int | None = None
+    group_on_root_mismatch: bool = False
+    labels: Sequence[str] | None = None
+    modes: Sequence[str] = ()
+
+
+class IscsiVolumes:
+    def __init__(self, root: str, run: file_systems.Run, disks: initiator.Initiator) -> None:
+        self._root = root
+        self._run = run
+        self._disks = disks
+        self._folder = os.path.join(root, "plugins", _PLUGIN)
+        self._ready: dict[str, str] = {}
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+
+    def _lock_of(self, iqn: str) -> asyncio.Lock:
+        """Held by every operation on the target: none logs out while another logs in."""
+        return self._locks.setdefault(iqn, asyncio.Lock())
+
+    def _target(self, uid: str, name: str) -> str:
+        return os.path.join(self._root, "pods", uid, "volumes", ESCAPED, name)
+
+    async def mount(self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: Wanted) -> str:
+        """What containers get: a folder, or the device. Raises VolumeError, OSError."""
+        target = self._target(uid, name)
+        async with self._lock_of(disk.iqn):
+            if target not in self._ready:
+                host.need("iscsiadm")
+                try:
+                    self._ready[target] = await self._mount(uid, name, disk, login, wanted)
+                except subprocesses.CommandError as error:
+                    raise VolumeError(str(error)) from error
+        return self._ready[target]
+
+    async def _mount(self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: Wanted) -> str:
+        digest = hashlib.sha256(f"{disk.session_face}/{disk.iqn}/{disk.lun}".encode()).hexdigest()[:32]
+        folder = os.path.join(self._folder, digest)
+        present = await self._disks.portals_in_use(disk.iqn)
+        ours = {portal: disk.session_face for portal in disk.portals if portal not in present}
+        for _, notes in self._notes():
+            if notes.disk.iqn == disk.iqn:
+                ours = notes.ours | ours
+        label = self._agree(folder, f"{uid}~{name}", name, wanted)
+        os.makedirs(os.path.join(folder, "pods"), mode=0o700, exist_ok=True)
+        _write(folder, Notes(disk=disk, ours=ours, label=label), f"{uid}~{name}")
+        device = await self._disks.attach(disk, await login(), present)
+        if wanted.device:
+            return os.path.realpath(device)
+        staged, target = os.path.join(folder, "mount"), self._target(uid, name)
+        for path in (staged, target):
+            os.makedirs(path, mode=0o750, exist_ok=True)
+        if staged not in mounts.mount_points_below(staged):
+            options = [*wanted.options, *([f'context="{label}"'] if label else [])]
+            await file_systems.mount_device(device, staged, wanted.kind, options, self._run, read_only=False)
+        if target not in mounts.mount_points_below(target):
+            await file_systems.bind(staged, target, (), self._run, read_only=wanted.read_only)
+        if wanted.group is not None and not wanted.read_only:
+            careful = wanted.group_on_root_mismatch
+            await asyncio.to_thread(ownership.give_to_group, target, wanted.group, on_root_mismatch=careful)
+        return target
+
+    def _agree(self, folder: str, user: str, name: str, wanted: Wanted) -> str:
+        """The label of the disk's only mount. Raises VolumeError."""
+        known = dict(self._notes()).get(folder) if wanted.labels is not None else None
+        if not wanted.labels and not (known and known.label):
+            return ""
+        from control_plane.node.kubelet.volumes import selinux
+
+        is_shared = known is not None and bool({*os.listdir(os.path.join(folder, "pods"))} - {user})
+        present = known.label if known is not None and is_shared else None
+        return selinux.agree(wanted.labels or (), present, volume=name, plugin=_PLUGIN, modes=wanted.modes)
+
+    async def unmount_pod(self, uid: str) -> None:
+        """Raises VolumeError, OSError when something stays."""
+        for folder, damaged in self._read().items():
+            if damaged is None:
+                _leave_damaged(folder, uid)
+        for folder, notes in self._notes():
+            pods = os.path.join(folder, "pods")
+            for user in [one for one in os.listdir(pods) if one.startswith(f"{uid}~")]:
+                target = self._target(uid, user.partition("~")[2])
+                async with self._lock_of(notes.disk.iqn):
+                    self._ready.pop(target, None)
+                    await host.unmount(target, self._run)
+                    with contextlib.suppress(FileNotFoundError):
+                        os.rmdir(target)
+                    if os.listdir(pods) == [user]:
+                        await self._leave(folder)
+                    os.unlink(os.path.join(pods, user))
+                    if not os.listdir(pods):
+                        _forget(folder)
+
+    async def _leave(self, folder: str) -> None:
+        """Gives up a disk that nobody has any more. Raises VolumeError."""
+        staged = os.path.join(folder, "mount")
+        await host.unmount(staged, self._run)
+        known = self._read()
+        notes = known.pop(folder)
+        if notes is None:
+            raise VolumeError(f"{folder}/disk.json is damaged")
+        # A damaged file may be about the same target.
+        is_shared = any(other is None or other.disk.iqn == notes.disk.iqn for other in known.values())
+        try:
+            await self._disks.detach(notes.disk, {} if is_shared else notes.ours)
+        except subprocesses.CommandError as error:
+            raise VolumeError(str(error)) from error
+
+    def _notes(self) -> list[tuple[str, Notes]]:
+        """The disks on this node whose state file is readable, with their directories."""
+        return [(folder, notes) for folder, notes in self._read().items() if notes is not None]
+
+    def _read(self) -> dict[str, Notes | None]:
+        """All disks by directory; None for a damaged state file, which the next mount rewrites."""
+        found: dict[str, Notes | None] = {}
+        for path in glob.glob(os.path.join(glob.escape(self._folder), "*/disk.json")):
+            try:
+                with open(path, "rb") as stream:
+                    found[os.path.dirname(path)] = msgspec.json.decode(stream.read(), type=Notes)
+            except msgspec.DecodeError as error:
+                log.error("state file %s is damaged: %s", path, error)
+                found[os.path.dirname(path)] = None
+        return found
+
+
+def _write(folder: str, notes: Notes, user: str) -> None:
+    atomic_write.write(os.path.join(folder, "disk.json"), msgspec.json.encode(notes))
+    pathlib.Path(folder, "pods", user).touch()
+    atomic_write.sync(os.path.join(folder, "pods"))
+
+
+def _leave_damaged(folder: str, uid: str) -> None:
+    """Drops a pod's use of a disk whose target is unknown. Raises VolumeError while the disk is mounted."""
+    pods, staged = os.path.join(folder, "pods"), os.path.join(folder, "mount")
+    users = os.listdir(pods)
+    own = [user for user in users if user.startswith(f"{uid}~")]
+    if own and own == users:
+        if mounts.mount_points_below(staged):
+            raise VolumeError(f"{folder}/disk.json is damaged: unmount {staged} and log out of its target")
+        _forget(folder)
+        return
+    for user in own:
+        os.unlink(os.path.join(pods, user))
+
+
+def _forget(folder: str) -> None:
+    # Not recursively: whatever is in there belongs to the volume.
+    with contextlib.suppress(FileNotFoundError):
+        os.rmdir(os.path.join(folder, "mount"))
+    os.unlink(os.path.join(folder, "disk.json"))
+    safe_remove.remove_tree(folder)

@@ -1,0 +1,50 @@
+"""NFS volumes: one mount for each pod, below ``pods/<uid>/volumes/kubernetes.io~nfs``.
+
+Source: kubernetes pkg/volume/nfs/nfs.go.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.component_base import subprocesses
+from control_plane.node.kubelet.volumes import file_systems, mounts
+from control_plane.node.kubelet.volumes.payload import VolumeError
+from control_plane.node.kubelet.volumes.remote import host
+
+ESCAPED: Final = "kubernetes.io~nfs"
+#: mount.nfs tries for two minutes itself.
+_SECONDS: Final = 150.0
+
+
+def source_of(given: Mapping[str, Any]) -> str:
+    """``server:path``, as mount.nfs wants it."""
+    server = str(given["server"])
+    if ":" in server and not server.startswith("["):
+        server = f"[{server}]"
+    return f"{server}:{given['path']}"
+
+
+async def mount(
+    given: Mapping[str, Any],
+    target: str,
+    options: Sequence[str],
+    run: file_systems.Run,
+    *,
+    read_only: bool,
+) -> None:
+    """Raises VolumeError, OSError."""
+    if target in mounts.mount_points_below(target):
+        return
+    host.need("mount.nfs")
+    os.makedirs(target, mode=0o750, exist_ok=True)
+    chosen = ",".join([*(["ro"] if read_only else []), *options])
+    try:
+        await run(
+            *("mount", "-t", "nfs", *(("-o", chosen) if chosen else ()), source_of(given), target),
+            timeout=_SECONDS,
+        )
+    except subprocesses.CommandError as error:
+        raise VolumeError(f"mount failed: {error}") from error

@@ -1,0 +1,107 @@
+"""NFS and iSCSI volumes as the volume manager sees them: mounted for a pod, and all of a pod's unmounted."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from control_plane.api import meta
+from control_plane.component_base import subprocesses
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.volumes import file_systems
+from control_plane.node.kubelet.volumes.payload import VolumeError
+from control_plane.node.kubelet.volumes.remote import host, initiator, iscsi, nfs
+
+KINDS: Final = ("nfs", "iscsi")
+PLUGINS: Final = tuple(f"kubernetes.io/{kind}" for kind in KINDS)
+
+Secrets = Callable[[str, str], Awaitable[Mapping[str, str]]]
+"""The data of a Secret, by namespace and name. Raises VolumeError."""
+
+
+async def refuse(namespace: str, name: str) -> Mapping[str, str]:
+    """For kubelets without an API server. Raises VolumeError."""
+    raise VolumeError(f"no API server is configured to read the Secret {namespace}/{name} from")
+
+
+class RemoteVolumes:
+    def __init__(self, root: str, secret: Secrets, run: file_systems.Run = subprocesses.run) -> None:
+        self._root = root
+        self._secret = secret
+        self._run = run
+        self._disks = iscsi.IscsiVolumes(root, run, initiator.Initiator(run))
+
+    async def mount(
+        self,
+        pod: meta.Object,
+        name: str,
+        spec: Mapping[str, Any],
+        *,
+        read_only: bool = False,
+        device: bool = False,
+        labels: Sequence[str] | None = None,
+    ) -> str:
+        """``spec`` is that of the pod's volume, or of a PersistentVolume; ``labels``: what containers ask
+        SELinux for, where there is one. Raises VolumeError, OSError."""
+        options = spec.get("mountOptions") or ()
+        if given := spec.get("nfs"):
+            if device:
+                raise VolumeError("an NFS volume cannot be a block device")
+            target = os.path.join(self._root, "pods", meta.uid_of(pod), "volumes", nfs.ESCAPED, name)
+            read_only = read_only or bool(given.get("readOnly"))
+            await nfs.mount(given, target, options, self._run, read_only=read_only)
+            return target
+        given = spec["iscsi"]
+        context = pod_util.spec_of(pod).get("securityContext") or {}
+        wanted = iscsi.Wanted(
+            kind=given.get("fsType") or "ext4",
+            options=options,
+            read_only=read_only or bool(given.get("readOnly")),
+            device=device,
+            group=context.get("fsGroup"),
+            group_on_root_mismatch=context.get("fsGroupChangePolicy") == "OnRootMismatch",
+            labels=labels,
+            modes=spec.get("accessModes") or (),
+        )
+        return await self._disks.mount(
+            meta.uid_of(pod),
+            name,
+            disk_of(given),
+            lambda: self._login(given, meta.namespace_of(pod)),
+            wanted,
+        )
+
+    async def _login(self, given: Mapping[str, Any], namespace: str) -> initiator.Login:
+        """Raises VolumeError."""
+        discovery, session = (bool(given.get(f"chapAuth{part}")) for part in ("Discovery", "Session"))
+        if not discovery and not session:
+            return initiator.Login()
+        reference = given.get("secretRef") or {}
+        if not reference.get("name"):
+            raise VolumeError("iscsi: CHAP is enabled, but secretRef names no Secret")
+        secret = await self._secret(str(reference.get("namespace") or namespace), str(reference["name"]))
+        return initiator.Login(discovery=discovery, session=session, secret=secret)
+
+    async def unmount_pod(self, uid: str) -> None:
+        """Raises VolumeError, OSError when something stays."""
+        folder = os.path.join(self._root, "pods", uid, "volumes", nfs.ESCAPED)
+        for name in os.listdir(folder) if os.path.isdir(folder) else ():
+            await host.unmount(os.path.join(folder, name), self._run)
+        await self._disks.unmount_pod(uid)
+
+    async def facts(self, path: str) -> os.statvfs_result:
+        """How full a mounted volume is. Raises VolumeError, also when its server does not answer."""
+        return await host.QUESTIONS.ask(path, lambda: os.statvfs(path))
+
+
+def disk_of(given: Mapping[str, Any]) -> initiator.Disk:
+    """``given``: an iscsi source. Its first portal may be named among the others again."""
+    portals: Sequence[str] = [given["targetPortal"], *(given.get("portals") or ())]
+    return initiator.Disk(
+        portals=tuple(dict.fromkeys(initiator.portal_of(str(portal)) for portal in portals)),
+        iqn=str(given["iqn"]),
+        lun=int(given.get("lun") or 0),
+        face=given.get("iscsiInterface") or "default",
+        initiator=given.get("initiatorName") or "",
+    )

@@ -1,0 +1,144 @@
+"""Which SELinux label a volume is mounted with, and where the runtime labels its files one by one.
+
+Loaded on nodes with SELinux alone. A mount has one label for all files, at once and for all pods of the node:
+pods with different ones cannot share the volume. Who must, says ``seLinuxChangePolicy: Recursive``.
+
+Source: kubernetes pkg/volume/util/selinux.go, pkg/kubelet/volumemanager/cache/desired_state_of_world.go;
+github.com/opencontainers/selinux/go-selinux (GetEnabled, ContainerLabels, InitLabels).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from prometheus_client import Gauge
+
+from control_plane.api import meta
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.volumes import mounts
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+_POLICIES: Final = "etc/selinux"
+_OWN_CONTEXTS: Final = "usr/share/containers/selinux/contexts"
+_BY_RUNTIME: Final = frozenset({"emptyDir", "configMap", "secret", "downwardAPI", "projected"})
+"""Kinds whose files are the pod's own."""
+_PERSISTENT: Final = frozenset({"kubernetes.io/local-volume", "kubernetes.io/iscsi"})
+_SHOWN_MODES: Final = {
+    "ReadWriteMany": "RWX",
+    "ReadOnlyMany": "ROX",
+    "ReadWriteOnce": "RWO",
+    "ReadWriteOncePod": "RWOP",
+}
+_POD_FAULTS: Final = Gauge(
+    "volume_manager_selinux_pod_context_mismatch_errors_total",
+    "Number of errors when a Pod defines different SELinux contexts for its containers that use the same "
+    "volume. Kubelet can't start such a Pod then and it will retry, therefore value of this metric may not "
+    "represent the actual nr. of Pods.",
+    ["access_mode"],
+)
+_CONFLICTS: Final = Gauge(
+    "volume_manager_selinux_volume_context_mismatch_errors_total",
+    "Number of errors when a Pod uses a volume that is already mounted with a different SELinux context than "
+    "the Pod needs. Kubelet can't start such a Pod then and it will retry, therefore value of this metric "
+    "may not represent the actual nr. of Pods.",
+    ["volume_plugin", "access_mode"],
+)
+_ADMITTED: Final = Gauge(
+    "volume_manager_selinux_volumes_admitted_total",
+    "Number of volumes whose SELinux context was fine and will be mounted with mount -o context option.",
+    ["volume_plugin", "access_mode"],
+)
+
+
+def files_context(root: str = "/") -> str | None:
+    """What the node's policy gives to files of containers; empty where it says nothing of them.
+
+    None: SELinux is not on.
+    """
+    state = os.path.join(root, "sys/fs/selinux")
+    if not os.path.exists(os.path.join(state, "enforce")) or os.statvfs(state).f_flag & os.ST_RDONLY:
+        return None
+    # Before a policy is loaded there is this one label.
+    if _text(os.path.join(root, "proc/thread-self/attr/current")).strip("\0\n") == "kernel":
+        return None
+    policy = _settings(os.path.join(root, _POLICIES, "config")).get("SELINUXTYPE", "")
+    places = (_OWN_CONTEXTS, os.path.join(_POLICIES, policy, "contexts/lxc_contexts"))
+    found = next((path for path in (os.path.join(root, one) for one in places) if os.path.exists(path)), "")
+    return _settings(found).get("file", "") if found else ""
+
+
+def _text(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as stream:
+            return stream.read()
+    except OSError:
+        return ""
+
+
+def _settings(path: str) -> dict[str, str]:
+    rows = (line.strip().partition("=") for line in _text(path).splitlines())
+    return {
+        key.strip(): value.strip().strip('"') for key, equals, value in rows if equals and key[0] not in ";#"
+    }
+
+
+def label(context: str, options: Mapping[str, str]) -> str:
+    """Of files, for a process with these options; ``context`` is the policy's.
+
+    Empty without a level: the runtime chooses one that nobody knows before.
+    """
+    parts = context.split(":", 3)
+    if len(parts) < 3 or not options.get("level"):
+        return ""
+    return ":".join([options.get("user") or parts[0], parts[1], parts[2], options["level"]])
+
+
+def labels(context: str, pod: meta.Object, volume: str) -> tuple[str, ...]:
+    """What the containers that mount a pod's volume ask for: several are a fault where only one can be."""
+    own = pod_util.spec_of(pod).get("securityContext") or {}
+    if own.get("seLinuxChangePolicy") == "Recursive":
+        return ()
+    found = {
+        label(context, options)
+        for container in pod_util.all_containers(pod)
+        if any(mount["name"] == volume for mount in container.get("volumeMounts") or ())
+        and (
+            options := (container.get("securityContext") or {}).get("seLinuxOptions")
+            or own.get("seLinuxOptions")
+        )
+    }
+    return () if found == {""} else tuple(sorted(found))
+
+
+def agree(
+    wanted: Sequence[str], present: str | None, *, volume: str, plugin: str, modes: Iterable[str]
+) -> str:
+    """The label to mount a volume with; ``present``: the one that pods have it with already.
+
+    Raises VolumeError: there can be no such label.
+    """
+    mode = next((shown for name, shown in _SHOWN_MODES.items() if name in modes), "")
+    if len(wanted) > 1:
+        _POD_FAULTS.labels(mode).inc()
+        raise VolumeError(f"multiple SELinux labels found: {','.join(wanted)}")
+    found = wanted[0] if wanted else ""
+    if present is not None and found != present:
+        _CONFLICTS.labels(plugin, mode).inc()
+        raise VolumeError(f'conflicting SELinux labels of volume {volume}: "{present}" and "{found}"')
+    if present is None and found:
+        _ADMITTED.labels(plugin, mode).inc()
+    return found
+
+
+def is_labelled_by_runtime(kind: str, mounted: Any) -> bool:
+    """Whether the runtime gives all files the container's label; ``mounted`` is the manager's ``Mounted``."""
+    if kind in _BY_RUNTIME:
+        return True
+    if mounted.device or mounted.read_only:
+        return False
+    if mounted.csi is None and mounted.plugin not in _PERSISTENT and kind != "iscsi":
+        return False
+    # With a label of its own a mount has no others.
+    return "seclabel" in mounts.options_at(mounted.path)

@@ -1,0 +1,74 @@
+"""subPath mounts: a path inside a volume, resolved so that no symbolic link leads out of it.
+
+The path is walked by descriptors with O_NOFOLLOW and bind-mounted below the pod's directory, so that what was
+checked is what the runtime mounts.
+
+Source: kubernetes pkg/volume/util/subpath/subpath_linux.go, pkg/kubelet/kubelet_pods.go (makeMounts).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import stat
+
+from control_plane.api import meta
+from control_plane.lib.files import safe_remove
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.volumes import host_path, mounts, untrusted
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+log = logging.getLogger(__name__)
+
+
+def requested(mount: meta.Object, values: dict[str, str]) -> str:
+    """The path inside its volume that a container's mount names, empty for all of the volume.
+
+    ``values``: the container's environment. Raises VolumeError: a variable is missing or empty, or the path
+    would lead out of the volume.
+    """
+    path = str(mount.get("subPath") or "")
+    if mount.get("subPathExpr"):
+        asked: set[str] = set()
+
+        def value_of(name: str) -> str:
+            asked.add(name)
+            return values.get(name, "")
+
+        path = pod_util.substitute(mount["subPathExpr"], value_of)
+        missing = sorted(name for name in asked if not values.get(name))
+        if missing:
+            raise VolumeError(f"missing value for {', '.join(missing)}")
+    if path.startswith("/"):
+        raise VolumeError(f"error SubPath `{path}` must not be an absolute path")
+    if host_path.has_backsteps(path):
+        raise VolumeError(f"unable to provision SubPath `{path}`: must not contain '..'")
+    return path
+
+
+def bind(volume: str, sub_path: str, target: str, user: str) -> str:
+    """Bind-mounts ``volume``/``sub_path`` (made as a directory where missing) at ``target``.
+
+    Returns ``target``. Raises VolumeError, which names only the ``user`` of the mount: what is on the host is
+    not for the authors of pods.
+    """
+    try:
+        return _bind(volume, sub_path, target)
+    except OSError as error:
+        log.warning("failed to prepare subPath for %s: %s", user, error)
+        raise VolumeError(f"failed to prepare subPath for {user}") from error
+
+
+def _bind(volume: str, sub_path: str, target: str) -> str:
+    with untrusted.beneath(volume, sub_path, create=True) as handle:
+        for point in mounts.mount_points_below(target):
+            mounts.unmount(point, lazy=True)
+        os.makedirs(os.path.dirname(target), mode=0o750, exist_ok=True)
+        # What an earlier start left may be of the other type: the pod can swap a file for a directory.
+        safe_remove.remove_tree(target)
+        if stat.S_ISDIR(os.fstat(handle).st_mode):
+            os.mkdir(target, 0o750)
+        else:
+            os.close(os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o640))
+        mounts.mount(untrusted.by_descriptor(handle), target, "", mounts.MS_BIND)
+    return target

@@ -1,0 +1,134 @@
+"""Entry point of log-shipper: this node's logs to a central store."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from control_plane import GIT_VERSION
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.node.log_shipper import journal, pods, shipping, spool
+from control_plane.node.log_shipper.backends import elasticsearch, interface, loki, syslog
+
+FLAG_SET = FlagSet(
+    "log-shipper",
+    (
+        Flag("store-config", "string", "", "file with the log backend's address and credentials"),
+        Flag("kubeconfig", "string", "", "path to the kubeconfig, for reading pod labels"),
+        Flag("hostname-override", "string", "", "name of this node (default: the host name)"),
+        Flag("logs-dir", "string", "/var/log/pods", "the kubelet's directory of container logs"),
+        Flag("audit-dir", "string", "", "directory of the API server's audit log; if empty, it is not sent"),
+        Flag("units", "strings", (), "systemd units whose journal is sent"),
+        Flag(
+            "folder",
+            "string",
+            "/var/log/log-shipper",
+            "spool directory for unsent logs, on the same file system as the logs",
+        ),
+        Flag("keep-bytes", "int", 1 << 30, "maximum bytes of deleted logs to keep until they are sent"),
+        Flag("healthz-bind-address", "string", "127.0.0.1:10268", "address for health checks and metrics"),
+    ),
+)
+_STORES: Final[Mapping[str, Callable[[interface.Settings, str], interface.Store]]] = {
+    "elasticsearch": elasticsearch.Elasticsearch,
+    "loki": loki.Loki,
+    "syslog": syslog.Syslog,
+}
+_LABELS_WITHIN: Final = 15.0
+"""Seconds for which the first lines wait for the API."""
+
+
+def settings(path: str) -> interface.Settings:
+    """Raises: UsageError."""
+    try:
+        with open(path, "rb") as file:
+            found = msgspec.json.decode(file.read(), type=interface.Settings)
+    except OSError as error:
+        raise UsageError(f"--store-config: {path}: {error.strerror}") from error
+    except msgspec.DecodeError as error:
+        raise UsageError(f"--store-config: {path}: {error}") from error
+    if found.store not in _STORES:
+        raise UsageError(f"--store-config: {path}: store must be one of {', '.join(_STORES)}")
+    return found
+
+
+def validate(values: Values) -> None:
+    """For ``--validate-only``. Raises UsageError."""
+    settings(values.string("store-config"))
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    wanted, node, clock = settings(values.string("store-config")), values.node_name(), RealClock()
+    folder = values.string("folder")
+    path = os.path.join(folder, "positions.json")
+    positions = shipping.load(path)
+    async with contextlib.AsyncExitStack() as stack:
+        workers = []
+        labels: spool.Labels = spool.unlabelled
+        if wanted.pod_labels:
+            try:
+                config = load_kubeconfig(values.string("kubeconfig"))
+            except ConfigError as error:
+                raise UsageError(f"--kubeconfig: {error}") from error
+            client = await stack.enter_async_context(Client(config, f"log-shipper/{GIT_VERSION}"))
+            informers = SharedInformerFactory(client, clock)
+            labels = pods.Pods(informers, node, wanted.pod_labels).labels
+            workers.append(("informers", informers.run))
+        files = spool.Spool(
+            values.string("logs-dir"),
+            folder,
+            audit=values.string("audit-dir"),
+            keep=values.integer("keep-bytes"),
+            labels=labels,
+        )
+        try:
+            files.load(positions.files)
+            files.scan()
+        except OSError as error:
+            raise UsageError(
+                f"--folder: {folder} cannot hold the files of {values.string('logs-dir')}: "
+                f"{error.strerror}; both must be on the same file system"
+            ) from error
+        units = journal.Journal(values.strings("units"), positions.journal, clock)
+        if values.strings("units"):
+            workers.append(("journal", units.run))
+        shipper = shipping.Shipper(_STORES[wanted.store](wanted, node), files, units, path, clock)
+
+        async def ship() -> None:
+            if wanted.pod_labels:
+                with contextlib.suppress(TimeoutError):
+                    await informers.wait_for_sync(_LABELS_WITHIN)
+            await shipper.run()
+
+        # Without its store it is well, and has nothing to do.
+        health = HealthServer(ready={"store": lambda: shipper.problem}, name="log-shipper", flags=values)
+        host, _, port = values.string("healthz-bind-address").rpartition(":")
+        await health.start(host, int(port), None)
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(stop, *workers, ("files", shipper.scan), ("store", ship))
+        finally:
+            await health.stop()
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, validate)
+    logs.configure(values.integer("v"), values.string("logging-format"))
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,52 @@
+"""Grafana Loki's push API.
+
+Source: Loki's HTTP API, ``POST /loki/api/v1/push``; label names are Prometheus'.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from control_plane.node.log_shipper import records
+from control_plane.node.log_shipper.backends import interface, web
+
+_UNFIT: Final = re.compile(r"[^a-zA-Z0-9_]")
+
+
+def label_name(name: str) -> str:
+    """``app.kubernetes.io/name`` as ``app_kubernetes_io_name``."""
+    fit = _UNFIT.sub("_", name)
+    return f"_{fit}" if fit[:1].isdigit() else fit
+
+
+class Loki:
+    def __init__(self, settings: interface.Settings, node: str) -> None:
+        self._web = web.Web(settings, "Bearer")
+        self._labels = {label_name(name): value for name, value in settings.labels.items()} | {"node": node}
+
+    def message(self, batch: Sequence[records.Record]) -> bytes:
+        """Lines of the same labels together."""
+        streams: dict[tuple[int, str], tuple[dict[str, str], list[tuple[str, str]]]] = {}
+        for record in batch:
+            key = (id(record.source), record.stream)
+            if key not in streams:
+                own = {label_name(name): value for name, value in record.source.labels.items()}
+                named = record.source.names | ({"stream": record.stream} if record.stream else {})
+                streams[key] = (self._labels | own | named, [])
+            streams[key][1].append((str(record.time), record.text))
+        return msgspec.json.encode(
+            {"streams": [{"stream": labels, "values": values} for labels, values in streams.values()]}
+        )
+
+    async def send(self, batch: Sequence[records.Record]) -> None:
+        """Raises: as ``interface.Store``. Loki keeps the fit lines of a message that has unfit ones."""
+        status, answer = await self._web.post("/loki/api/v1/push", "application/json", self.message(batch))
+        if status >= 400:
+            raise interface.Refused(1, web.shown(answer))
+
+    async def close(self) -> None:
+        await self._web.close()

@@ -1,0 +1,114 @@
+"""Syslog over TCP, with TLS or without.
+
+The protocol has no word of acceptance: what the receiver's machine has acknowledged counts as taken.
+
+Source: RFC 5424 (messages), RFC 6587 section 3.4.1 and RFC 5425 (octet counting), tcp(7) (SIOCOUTQ).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import re
+import socket
+import struct
+import termios
+from collections.abc import Mapping, Sequence
+from typing import Final
+from urllib.parse import urlsplit
+
+from control_plane.node.log_shipper import records
+from control_plane.node.log_shipper.backends import interface, web
+
+_PATIENCE: Final = 30.0
+_POLL: Final = 0.02
+_FACILITY: Final = 3
+"""System daemons."""
+_SEVERITY: Final = {"stderr": 3}
+_INFORMATIONAL: Final = 6
+_ENTERPRISE: Final = "32473"
+"""The number for those who have none. Source: RFC 5612."""
+_NOT_PRINTABLE: Final = re.compile(r"[^!-~]")
+_UNFIT_NAME: Final = re.compile(r"[^!#-<>-\\^-~]")
+
+
+def _word(text: str, length: int) -> str:
+    return _NOT_PRINTABLE.sub("_", text)[:length] or "-"
+
+
+def _value(text: str) -> str:
+    return re.sub(r'(["\\\]])', r"\\\1", text)
+
+
+class Syslog:
+    def __init__(self, settings: interface.Settings, node: str) -> None:
+        address = urlsplit(settings.url)
+        self._tls = web.context(settings.ca) if address.scheme == "tls" else None
+        self._address = (address.hostname or "", address.port or (6514 if self._tls else 601))
+        self._node = node
+        self._labels: Mapping[str, str] = settings.labels
+        self._writer: asyncio.StreamWriter | None = None
+        self._reader: asyncio.StreamReader | None = None
+
+    def message(self, record: records.Record) -> bytes:
+        """One message with its length."""
+        source = record.source
+        priority = _FACILITY * 8 + _SEVERITY.get(record.stream, _INFORMATIONAL)
+        fields = {**self._labels, **source.labels, **source.names}
+        data = " ".join(
+            f'{_UNFIT_NAME.sub("_", name)[:32]}="{_value(value)}"' for name, value in fields.items()
+        )
+        head = (
+            f"<{priority}>1 {records.rfc3339(record.time)} {_word(self._node, 255)} "
+            f"{_word(source.container or source.unit, 48)} - - [kubernetes@{_ENTERPRISE} {data}] "
+        )
+        text = head.encode() + record.text.encode()
+        return b"%d %s" % (len(text), text)
+
+    async def send(self, batch: Sequence[records.Record]) -> None:
+        """Raises: interface.Unavailable."""
+        try:
+            async with asyncio.timeout(_PATIENCE):
+                writer, reader = await self._connected()
+                for record in batch:
+                    writer.write(self.message(record))
+                    await writer.drain()
+                await self._acknowledged(writer, reader)
+        except TimeoutError as error:
+            await self.close()
+            raise interface.Unavailable(f"it accepted nothing for {_PATIENCE:.0f} s") from error
+        except OSError as error:
+            await self.close()
+            raise interface.Unavailable(str(error) or type(error).__name__) from error
+
+    async def _connected(self) -> tuple[asyncio.StreamWriter, asyncio.StreamReader]:
+        if self._writer is not None and self._reader is not None and not self._reader.at_eof():
+            return self._writer, self._reader
+        await self.close()
+        reader, writer = await asyncio.open_connection(*self._address, ssl=self._tls)
+        self._reader, self._writer = reader, writer
+        return writer, reader
+
+    async def _acknowledged(self, writer: asyncio.StreamWriter, reader: asyncio.StreamReader) -> None:
+        """Returns once nothing is on its way any more."""
+        found: socket.socket = writer.get_extra_info("socket")
+        # Nobody tells when the kernel's queue is empty.
+        while writer.transport.get_write_buffer_size() or _unacknowledged(found):  # noqa: ASYNC110 - see above
+            await asyncio.sleep(_POLL)
+        if reader.at_eof() or writer.is_closing():
+            raise ConnectionResetError("it closed the connection")
+
+    async def close(self) -> None:
+        writer, self._writer, self._reader = self._writer, None, None
+        if writer is not None:
+            writer.close()
+            with contextlib.suppress(OSError, TimeoutError):
+                async with asyncio.timeout(1):
+                    await writer.wait_closed()
+
+
+def _unacknowledged(connection: socket.socket) -> int:
+    """Bytes that the other side has not confirmed."""
+    size: int = struct.unpack("i", fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4)))[0]
+    return size

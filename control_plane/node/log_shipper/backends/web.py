@@ -1,0 +1,79 @@
+"""Messages by HTTP: packed, with a login, and what the answer means for the sender."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import gzip
+import ssl
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from control_plane.lib.http.client import Pool
+from control_plane.lib.tls import trust as tls_trust
+from control_plane.node.log_shipper.backends import interface
+
+_PATIENCE: Final = 30.0
+_SHOWN: Final = 300
+_LONGEST_ANSWER: Final = 32 << 20
+
+
+class Web:
+    """A server below ``url``. ``scheme``: of the token in the header Authorization."""
+
+    def __init__(self, settings: interface.Settings, scheme: str) -> None:
+        address = urlsplit(settings.url)
+        tls = context(settings.ca) if address.scheme == "https" else None
+        self._pool = Pool(address.hostname or "", address.port or (443 if tls else 80), tls)
+        self._path = address.path.rstrip("/")
+        self._headers = [("Content-Encoding", "gzip"), ("User-Agent", "kubeforge-log-shipper")]
+        if settings.token:
+            self._headers.append(("Authorization", f"{scheme} {settings.token}"))
+        elif name := settings.username or unquote(address.username or ""):
+            login = f"{name}:{settings.password or unquote(address.password or '')}"
+            self._headers.append(("Authorization", f"Basic {base64.b64encode(login.encode()).decode()}"))
+        if settings.tenant:
+            self._headers.append(("X-Scope-OrgID", settings.tenant))
+
+    async def post(self, path: str, kind: str, body: bytes) -> tuple[int, bytes]:
+        """The answer of a server that is well, whether it took the message or not.
+
+        Raises: interface.Unavailable, interface.TooLarge.
+        """
+        packed = await asyncio.to_thread(gzip.compress, body, 5)
+        headers = [*self._headers, ("Content-Type", kind)]
+        try:
+            async with (
+                asyncio.timeout(_PATIENCE),
+                self._pool.exchange("POST", f"{self._path}{path}", headers, packed) as exchange,
+            ):
+                status, after = exchange.status, exchange.headers.get("Retry-After", "")
+                answer = bytearray()
+                async for chunk in exchange.chunks():
+                    answer += chunk
+                    if len(answer) > _LONGEST_ANSWER:
+                        raise interface.Unavailable("its response is too large")
+        except TimeoutError as error:
+            raise interface.Unavailable(f"no response within {_PATIENCE:.0f} s") from error
+        except OSError as error:
+            raise interface.Unavailable(str(error) or type(error).__name__) from error
+        if status == 413:
+            raise interface.TooLarge
+        # What a proxy or a wrong login answers may be put right; the lines are not at fault.
+        if status >= 500 or status in (401, 403, 404, 405, 407, 408, 425, 429) or 300 <= status < 400:
+            seconds = float(after) if after.isascii() and after.isdigit() else 0.0
+            raise interface.Unavailable(f"it responded with {status}: {shown(answer)}", seconds)
+        return status, bytes(answer)
+
+    async def close(self) -> None:
+        self._pool.close()
+
+
+def shown(answer: bytes | bytearray) -> str:
+    """The beginning of an answer, in one line."""
+    return " ".join(bytes(answer[:_SHOWN]).decode(errors="replace").split()) or "nothing"
+
+
+def context(ca: str) -> ssl.SSLContext:
+    """For a server of the authority ``ca`` (PEM), or of one that the system trusts."""
+    return tls_trust.context(cadata=ca or None)

@@ -1,0 +1,168 @@
+"""The loop: batches go to the store one after another, and positions move on with its word.
+
+While the store is away nothing is read: what waits does so on the disk, and new files are held there.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+from prometheus_client import Counter, Gauge
+
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.log_shipper import journal, records, spool
+from control_plane.node.log_shipper.backends import interface
+
+log = logging.getLogger(__name__)
+
+INTERVAL: Final = 1.0
+"""Seconds between two looks at the logs."""
+_SAVED: Final = 5.0
+"""Seconds at least between two notes of the positions: after a crash so much is sent again."""
+_FIRST_PAUSE: Final = 0.5
+_LONGEST_PAUSE: Final = 30.0
+
+_sent = Counter("kubeforge_logs_sent_lines", "Number of lines that the log backend accepted.")
+_refused = Counter(
+    "kubeforge_logs_refused_lines", "Number of lines that the log backend rejected permanently."
+)
+_failed = Counter(
+    "kubeforge_logs_failed_sends", "Number of requests to the log backend that had to be retried."
+)
+_lost = Counter(
+    "kubeforge_logs_lost_bytes", "Bytes dropped because the log backend was unavailable for too long."
+)
+_success = Gauge(
+    "kubeforge_logs_last_success_timestamp_seconds", "Time at which the log backend last accepted data."
+)
+
+
+class Positions(msgspec.Struct, frozen=True):
+    """What the disk keeps."""
+
+    files: dict[str, spool.Position] = {}
+    journal: str = ""
+
+
+def load(path: str) -> Positions:
+    """What a former run has left; nothing where that cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            return msgspec.json.decode(file.read(), type=Positions)
+    except FileNotFoundError:
+        return Positions()
+    except (OSError, msgspec.DecodeError) as error:
+        log.error("%s cannot be read, so all logs are sent again: %s", path, error)
+        return Positions()
+
+
+def save(path: str, positions: Positions) -> None:
+    """Raises: OSError."""
+    atomic_write.write(path, msgspec.json.encode(positions))
+
+
+class Shipper:
+    """``problem`` says why nothing is taken, if so."""
+
+    def __init__(
+        self,
+        store: interface.Store,
+        files: spool.Spool,
+        units: journal.Journal | None,
+        path: str,
+        clock: Clock,
+    ) -> None:
+        self.problem = ""
+        self._store = store
+        self._files = files
+        self._units = units
+        self._path = path
+        self._clock = clock
+        self._saved = Positions()
+        self._saved_at = 0.0
+
+    async def scan(self) -> None:
+        """Finds files also while the store is away, before they are deleted."""
+        while True:
+            lost = self._files.lost_bytes
+            try:
+                self._files.scan()
+            except OSError as error:  # a full disk, say: what is held is sent all the same
+                log.error("cannot spool new logs: %s", error)
+            _lost.inc(self._files.lost_bytes - lost)
+            await self._clock.sleep(INTERVAL)
+
+    async def run(self) -> None:
+        try:
+            while True:
+                if not await self.step():
+                    await self._clock.sleep(INTERVAL)
+        finally:
+            self._keep()
+            await self._store.close()
+
+    async def step(self) -> bool:
+        """Sends one batch; tells whether as much waits again."""
+        batch = self._files.take()
+        found, cursor = self._units.take(spool.BATCH) if self._units else ([], "")
+        if lines := [*batch.records, *found]:
+            await self._deliver(lines)
+        self._files.commit(batch.marks)
+        if self._units and found:
+            self._units.cursor = cursor
+        if self._clock.monotonic() - self._saved_at >= _SAVED:
+            self._keep()
+        return batch.more
+
+    def _keep(self) -> None:
+        positions = Positions(self._files.positions(), self._units.cursor if self._units else "")
+        if positions != self._saved:
+            try:
+                save(self._path, positions)
+            except OSError as error:
+                log.error("cannot save the read positions: %s", error)
+                return
+            self._saved = positions
+        self._saved_at = self._clock.monotonic()
+
+    async def _deliver(self, lines: list[records.Record]) -> None:
+        """Returns once the store has them, however long that takes."""
+        parts: list[Sequence[records.Record]] = [lines]
+        pause = _FIRST_PAUSE
+        while parts:
+            part = parts[0]
+            refused = 0
+            try:
+                await self._store.send(part)
+            except interface.Unavailable as error:
+                _failed.inc()
+                if not self.problem:
+                    log.warning(
+                        "the log backend is not accepting logs, %d lines are waiting: %s", len(part), error
+                    )
+                self.problem = str(error)
+                await self._clock.sleep(max(error.after, pause * random.uniform(0.75, 1.25)))
+                pause = min(pause * 2, _LONGEST_PAUSE)
+                continue
+            except interface.TooLarge:
+                if len(part) > 1:
+                    half = len(part) // 2
+                    parts[:1] = [part[:half], part[half:]]
+                    continue
+                refused = 1
+                log.warning("the log backend rejected a line of %d characters", len(part[0].text))
+            except interface.Refused as error:
+                refused = error.count
+                log.warning("the log backend rejected %d of %d lines: %s", refused, len(part), error)
+            if self.problem:
+                log.info("the log backend is accepting logs again")
+            self.problem, pause = "", _FIRST_PAUSE
+            _sent.inc(len(part) - refused)
+            _refused.inc(refused)
+            _success.set(self._clock.now().timestamp())
+            parts.pop(0)

@@ -1,0 +1,253 @@
+"""Entry point of kube-network: makes pod addresses routable between nodes and enforces NetworkPolicies."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import sys
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from control_plane import GIT_VERSION
+from control_plane.api import address_ranges
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs, subprocesses
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.node.network import bgp, bgp_speaker, ipsec, keepalived, vrrp, wireguard
+from control_plane.node.network.agent import NetworkAgent, Settings, clean_up
+from control_plane.node.network.host_ports import HostPorts
+from control_plane.node.network.policy import families
+from control_plane.node.network.policy.enforcer import Enforcer
+
+log = logging.getLogger(__name__)
+
+FLAG_SET = FlagSet(
+    "kube-network",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig"),
+        Flag("hostname-override", "string", "", "name of this node (default: the host name)"),
+        Flag("cluster-cidr", "strings", (), "pod CIDRs, one for each IP family"),
+        Flag("mode", "string", "routes", '"routes" (nodes on one link), "vxlan" or "none"'),
+        Flag("mtu", "int", 0, "MTU of pods (default: the node interface's MTU minus the tunnel's overhead)"),
+        Flag(
+            "encryption",
+            "string",
+            "none",
+            'encryption of traffic between nodes: "none", "wireguard" or "ipsec"',
+        ),
+        Flag("cni-bin-dir", "string", "/usr/lib/cni", "directory of the CNI plugins"),
+        Flag(
+            "cni-cache-dir",
+            "string",
+            "/var/lib/cni",
+            "directory in which the container runtime caches CNI results",
+        ),
+        Flag(
+            "cni-conf-dir", "string", "/etc/cni/net.d", "directory to which the CNI configuration is written"
+        ),
+        Flag(
+            "load-balancer-addresses",
+            "strings",
+            (),
+            "address ranges of the LoadBalancer Services to announce",
+        ),
+        Flag(
+            "bgp-config",
+            "string",
+            "",
+            "file with this node's AS number, its BGP peers and what to announce to them",
+        ),
+        Flag(
+            "load-balancer-interface",
+            "string",
+            "",
+            "interface on which to announce them (default: the one with the node's address)",
+        ),
+        Flag("load-balancer-router-ids", "string", "100-250", "virtual router IDs, one for each address"),
+        Flag("cleanup", "bool", False, "remove routes, tunnel, rules and CNI configuration, and exit"),
+        Flag("healthz-bind-address", "string", "127.0.0.1:10261", "address for health checks and metrics"),
+    ),
+)
+
+
+def settings_of(values: Values, spoken: bgp_speaker.Settings | None) -> Settings:
+    """Raises ``UsageError``."""
+    cidrs = values.strings("cluster-cidr")
+    try:
+        versions = [ipaddress.ip_network(cidr).version for cidr in cidrs]
+    except ValueError as error:
+        raise UsageError(f"--cluster-cidr: {error}") from error
+    if not cidrs or len(versions) != len(set(versions)):
+        raise UsageError(
+            f"--cluster-cidr: {','.join(cidrs)!r} must be one network, or one for each IP family"
+        )
+    if values.string("mode") not in ("routes", "vxlan", "none"):
+        raise UsageError(f"--mode must be 'routes', 'vxlan' or 'none', not {values.string('mode')!r}")
+    if values.string("encryption") not in ("none", "wireguard", "ipsec"):
+        raise UsageError(
+            f"--encryption must be 'none', 'wireguard' or 'ipsec', not {values.string('encryption')!r}"
+        )
+    return Settings(
+        node_name=values.node_name(),
+        cluster_cidrs=cidrs,
+        mode=values.string("mode"),
+        mtu=values.integer("mtu"),
+        cni_conf_dir=values.string("cni-conf-dir"),
+        routed=_ranges(values) if _is_routed(spoken) else (),
+    )
+
+
+def speaker_settings(values: Values) -> bgp_speaker.Settings | None:
+    """None without BGP. Raises ``UsageError``."""
+    path = values.string("bgp-config")
+    if not path:
+        return None
+    try:
+        configuration = bgp.decode(Path(path).read_bytes())
+    except (OSError, ValueError) as error:
+        raise UsageError(f"--bgp-config {path}: {error}") from error
+    return bgp_speaker.Settings(node_name=values.node_name(), bgp=configuration, ranges=_ranges(values))
+
+
+def _is_routed(settings: bgp_speaker.Settings | None) -> bool:
+    """Whether Services' addresses are announced by BGP, and so by nothing else."""
+    return settings is not None and "load_balancers" in settings.bgp.announce
+
+
+def _ranges(values: Values) -> tuple[address_ranges.AddressRange, ...]:
+    try:
+        return address_ranges.parse_all(values.strings("load-balancer-addresses"))
+    except ValueError as error:
+        raise UsageError(f"--load-balancer-addresses: {error}") from error
+
+
+def announcer_settings(
+    values: Values, spoken: bgp_speaker.Settings | None = None
+) -> keepalived.Settings | None:
+    """None when no address is announced on the nodes' link. Raises ``UsageError``."""
+    ranges = _ranges(values)
+    if not ranges or _is_routed(spoken):
+        return None
+    text = values.string("load-balancer-router-ids")
+    try:
+        first, last = keepalived.parse_router_ids(text)
+    except ValueError as error:
+        raise UsageError(f"--load-balancer-router-ids: {error}") from error
+    count = address_ranges.largest_family(ranges)
+    if count > last - first + 1:
+        raise UsageError(f"--load-balancer-router-ids: {text} is not enough for {count} addresses")
+    return keepalived.Settings(
+        node_name=values.node_name(),
+        vrrp=vrrp.Settings(ranges=ranges, first_id=first, interface=values.string("load-balancer-interface")),
+    )
+
+
+def validate(values: Values) -> None:
+    """For ``--validate-only``. Raises UsageError."""
+    spoken = speaker_settings(values)
+    settings_of(values, spoken)
+    announcer_settings(values, spoken)
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    if values.boolean("cleanup"):
+        try:
+            await keepalived.stop(keepalived.FOLDER)
+            await bgp_speaker.stop(bgp_speaker.FOLDER)
+            await clean_up(values.string("cni-conf-dir"))
+        except (subprocesses.CommandError, OSError) as error:
+            raise UsageError(f"not everything could be removed: {error}") from error
+        return
+    spoken = speaker_settings(values)
+    settings, announced = settings_of(values, spoken), announcer_settings(values, spoken)
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    host, _, port = values.string("healthz-bind-address").rpartition(":")
+    clock = RealClock()
+    async with Client(config, f"kube-network/{GIT_VERSION}") as client:
+        informers = SharedInformerFactory(client, clock)
+        checks: dict[str, Callable[[], str]] = {}
+        workers: list[tuple[str, Callable[[], Awaitable[None]]]] = [("informers", informers.run)]
+        if settings.mode != "none":
+            may_start_pods = asyncio.Event()
+            ways: dict[str, wireguard.Encryption] = {
+                "wireguard": wireguard.Tunnel(client, settings.node_name),
+                "ipsec": ipsec.Ipsec(
+                    client, settings.node_name, lambda: load_kubeconfig(values.string("kubeconfig"))
+                ),
+            }
+            encrypted = ways.pop(values.string("encryption"), None)
+            for other in ways.values():
+                await other.remove()
+            agent = NetworkAgent(
+                informers,
+                settings,
+                clock,
+                may_start_pods,
+                encrypted,
+            )
+            checks["network"] = lambda: agent.problem
+            workers.append(("network", agent.run))
+            sandboxes = f"{values.string('cni-cache-dir')}/results"
+            workers.append(("host-ports", HostPorts(sandboxes, values.string("cni-bin-dir"), clock).run))
+            recorder = EventRecorder(client, "kube-network", host=settings.node_name, clock=clock)
+            workers.append(("events", recorder.run))
+            enforcer = Enforcer(
+                informers,
+                settings.node_name,
+                clock,
+                in_force=may_start_pods,
+                sandboxes=sandboxes,
+                recorder=recorder,
+                families=tuple(
+                    families.IPV6 if ":" in cidr else families.IPV4 for cidr in settings.cluster_cidrs
+                ),
+            )
+            checks["network-policies"] = lambda: enforcer.problem
+            workers.append(("network-policies", enforcer.run))
+        if announced is not None:
+            addresses = keepalived.Announcer(informers, announced, clock)
+            checks["load-balancer-addresses"] = lambda: addresses.problem
+            workers.append(("addresses", addresses.run))
+        else:
+            await _stop(keepalived.stop(keepalived.FOLDER))
+        if spoken is not None and spoken.bgp.peers:
+            routes = bgp_speaker.Speaker(informers, spoken, clock)
+            checks["bgp"] = lambda: routes.problem
+            workers.append(("bgp", routes.run))
+        else:
+            await _stop(bgp_speaker.stop(bgp_speaker.FOLDER))
+        health = HealthServer(checks=checks, name="kube-network", flags=values)
+        await health.start(host, int(port), None)
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(stop, *workers)
+        finally:
+            await health.stop()
+
+
+async def _stop(announcing: Awaitable[None]) -> None:
+    """The setting is gone, and what it left behind goes too."""
+    try:
+        await announcing
+    except subprocesses.CommandError as error:
+        log.warning("addresses are still announced: %s", error)
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, validate)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

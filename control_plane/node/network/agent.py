@@ -1,0 +1,225 @@
+"""The node's network, kept as planned: CNI configuration, forwarding, routes or tunnel, masquerade.
+
+Level-triggered: every change of a Node, and a timer, lead to one reconciliation of everything, which compares
+with what the kernel has and changes only what differs. Routes survive a restart of this process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import node_addresses
+from control_plane.api.address_ranges import AddressRange
+from control_plane.api.meta import Object
+from control_plane.client.controller import Controller
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.component_base import subprocesses
+from control_plane.component_base.nft_watch import TableWatch
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.network import ipsec, neighbours, plan, tunnel, wireguard
+from control_plane.node.network.policy import pods as policy_table
+
+log = logging.getLogger(__name__)
+
+_RESYNC = 30.0
+_GUARD_SECONDS = 10.0
+CONFIG_NAME = "10-kubeforge.conflist"
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """``routed``: addresses of Services that routers send here."""
+
+    node_name: str
+    cluster_cidrs: tuple[str, ...]
+    mode: str = "routes"
+    mtu: int = 0
+    cni_conf_dir: str = "/etc/cni/net.d"
+    routed: tuple[AddressRange, ...] = ()
+
+
+class NetworkAgent:
+    """No pod starts on a machine without the CNI configuration, which a boot removes: it is written once
+    ``may_start_pods`` is set, so that none starts before the policies are in force."""
+
+    def __init__(
+        self,
+        informers: SharedInformerFactory,
+        settings: Settings,
+        clock: Clock,
+        may_start_pods: asyncio.Event,
+        encrypted: wireguard.Encryption | None = None,
+    ) -> None:
+        self._settings = settings
+        self._encrypted = encrypted
+        self._may_start_pods = may_start_pods
+        self._nodes = neighbours.informer(informers)
+        self._controller: Controller[str] = Controller("network", self.reconcile, workers=1, clock=clock)
+        self._nodes.add_handler(on_add=self._trigger, on_update=self._on_update, on_delete=self._trigger)
+        self._applied_rules = ""
+        self._watch = TableWatch(plan.TABLE, lambda: self._controller.enqueue("sync"))
+        self.problem = "not synced yet"
+
+    async def run(self) -> None:
+        await self._nodes.wait_for_sync()
+        self._watch.start()
+        self._controller.enqueue("sync")
+        try:
+            await self._controller.run()
+        finally:
+            self._watch.stop()
+
+    def _trigger(self, _: Object) -> None:
+        self._controller.enqueue("sync")
+
+    def _on_update(self, old: Object, new: Object) -> None:
+        looks = (node_addresses.pod_cidrs, node_addresses.internal_ips, wireguard.public_key, ipsec.speaks)
+        if any(look(old) != look(new) for look in looks):
+            self._controller.enqueue("sync")
+
+    async def reconcile(self, _: str) -> float | None:
+        settings = self._settings
+        own = self._nodes.lister.get(settings.node_name)
+        cidrs = node_addresses.pod_cidrs(own) if own is not None else ()
+        address = plan.internal_ip(own) if own is not None else ""
+        if not cidrs or not address:
+            self.problem = f"node {settings.node_name} has no pod CIDR yet"
+            log.info("%s: waiting", self.problem)
+            return _RESYNC
+        try:
+            links = await tunnel.ip_json("-d", "address", "show")
+            mtu = settings.mtu or _mtu_of(links, address)
+            if self._encrypted is not None:
+                mtu -= 0 if settings.mtu else self._encrypted.overhead(address)
+            elif settings.mode == "vxlan":
+                mtu -= 0 if settings.mtu else plan.vxlan_overhead(address)
+            families = sorted({":" in cidr for cidr in cidrs})
+            for ipv6 in families:
+                await _enable_forwarding(ipv6=ipv6)
+            if True in families:
+                await _prepare_bridge(mtu)
+            sources = plan.sources(links, node_addresses.internal_ips(own or {}))
+            await self._apply_rules(plan.ruleset(cidrs, settings.cluster_cidrs, settings.routed, sources))
+            ways: dict[str, tuple[str, str]] = {}
+            if self._encrypted is not None:
+                ways = await self._encrypted.ensure(cidrs, mtu, self._nodes.lister.list())
+            await self._configure_pods(plan.cni_config(cidrs, mtu))
+            # Last, since a peer that cannot be reached must not keep this node's own pods from starting.
+            targets = plan.peers(self._nodes.lister.list(), settings.node_name, settings.mode)
+            if settings.mode == "vxlan":
+                await tunnel.ensure(address, cidrs, mtu, targets)
+            for ipv6 in families:
+                reached = [peer for peer in targets if (":" in peer.pod_cidr) == ipv6]
+                through = {cidr: way for cidr, way in ways.items() if (":" in cidr) == ipv6}
+                await _sync_routes(plan.wanted_routes(reached, settings.mode) | through, ipv6=ipv6)
+        except (subprocesses.CommandError, OSError) as error:
+            self.problem = str(error)
+            raise TimeoutError(f"the network is not set up: {error}") from error
+        self.problem = ""
+        return _RESYNC
+
+    async def _configure_pods(self, config: bytes) -> None:
+        path = Path(self._settings.cni_conf_dir) / CONFIG_NAME
+        if not path.exists():
+            try:
+                async with asyncio.timeout(_GUARD_SECONDS):
+                    await self._may_start_pods.wait()
+            except TimeoutError:
+                self.problem = "no pod can start until the NetworkPolicies are enforced"
+                raise TimeoutError(self.problem) from None
+        _write_config(path, config)
+
+    async def _apply_rules(self, rules: str) -> None:
+        if rules == self._applied_rules and await _table_exists():
+            return
+        await self._watch.apply(rules)
+        self._applied_rules = rules
+
+
+async def clean_up(cni_conf_dir: str) -> None:
+    """Removes what this agent wrote; pods keep their interfaces. Raises ``CommandError``."""
+    (Path(cni_conf_dir) / CONFIG_NAME).unlink(missing_ok=True)
+    for ipv6 in (False, True):
+        await _sync_routes({}, ipv6=ipv6)
+    if any(link["ifname"] == plan.VXLAN_DEVICE for link in await tunnel.ip_json("link", "show")):
+        await subprocesses.run("ip", "link", "del", plan.VXLAN_DEVICE)
+    await wireguard.remove_device()
+    await ipsec.remove()
+    script = f"add table inet {plan.TABLE}\ndelete table inet {plan.TABLE}\n{policy_table.REMOVAL}"
+    await subprocesses.run("nft", "-f", "-", stdin=script.encode())
+
+
+def _mtu_of(links: Iterable[Object], address: str) -> int:
+    """MTU of the interface that carries an address."""
+    for link in links:
+        if any(item.get("local") == address for item in link.get("addr_info") or ()):
+            return int(link.get("mtu") or 1500)
+    return 1500
+
+
+async def _enable_forwarding(*, ipv6: bool) -> None:
+    path = Path("/proc/sys/net/ipv6/conf/all/forwarding" if ipv6 else "/proc/sys/net/ipv4/ip_forward")
+    if path.read_text().strip() == "1":
+        return
+    if ipv6:
+        await _keep_advertised_routes()
+    path.write_text("1")
+
+
+async def _prepare_bridge(mtu: int) -> None:
+    """The CNI plug-in takes the pods' bridge as it finds it. A new one would look for others with its IPv6
+    addresses for two seconds, in which the node's first pods reached nobody."""
+    path = Path("/proc/sys/net/ipv6/conf", plan.BRIDGE, "accept_dad")
+    if not path.exists():
+        await subprocesses.run("ip", "link", "add", plan.BRIDGE, "mtu", str(mtu), "type", "bridge")
+    if path.read_text().strip() != "0":
+        path.write_text("0")
+
+
+async def _keep_advertised_routes() -> None:
+    """A machine that forwards IPv6 forgets the way out that its router told it, unless it is told to listen
+    on."""
+    for route in await tunnel.ip_json("-6", "route", "show", "proto", "ra"):
+        path = Path("/proc/sys/net/ipv6/conf", str(route["dev"]), "accept_ra")
+        if path.exists() and path.read_text().strip() == "1":
+            path.write_text("2")
+
+
+async def _sync_routes(wanted: dict[str, tuple[str, str]], *, ipv6: bool = False) -> None:
+    family = "-6" if ipv6 else "-4"
+    present = {
+        str(route["dst"]): (
+            str(route.get("gateway", "")),
+            str(route["dev"]) if "onlink" in (route.get("flags") or ()) else "",
+        )
+        for route in await tunnel.ip_json(family, "route", "show", "proto", str(plan.PROTOCOL))
+    }
+    commands = plan.route_commands(present, wanted)
+    if commands:
+        log.info("changing %d routes", len(commands))
+        # -force: one peer that is not on this link must not keep the routes to the others from being set.
+        await subprocesses.run("ip", "-force", "-batch", "-", stdin="\n".join(commands).encode())
+
+
+async def _table_exists() -> bool:
+    try:
+        await subprocesses.run("nft", "list", "table", "inet", plan.TABLE)
+    except subprocesses.CommandError:
+        return False
+    return True
+
+
+def _write_config(path: Path, data: bytes) -> None:
+    """Atomically, and only when it differs: the runtime watches the folder."""
+    with contextlib.suppress(FileNotFoundError):
+        if path.read_bytes() == data:
+            return
+    path.parent.mkdir(parents=True, exist_ok=True)
+    atomic_write.write(path, data, mode=0o644)
+    log.info("wrote %s", path)

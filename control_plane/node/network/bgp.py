@@ -1,0 +1,140 @@
+"""What a node tells its BGP peers: pure functions from objects to a configuration of BIRD.
+
+A node announces its own pods' ranges, and the addresses of LoadBalancer Services: all nodes each of them, so
+that the peers share connections out among the nodes; with externalTrafficPolicy Local only nodes with a ready
+pod. Nothing is learnt from peers, and the kernel's routes are not touched. A peer is told the routes of its
+own IP family.
+
+A node whose kube-proxy does not answer stays the last resort: its rules go on, while they last.
+
+Source: RFC 4271 (5.1.4 for MULTI_EXIT_DISC: the lowest wins); BIRD 2's manual.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Annotated, Literal
+
+import msgspec
+
+from control_plane.api import meta, node_addresses
+from control_plane.api.address_ranges import AddressRange
+from control_plane.api.meta import Object
+from control_plane.node.network import vrrp
+
+Announced = Literal["pods", "load_balancers"]
+#: Printable ASCII, but for the quotation mark, which BIRD cannot read; longer ones the kernel does not take.
+Password = Annotated[str, msgspec.Meta(pattern=r"\A[ !#-~]*\Z", max_length=80)]
+Asn = Annotated[int, msgspec.Meta(ge=1, le=4294967294)]
+#: Seconds after which a peer forgets a node that says nothing any more.
+HOLD_SECONDS = 30
+#: Worse than every node whose kube-proxy works, which have 0.
+LAST_RESORT = 100
+#: With the peer's address the name of its session in BIRD.
+PREFIX = "peer-"
+
+
+class Peer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    address: str
+    asn: Asn
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 179
+    password: Password = ""
+
+
+class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The file that ``--bgp-config`` names."""
+
+    asn: Asn
+    peers: tuple[Peer, ...]
+    announce: tuple[Announced, ...]
+
+
+def decode(data: bytes) -> Configuration:
+    """Raises ValueError."""
+    found = msgspec.json.decode(data, type=Configuration)
+    for peer in found.peers:
+        ipaddress.ip_address(peer.address)
+    return found
+
+
+def balanced(
+    services: Iterable[Object],
+    slices: Mapping[str, Sequence[Object]],
+    ranges: Sequence[AddressRange],
+    node: Object,
+) -> tuple[str, ...]:
+    """The Services' addresses that come to this node.
+
+    Args:
+        slices: EndpointSlices by ``namespace/name`` of their Service.
+    """
+    if not vrrp.takes_traffic(node):
+        return ()
+    found: set[str] = set()
+    for service in services:
+        if meta.is_deleting(service) or not vrrp.is_balanced(service):
+            continue
+        if vrrp.is_local(service):
+            pods = vrrp.pods_by_node(slices.get(str(meta.key_of(service)), ()))
+            if not pods.get(meta.name_of(node)):
+                continue
+        for entry in ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ():
+            address = str(entry.get("ip") or "")
+            if address and entry.get("ipMode", "VIP") == "VIP":
+                number = int(ipaddress.ip_address(address))
+                found.update([address] if any(number in one for one in ranges) else [])
+    return tuple(sorted(found))
+
+
+def router_id(node: Object) -> str:
+    """A number in the form of an IPv4 address, which only has to be another one on each node."""
+    address = node_addresses.of_family(node_addresses.internal_ips(node), ipv6=False)
+    digest = hashlib.sha256(meta.name_of(node).encode()).digest()
+    return address or str(ipaddress.IPv4Address(int.from_bytes(digest[:4]) | 1))
+
+
+def configuration(
+    settings: Configuration, node: Object, addresses: Iterable[str], *, proxy_works: bool
+) -> str:
+    """BIRD's configuration. ``addresses``: those of Services, as ``balanced`` has them."""
+    pods = node_addresses.pod_cidrs(node) if "pods" in settings.announce else ()
+    networks = [str(ipaddress.ip_network(address)) for address in addresses]
+    attributes = "" if proxy_works else f" {{ bgp_med = {LAST_RESORT}; }}"
+    lines = [*(f"route {cidr} unreachable;" for cidr in pods)]
+    lines += [f"route {network} unreachable{attributes};" for network in networks]
+    parts = [
+        f"""# Written by kube-network from the cluster's Nodes and Services; changes here are lost.
+log stderr {{ info, remote, warning, error, auth, fatal, bug }};
+router id {router_id(node)};
+protocol device {{ }}
+"""
+    ]
+    for channel, is_ipv6 in (("ipv4", False), ("ipv6", True)):
+        own = "".join(f"  {line}\n" for line in lines if (":" in line) == is_ipv6)
+        parts.append(f"protocol static announced_{channel} {{\n  {channel};\n{own}}}\n")
+    parts += [_peer(settings, peer) for peer in settings.peers]
+    return "\n".join(parts)
+
+
+def _peer(settings: Configuration, peer: Peer) -> str:
+    channel = "ipv6" if ":" in peer.address else "ipv4"
+    password = f'  password "{peer.password}";\n' if peer.password else ""
+    # `multihop` also serves peers on this link, and those of other networks need it.
+    return f"""protocol bgp '{PREFIX}{peer.address}' {{
+  local as {settings.asn};
+  neighbor {peer.address} port {peer.port} as {peer.asn};
+  multihop;
+{password}  hold time {HOLD_SECONDS};
+  connect delay time 1;
+  connect retry time 10;
+  error wait time 5, 30;
+  {channel} {{ import none; export all; next hop self; }};
+}}
+"""
+
+
+def routes(text: str) -> list[str]:
+    """What a configuration announces."""
+    return [line.split()[1] for line in text.splitlines() if line.startswith("  route ")]

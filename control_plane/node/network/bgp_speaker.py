@@ -1,0 +1,137 @@
+"""Keeps BIRD as planned: it tells the BGP peers what ``bgp`` decides.
+
+BIRD has a unit of its own, so that a restart of this process ends no session, and its own configuration and
+socket below /run: a BIRD that somebody else set up is another process, with other files. It reads another
+configuration while it runs, and sessions whose peer is the same go on: with one process and one file, which
+is why it is BIRD and not FRR.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import meta, node_addresses
+from control_plane.api.address_ranges import AddressRange
+from control_plane.api.meta import Object
+from control_plane.client.controller import Controller
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.lib.files import atomic_write
+from control_plane.node.network import bgp, load_balancer_services, neighbours, unit, vrrp
+from control_plane.node.network.plan import internal_ip
+
+log = logging.getLogger(__name__)
+
+UNIT = "kube-network-bird.service"
+FOLDER = "/run/kube-network"
+CONFIG_NAME = "bird.conf"
+_RESYNC = 30.0
+_SETTLE_SECONDS = 0.1
+#: Seconds without kube-proxy's answer: connections would break if it moved them with each of its restarts.
+_PROXY_PATIENCE = 15
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """``ranges``: addresses of Services that may be announced; ``proxy_health``: host and port of
+    kube-proxy's health."""
+
+    node_name: str
+    bgp: bgp.Configuration
+    ranges: tuple[AddressRange, ...] = ()
+    folder: str = FOLDER
+    proxy_health: tuple[str, int] = ("127.0.0.1", 10256)
+
+
+class Speaker:
+    """Nodes come from the informer of the ``NetworkAgent``."""
+
+    def __init__(self, informers: SharedInformerFactory, settings: Settings, clock: Clock) -> None:
+        self._settings = settings
+        self._path = Path(settings.folder, CONFIG_NAME)
+        self._applied = ""
+        self._nodes = neighbours.informer(informers)
+        self._controller: Controller[str] = Controller("bgp", self.reconcile, workers=1, clock=clock)
+        self._nodes.add_handler(
+            on_add=self._node_changed, on_update=self._node_changed, on_delete=self._node_changed
+        )
+        self._balanced: load_balancer_services.Services | None = None
+        if "load_balancers" in settings.bgp.announce:
+            self._balanced = load_balancer_services.Services(informers, self._trigger)
+        self._proxy = load_balancer_services.Proxy(
+            settings.proxy_health, clock, self._trigger, patience=_PROXY_PATIENCE
+        )
+        self.problem = "nothing is announced over BGP yet"
+
+    async def run(self) -> None:
+        await self._nodes.wait_for_sync()
+        if self._balanced is not None:
+            await self._balanced.wait_for_sync()
+        async with asyncio.TaskGroup() as group:
+            if self._balanced is not None:
+                group.create_task(self._proxy.run(), name="kube-proxy-health")
+            group.create_task(self._controller.run(), name="bgp")
+            self._trigger()
+
+    def _trigger(self) -> None:
+        self._controller.queue.add_after("sync", _SETTLE_SECONDS)
+
+    def _node_changed(self, *versions: Object) -> None:
+        """Only this node's own matters, and of that not what changes with each sign of life."""
+        if meta.name_of(versions[-1]) != self._settings.node_name:
+            return
+        looks = (node_addresses.pod_cidrs, node_addresses.internal_ips, vrrp.takes_traffic)
+        if len(versions) == 1 or any(look(versions[0]) != look(versions[1]) for look in looks):
+            self._trigger()
+
+    async def reconcile(self, _: str) -> float | None:
+        node = self._nodes.lister.get(self._settings.node_name) or {}
+        if not internal_ip(node) or (self._balanced is not None and self._proxy.works is None):
+            return _RESYNC
+        try:
+            await self._apply(self.planned(node))
+        except (subprocesses.CommandError, OSError) as error:
+            self.problem = str(error)
+            raise TimeoutError(f"BIRD is not announcing the expected routes: {error}") from error
+        self.problem = ""
+        return _RESYNC
+
+    def planned(self, node: Object) -> str:
+        addresses: tuple[str, ...] = ()
+        if self._balanced is not None:
+            addresses = bgp.balanced(*self._balanced.now(), self._settings.ranges, node)
+        return bgp.configuration(
+            self._settings.bgp, node, addresses, proxy_works=self._proxy.works is not False
+        )
+
+    async def _apply(self, text: str) -> None:
+        if text != self._applied:
+            await _replace(self._path, text)
+            await subprocesses.run("systemctl", "reload-or-restart", UNIT)
+            log.info("announcing %s", ", ".join(bgp.routes(text)) or "nothing")
+            self._applied = text
+        elif not await unit.is_running(UNIT):
+            await subprocesses.run("systemctl", "start", UNIT)
+
+
+async def stop(folder: str) -> None:
+    """Peers are told that there is nothing here any more. Raises ``CommandError``."""
+    path = Path(folder, CONFIG_NAME)
+    if path.exists():
+        log.info("announcing nothing by BGP")
+        await subprocesses.run("systemctl", "stop", UNIT)
+        path.unlink()
+
+
+async def _replace(path: Path, text: str) -> None:
+    """Raises ``CommandError`` when BIRD would refuse it."""
+    path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.touch(mode=0o600)
+    temporary.write_text(text)
+    await subprocesses.run("bird", "-p", "-c", str(temporary))
+    atomic_write.replace(temporary, path)

@@ -1,0 +1,141 @@
+"""Restores the hostPort rules of running pods after another program has flushed the firewall.
+
+The container runtime calls the ``portmap`` plugin only once, when it creates a sandbox. Its CNI library
+caches the arguments and the result of that call, so the call can be repeated from the cache.
+
+Source: github.com/containernetworking/cni, libcni/api.go (cacheAdd); containernetworking/plugins, portmap.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.network.plan import BRIDGE
+
+log = logging.getLogger(__name__)
+
+_CHAIN: Final = "CNI-HOSTPORT-DNAT"
+_PERIOD: Final = 5.0
+
+
+class _Record(msgspec.Struct, rename="camel"):
+    """A file of the CNI cache. ``config`` is the network configuration list."""
+
+    container_id: str
+    if_name: str
+    config: bytes
+    result: dict[str, Any]
+    capability_args: dict[str, Any] | None = None
+
+    @property
+    def mappings(self) -> list[dict[str, Any]]:
+        return (self.capability_args or {}).get("portMappings") or []
+
+    def programs(self) -> set[str]:
+        """The iptables programs that should show rules for this sandbox."""
+        # containerd spells the keys as Go fields, and CRI-O as the CNI conventions do.
+        hosts = [one.get("HostIP") or one.get("hostIP") or "" for one in self.mappings]
+        families = {":" in one["address"] for one in self.result.get("ips") or ()}
+        return {
+            "ip6tables" if ipv6 else "iptables"
+            for ipv6 in families
+            if any(not host or (":" in host) == ipv6 for host in hosts)
+        }
+
+    def is_running(self) -> bool:
+        """Whether its veth exists. Records can outlive their sandboxes, for example across a reboot."""
+        for interface in self.result.get("interfaces") or ():
+            if not interface.get("sandbox") and interface["name"] != BRIDGE:
+                try:
+                    return bool(socket.if_nametoindex(interface["name"]))
+                except OSError:
+                    return False
+        return False
+
+
+class HostPorts:
+    """``cache``: the directory with the runtime's CNI results. ``plugins``: that with the CNI plugins."""
+
+    def __init__(self, cache: str, plugins: str, clock: Clock) -> None:
+        self._cache = Path(cache)
+        self._plugins = plugins
+        self._clock = clock
+        self._records: dict[str, _Record] = {}
+        self._restored: dict[str, _Record] = {}
+
+    async def run(self) -> None:
+        while True:
+            await self.sync()
+            await self._clock.sleep(_PERIOD)
+
+    async def sync(self) -> None:
+        """Runs no command on a node without hostPorts."""
+        self._read()
+        running = {name: one for name, one in self._records.items() if one.mappings and one.is_running()}
+        # A sandbox may have been restored while the runtime was removing it.
+        for name in self._restored.keys() - running.keys():
+            await self._portmap("DEL", self._restored.pop(name))
+        programs = {program for one in running.values() for program in one.programs()}
+        rules = {program: await _rules(program) for program in programs}
+        for name, record in running.items():
+            if any(record.container_id not in rules[program] for program in record.programs()):
+                log.warning("restoring the hostPort rules of sandbox %s", record.container_id)
+                self._restored[name] = record
+                await self._portmap("ADD", record)
+
+    def _read(self) -> None:
+        records: dict[str, _Record] = {}
+        for path in self._cache.glob("*"):
+            try:
+                known = self._records.get(path.name)
+                records[path.name] = known or msgspec.json.decode(path.read_bytes(), type=_Record)
+            except (OSError, msgspec.MsgspecError) as error:
+                log.debug("skipping %s, which is incomplete or gone: %s", path, error)
+        self._records = records
+
+    async def _portmap(self, action: str, record: _Record) -> None:
+        sandboxes = (one.get("sandbox") for one in record.result.get("interfaces") or ())
+        environment = {
+            "PATH": os.environ.get("PATH", os.defpath),
+            "CNI_COMMAND": action,
+            "CNI_CONTAINERID": record.container_id,
+            "CNI_IFNAME": record.if_name,
+            "CNI_NETNS": next(filter(None, sandboxes), ""),
+            # portmap never enters the namespace, which this service may not be allowed to open.
+            "CNI_NETNS_OVERRIDE": "1",
+            "CNI_PATH": self._plugins,
+        }
+        try:
+            network = msgspec.json.decode(record.config)
+            for plugin in network.get("plugins") or ():
+                if plugin.get("type") == "portmap":
+                    config = {
+                        **plugin,
+                        "name": network.get("name"),
+                        "cniVersion": network.get("cniVersion"),
+                        "runtimeConfig": {"portMappings": record.mappings},
+                        "prevResult": record.result,
+                    }
+                    stdin = msgspec.json.encode(config)
+                    await subprocesses.run(f"{self._plugins}/portmap", stdin=stdin, environment=environment)
+        except (subprocesses.CommandError, msgspec.MsgspecError) as error:
+            log.error("portmap %s failed for sandbox %s: %s", action, record.container_id, error)
+
+
+async def _rules(program: str) -> str:
+    """The rules that lead to each sandbox's chain, with its id in a comment; "" if they are not in use."""
+    nat = (program, "-w", "-t", "nat", "-S")
+    try:
+        if _CHAIN.encode() in await subprocesses.run(*nat, "PREROUTING"):
+            return (await subprocesses.run(*nat, _CHAIN)).decode()
+    except subprocesses.CommandError as error:
+        log.debug("no hostPort rules: %s", error)
+    return ""

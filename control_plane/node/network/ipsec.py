@@ -1,0 +1,236 @@
+"""Pod traffic between machines by IPsec, for kernels without WireGuard.
+
+The distribution's strongSwan agrees on keys (IKEv2) and gives them to the kernel. A machine proves who it is
+by the certificate that kube-network has for the API, so that no other secret is needed. A node that does not
+say yet that it takes part is reached as before; once it does, an nftables table lets nothing unencrypted out
+to its pods, whatever state strongSwan is in.
+
+Source: swanctl.conf(5); RFC 7296, 2.9 (what a tunnel carries) and 2.23 (ESP in UDP).
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import node_addresses
+from control_plane.api.meta import Object, annotations_of, name_of
+from control_plane.client.config import ClientConfig, ConfigError
+from control_plane.client.rest import Client
+from control_plane.component_base import subprocesses
+from control_plane.lib.files import atomic_write
+from control_plane.node.network import plan, unit, wireguard
+
+ANNOTATION = node_addresses.IPSEC
+TABLE = "kubeforge-ipsec"
+FOLDER = "/etc/swanctl"
+UNIT = "strongswan.service"
+_NAME = "kubeforge"
+_DEVICE = "ipsec0"
+"""Where strongSwan encrypts by itself, for kernels that cannot."""
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?")
+
+
+class Peer(msgspec.Struct, frozen=True):
+    """Another node that takes part."""
+
+    name: str
+    address: str
+    pod_cidrs: tuple[str, ...]
+
+
+def overhead(address: str) -> int:
+    """Bytes of the outer IP and UDP headers, of ESP's own with the longest padding, and its tag."""
+    return 85 if ":" in address else 65
+
+
+def speaks(node: Object) -> bool:
+    return annotations_of(node).get(ANNOTATION) == "true"
+
+
+def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
+    """In a stable order."""
+    return tuple(
+        Peer(name_of(node), address, cidrs)
+        for node in sorted(nodes, key=name_of)
+        if name_of(node) != own_name
+        and speaks(node)
+        and (address := plan.internal_ip(node))
+        and (cidrs := node_addresses.pod_cidrs(node))
+    )
+
+
+def configuration(own: Peer, targets: Iterable[Peer], authorities: int) -> str:
+    """For swanctl. ``authorities``: how many files with such there are."""
+    lines = ["# Written by KubeForge's kube-network; it writes it again.", "connections {"]
+    trusted = ", ".join(f"{_NAME}-{number}.pem" for number in range(authorities))
+    for peer in targets:
+        lines += [
+            f"  {_NAME}-{peer.name.replace('.', '_')} {{",
+            "    version = 2",
+            # A machine has further addresses, of Services for instance, which come and go.
+            "    mobike = no",
+            f"    local_addrs = {own.address}",
+            f"    remote_addrs = {peer.address}",
+            "    proposals = aes256gcm16-prfsha256-ecp256",
+            # One port for a firewall, instead of a protocol of its own.
+            "    encap = yes",
+            # Both ends begin, at the same time too, and neither may take that for the other's restart.
+            "    unique = never",
+            "    keyingtries = 0",
+            "    dpd_delay = 10s",
+            f'    local {{\n      certs = {_NAME}.pem\n      id = "{_identity(own)}"\n    }}',
+            f'    remote {{\n      cacerts = {trusted}\n      id = "{_identity(peer)}"\n    }}',
+            "    children {",
+            *_children(own, peer),
+            "    }",
+            "  }",
+        ]
+    return "\n".join([*lines, "}", ""])
+
+
+def _identity(peer: Peer) -> str:
+    """The subject of its kube-network's certificate."""
+    return f"O=system:kube-networks, CN=system:kube-network:{peer.name}"
+
+
+def _children(own: Peer, peer: Peer) -> Iterator[str]:
+    """Pods with pods, and each machine with the other's pods: all but what machines say to each other.
+
+    For that strongSwan must not set a route to the other machine. It does where one of this machine's own
+    addresses is within ``local_ts``, as that of the pods' bridge is: the first two of a range are no pods'.
+    """
+    mine, theirs = ", ".join(own.pod_cidrs), ", ".join(peer.pod_cidrs)
+    networks = [ipaddress.ip_network(cidr) for cidr in own.pod_cidrs]
+    pods = ", ".join(f"{one[2]}-{one[-1]}" for one in networks)
+    for name, local, remote in (
+        ("pods", mine, theirs),
+        ("to-pods", own.address, theirs),
+        ("from-pods", pods, peer.address),
+    ):
+        yield f"      {name} {{"
+        yield f"        local_ts = {local}"
+        yield f"        remote_ts = {remote}"
+        yield "        esp_proposals = aes256gcm16-ecp256"
+        yield "        start_action = start"
+        yield "        close_action = start"
+        yield "        dpd_action = restart"
+        yield "      }"
+
+
+def guard(targets: Iterable[Peer]) -> str:
+    """The nftables table. It looks after Services' addresses and masquerading have done their part."""
+    rules = "".join(
+        f'    {"ip6" if ":" in cidr else "ip"} daddr {cidr} oifname != "{_DEVICE}" rt ipsec missing drop\n'
+        for peer in targets
+        for cidr in peer.pod_cidrs
+    )
+    return f"""table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+  comment "pod traffic that IPsec has to encrypt"
+  chain postrouting {{
+    type filter hook postrouting priority srcnat + 10; policy accept;
+{rules}  }}
+}}
+"""
+
+
+def files(own: Peer, targets: tuple[Peer, ...], credentials: ClientConfig) -> dict[str, bytes]:
+    """What strongSwan reads, by name. Raises ``OSError``."""
+    authorities = _CERTIFICATE.findall(credentials.ca or Path(credentials.ca_file).read_bytes())
+    return {
+        f"x509/{_NAME}.pem": credentials.certificate or Path(credentials.certificate_file).read_bytes(),
+        f"private/{_NAME}.pem": credentials.key or Path(credentials.key_file).read_bytes(),
+        **{f"x509ca/{_NAME}-{number}.pem": pem for number, pem in enumerate(authorities)},
+        f"conf.d/{_NAME}.conf": configuration(own, targets, len(authorities)).encode(),
+    }
+
+
+def write(folder: Path, wanted: dict[str, bytes]) -> None:
+    """These files and no others of ours. Raises ``OSError``."""
+    for path in set(_written(folder)) - {folder / name for name in wanted}:
+        path.unlink()
+    for name, content in wanted.items():
+        _write(folder / name, content)
+
+
+class Ipsec:
+    """This node's end of it. ``credentials`` reads those that it has for the API, which are renewed."""
+
+    def __init__(
+        self, client: Client, node_name: str, credentials: Callable[[], ClientConfig], folder: str = FOLDER
+    ) -> None:
+        self._client = client
+        self._node_name = node_name
+        self._credentials = credentials
+        self._folder = Path(folder)
+        self._loaded: dict[str, bytes] = {}
+        """What strongSwan was last told to read."""
+
+    def overhead(self, address: str) -> int:
+        return overhead(address)
+
+    async def ensure(
+        self, cidrs: Sequence[str], _: int, nodes: Sequence[Object]
+    ) -> dict[str, tuple[str, str]]:
+        """Routes stay as they are without encryption: the kernel looks at addresses.
+
+        Raises ``CommandError``, and ``OSError`` where the API does not take the annotation.
+        """
+        own = next(node for node in nodes if name_of(node) == self._node_name)
+        targets = peers(nodes, self._node_name)
+        me = Peer(self._node_name, plan.internal_ip(own), tuple(cidrs))
+        try:
+            wanted = files(me, targets, self._credentials())
+        except ConfigError as error:
+            raise OSError(f"no certificate for IPsec: {error}") from error
+        write(self._folder, wanted)
+        if not await unit.is_running(UNIT):
+            await subprocesses.run("systemctl", "start", UNIT)
+        elif self._loaded != wanted:
+            await _load()
+        self._loaded = wanted
+        await subprocesses.run("nft", "-f", "-", stdin=guard(targets).encode())
+        if not speaks(own):
+            await wireguard.tell(self._client, self._node_name, ANNOTATION, "true")
+        return {}
+
+    async def remove(self) -> None:
+        """Encryption was switched off: the others learn it first. Raises ``CommandError``."""
+        if any(_written(self._folder)):
+            await wireguard.forget(self._client, self._node_name, ANNOTATION)
+            await remove(self._folder)
+
+
+async def remove(folder: Path = Path(FOLDER)) -> None:
+    """strongSwan goes on with what else it has. Raises ``CommandError``."""
+    written = list(_written(folder))
+    for path in written:
+        path.unlink()
+    if written and await unit.is_running(UNIT):
+        await _load()
+    script = f"add table inet {TABLE}\ndelete table inet {TABLE}\n"
+    await subprocesses.run("nft", "-f", "-", stdin=script.encode())
+
+
+def _written(folder: Path) -> Iterator[Path]:
+    for name in ("x509", "private", "x509ca", "conf.d"):
+        yield from (folder / name).glob(f"{_NAME}*")
+
+
+async def _load() -> None:
+    """Connections that stay as they are go on."""
+    await subprocesses.run("swanctl", "--load-all", "--clear", "--noprompt")
+
+
+def _write(path: Path, content: bytes) -> None:
+    """Whole or not at all, and for root alone: there is a key among them."""
+    if path.exists() and path.read_bytes() == content:
+        return
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    atomic_write.write(path, content)

@@ -1,0 +1,40 @@
+"""The cluster's Nodes, as all parts of kube-network know them.
+
+Every node follows all others, so that a change costs as much as there are nodes: heartbeats are left out.
+"""
+
+from __future__ import annotations
+
+from control_plane.api import node_addresses
+from control_plane.api.meta import Object, annotations_of
+from control_plane.api.resources import NODES
+from control_plane.client.informer import Informer, SharedInformerFactory
+from control_plane.node.network import ipsec, wireguard
+from control_plane.node.network.vrrp import EXCLUDED
+
+
+def informer(informers: SharedInformerFactory) -> Informer:
+    return informers.informer(NODES, transform=_slim, skip_routine=True)
+
+
+def _slim(node: Object) -> Object:
+    """Only what is read here: a Node's status is large."""
+    meta = node.get("metadata") or {}
+    spec, status = node.get("spec") or {}, node.get("status") or {}
+    ready = [one for one in status.get("conditions") or () if one.get("type") == "Ready"]
+    return {
+        "metadata": {
+            **{key: meta.get(key) for key in ("name", "uid", "resourceVersion", "deletionTimestamp")},
+            "labels": {key: value for key, value in (meta.get("labels") or {}).items() if key == EXCLUDED},
+            "annotations": {
+                name: value
+                for name, value in annotations_of(node).items()
+                if name in (wireguard.ANNOTATION, ipsec.ANNOTATION)
+            },
+        },
+        "spec": {"podCIDRs": list(node_addresses.pod_cidrs(node)), "taints": spec.get("taints") or []},
+        "status": {
+            "addresses": status.get("addresses") or [],
+            "conditions": [{"type": "Ready", "status": one.get("status")} for one in ready],
+        },
+    }

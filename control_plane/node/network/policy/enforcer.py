@@ -1,0 +1,351 @@
+"""Keeps the kernel's rules equal to the NetworkPolicies: informers mark what changed, ``sync`` applies the
+difference in one transaction.
+
+A pod that comes, goes or gets other labels costs what its own address costs; a change of a policy looks at
+all pods again. The first write replaces the table as a whole, so that a restart of this process leaves no
+moment without rules. While the cluster has no policy there is no table, and nobody watches pods.
+
+What is guaranteed: once a policy is in force here, pods that it selects are isolated from their first
+instant, after a boot of the machine too, and what it allows them follows within moments. A connection that
+was allowed lives on when a new policy forbids it; new ones are refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from prometheus_client import Histogram
+
+from control_plane.api import meta, node_addresses
+from control_plane.api.meta import Object, ObjectKey
+from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NETWORK_POLICIES, PODS
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import Informer, Lister, SharedInformerFactory
+from control_plane.component_base import nftables, subprocesses
+from control_plane.component_base.nft_watch import TableWatch
+from control_plane.lib.clock import Clock
+from control_plane.node.network import neighbours
+from control_plane.node.network.policy import families as ip
+from control_plane.node.network.policy import pods as members
+from control_plane.node.network.policy.families import Family
+from control_plane.node.network.policy.policies import DNS_NAMESPACE, DNS_SERVICE, Policies, compile_policies
+from control_plane.node.network.policy.sandboxes import Sandbox, Sandboxes
+from control_plane.node.network.vrrp import SERVICE_NAME
+
+log = logging.getLogger(__name__)
+
+_CONFIG_HASH = "kubernetes.io/config.hash"
+_BRIDGE_SETTINGS = Path("/proc/sys/net/bridge")
+_RESYNC = 30.0
+_RETRY = 1.0
+#: How long related changes are awaited, and how long when they are many.
+_MOMENT, _MOMENTS = 0.01, 0.2
+_BURST = 8
+
+SYNC_SECONDS = Histogram(
+    "kube_network_policy_sync_duration_seconds", "Time taken to update the NetworkPolicy rules"
+)
+
+
+class Enforcer:
+    """Nodes come from the informer of the ``NetworkAgent``. ``in_force`` is set after the first sync.
+    ``sandboxes``: the folder with the runtime's records. ``families``: those that the cluster's pods have."""
+
+    def __init__(
+        self,
+        informers: SharedInformerFactory,
+        node_name: str,
+        clock: Clock,
+        *,
+        in_force: asyncio.Event,
+        sandboxes: str,
+        families: Sequence[Family],
+        recorder: EventRecorder | None = None,
+    ) -> None:
+        self._recorder = recorder
+        self._reported: set[tuple[str, str]] = set()
+        self._families = tuple(families)
+        self._informers = informers
+        self._in_force = in_force
+        self._node_name = node_name
+        self._clock = clock
+        self._nodes = neighbours.informer(informers)
+        self._policies = informers.informer(NETWORK_POLICIES)
+        self._dns = informers.informer(
+            ENDPOINT_SLICES, namespace=DNS_NAMESPACE, label_selector=f"{SERVICE_NAME}={DNS_SERVICE}"
+        )
+        self._pods: Informer | None = None
+        self._namespaces: Informer | None = None
+        self._sandboxes = Sandboxes(sandboxes, self._touch)
+        self._watch = TableWatch(members.TABLE, self._start_anew)
+        self._compiled: Policies | None = None
+        self._claimed: dict[ObjectKey, frozenset[str]] = {}
+        #: What the kernel has, by address; "" is what belongs to none. None when that is not known.
+        self._applied: dict[str, nftables.Ruleset] | None = None
+        self._is_removed = False
+        self._dirty: set[str] = set()
+        self._wake = asyncio.Event()
+        self.problem = "network policies are not enforced yet"
+
+    async def run(self) -> None:
+        await self._nodes.wait_for_sync()
+        await self._policies.wait_for_sync()
+        await self._dns.wait_for_sync()
+        self._dns.on_change(lambda _: self._touch({""}))
+        self._nodes.add_handler(on_add=self._on_node, on_update=lambda _, new: self._on_node(new))
+        self._policies.on_change(self._on_policy)
+        self._watch.start()
+        try:
+            while True:
+                self._wake.clear()
+                try:
+                    await self.sync()
+                    self._in_force.set()
+                    self.problem = "" if self._applied is None else _filter_bridged()
+                    await self._wait()
+                except subprocesses.CommandError as error:
+                    self.problem = f"network policies: {error}"
+                    log.error("sync failed, rewriting all rules: %s", error)
+                    self._start_anew()
+                    await self._clock.sleep(_RETRY)
+        finally:
+            self._watch.stop()
+            self._sandboxes.stop()
+
+    async def _wait(self) -> None:
+        """Until something changed; a burst of changes is given a moment to complete."""
+        try:
+            async with asyncio.timeout(_RESYNC):
+                await self._wake.wait()
+        except TimeoutError:
+            if self._applied is not None and not await _is_there():
+                self._start_anew()
+            return
+        await self._clock.sleep(_MOMENT if len(self._dirty) < _BURST else _MOMENTS)
+
+    # -- what changed
+
+    def _start_anew(self) -> None:
+        self._applied = None
+        self._wake.set()
+
+    def _touch(self, addresses: set[str]) -> None:
+        self._dirty |= addresses
+        self._wake.set()
+
+    def _on_node(self, node: Object) -> None:
+        if meta.name_of(node) == self._node_name:
+            self._touch({""})
+
+    def _on_policy(self, _: Object) -> None:
+        self._compiled = None
+        self._wake.set()
+
+    def _on_pod(self, pod: Object) -> None:
+        """Addresses that the pod had, and those that it has now."""
+        key = meta.key_of(pod)
+        found = self._lister_of_pods.by_key(key)
+        before = self._claimed.pop(key, frozenset())
+        if found is not None:
+            self._claimed[key] = frozenset(members.addresses_of(found))
+        own = {address for address, one in self._sandboxes.by_address.items() if one.pod == key}
+        self._touch({*before, *self._claimed.get(key, ()), *own})
+
+    def _on_pod_update(self, old: Object, new: Object) -> None:
+        if _content(old) != _content(new):
+            self._on_pod(new)
+
+    def _on_namespace(self, namespace: Object) -> None:
+        if meta.name_of(namespace) == DNS_NAMESPACE:
+            self._touch({""})
+        for pod in self._lister_of_pods.list(meta.name_of(namespace)):
+            self._on_pod(pod)
+
+    def _on_namespace_update(self, old: Object, new: Object) -> None:
+        if meta.labels_of(old) != meta.labels_of(new):
+            self._on_namespace(new)
+
+    # -- what is
+
+    async def _observe(self) -> None:
+        """Begins to look at pods and namespaces, with the first policy."""
+        if self._pods is not None:
+            return
+        pods = self._informers.informer(PODS, transform=_slim)
+        namespaces = self._informers.informer(NAMESPACES)
+        pods.add_index("address", members.addresses_of)
+        await pods.wait_for_sync()
+        await namespaces.wait_for_sync()
+        self._pods, self._namespaces = pods, namespaces
+        self._sandboxes.start()
+        pods.add_handler(on_add=self._on_pod, on_update=self._on_pod_update, on_delete=self._on_pod)
+        namespaces.add_handler(on_add=self._on_namespace, on_update=self._on_namespace_update)
+
+    @property
+    def _lister_of_pods(self) -> Lister:
+        assert self._pods is not None
+        return self._pods.lister
+
+    def _pod_at(self, address: str) -> Object | None:
+        """The pod that has an address now. Of two that tell the same one the younger counts."""
+        sandbox = self._sandboxes.by_address.get(address)
+        if sandbox is not None and sandbox.pod is not None:
+            found = self._lister_of_pods.by_key(sandbox.pod)
+            return found if found is not None and _is_of(sandbox, found) else None
+        candidates = filter(members.is_subject, self._lister_of_pods.by_index("address", address))
+        return max(candidates, key=lambda pod: str(pod["metadata"].get("creationTimestamp")), default=None)
+
+    def _labels_of(self, namespace: str) -> Mapping[str, str]:
+        assert self._namespaces is not None
+        return meta.labels_of(self._namespaces.lister.get(namespace) or {})
+
+    def _fragment(self, address: str, policies: Policies) -> nftables.Ruleset:
+        if not address:
+            node = self._nodes.lister.get(self._node_name)
+            own = members.node_range(node_addresses.pod_cidrs(node or {}), self._families)
+            dns = members.dns_servers(
+                self._dns.lister.list(), self._labels_of(DNS_NAMESPACE), policies, self._families
+            )
+            return nftables.merge((policies.ruleset, own, dns))
+        if ip.of(address) not in self._families:
+            return nftables.EMPTY
+        sandbox = self._sandboxes.by_address.get(address)
+        if sandbox is not None and sandbox.pod is None:
+            return members.unmanaged(address)
+        pod = self._pod_at(address)
+        if pod is None:
+            return nftables.EMPTY
+        namespace_labels = self._labels_of(meta.namespace_of(pod))
+        is_local = pod["spec"].get("nodeName") == self._node_name
+        return members.compile_pod(address, pod, namespace_labels, policies, is_local=is_local)
+
+    # -- the kernel
+
+    async def sync(self) -> None:
+        """Brings the kernel up to date. Raises ``CommandError`` when nft refuses."""
+        objects = self._policies.lister.list()
+        if not objects:
+            await self._remove()
+            return
+        await self._observe()
+        with SYNC_SECONDS.time():
+            await self._apply()
+
+    async def _apply(self) -> None:
+        script = ""
+        if self._compiled is None:
+            self._compiled = compile_policies(self._policies.lister.list(), self._families)
+            self._report(self._compiled.rejected)
+            self._touch_all()
+        applied = self._applied
+        if applied is None:
+            script, applied = members.base(self._families), {}
+            self._is_removed = False
+            self._touch_all()
+            log.info("writing the table %s", members.TABLE)
+        dirty, self._dirty = self._dirty, set()
+        fragments = {address: self._fragment(address, self._compiled) for address in dirty}
+        old = nftables.merge(applied[address] for address in dirty if address in applied)
+        script += nftables.transaction(
+            f"{members.FAMILY} {members.TABLE}", old, nftables.merge(fragments.values())
+        )
+        if script:
+            await self._watch.apply(script)
+        for address, fragment in fragments.items():
+            if fragment == nftables.EMPTY:
+                applied.pop(address, None)
+            else:
+                applied[address] = fragment
+        self._applied = applied
+
+    def _report(self, rejected: Sequence[tuple[Object, str]]) -> None:
+        """Logs each rejected policy and records an Event, once for as long as the reason stays the same."""
+        for policy, reason in rejected:
+            if (meta.uid_of(policy), reason) in self._reported:
+                continue
+            message = f"the policy isolates its pods but allows no traffic: {reason}"
+            log.warning("NetworkPolicy %s: %s", meta.key_of(policy), message)
+            if self._recorder is not None:
+                about = {**policy, "apiVersion": NETWORK_POLICIES.api_version, "kind": NETWORK_POLICIES.kind}
+                self._recorder.event(about, "Warning", "Refused", message)
+        self._reported = {(meta.uid_of(policy), reason) for policy, reason in rejected}
+
+    def _touch_all(self) -> None:
+        self._dirty |= {"", *(self._applied or ()), *self._sandboxes.by_address}
+        for addresses in self._claimed.values():
+            self._dirty |= addresses
+
+    async def _remove(self) -> None:
+        """No policy is left; the first look at this also finds the table of an earlier run."""
+        self._dirty.clear()
+        self._applied = None
+        if not self._is_removed:
+            await self._watch.apply(members.REMOVAL)
+            self._is_removed = True
+
+
+def _is_of(sandbox: Sandbox, pod: Object) -> bool:
+    """A static pod is known to the API by its mirror, which has a uid of its own."""
+    uids = (meta.uid_of(pod), meta.annotations_of(pod).get(_CONFIG_HASH))
+    return members.is_subject(pod) and (not sandbox.uid or sandbox.uid in uids)
+
+
+async def _is_there() -> bool:
+    """A cheap look whether the table stands."""
+    try:
+        await subprocesses.run("nft", "list", "chain", members.FAMILY, members.TABLE, "ingress")
+    except subprocesses.CommandError:
+        return False
+    return True
+
+
+def _filter_bridged() -> str:
+    """Has the kernel show us packets between pods of this node; others (libvirt, Docker) may switch it off.
+
+    Returns why it cannot be: then policies hold for what comes from elsewhere only.
+    """
+    for name in ("bridge-nf-call-iptables", "bridge-nf-call-ip6tables"):
+        path = _BRIDGE_SETTINGS / name
+        try:
+            if path.read_text().strip() != "1":
+                log.warning("%s was off, so packets between pods on this node were not filtered", name)
+                path.write_text("1")
+        except OSError as error:
+            log.error("network policies are not enforced between pods on this node: %s", error)
+            return f"network policies are not enforced between pods on this node (br_netfilter): {error}"
+    return ""
+
+
+def _content(pod: Object) -> tuple[object, ...]:
+    """What the rules follow from."""
+    return meta.labels_of(pod), pod["spec"], pod["status"]
+
+
+def _slim(pod: Object) -> Object:
+    """Every node has every pod of the cluster, so only what the rules follow from."""
+    metadata = pod.get("metadata") or {}
+    spec, status = pod.get("spec") or {}, pod.get("status") or {}
+    kept = ("name", "namespace", "uid", "resourceVersion", "labels", "creationTimestamp")
+    config_hash = meta.annotations_of(pod).get(_CONFIG_HASH)
+    return {
+        "metadata": {
+            **{name: metadata[name] for name in kept if name in metadata},
+            **({"annotations": {_CONFIG_HASH: config_hash}} if config_hash else {}),
+        },
+        "spec": {
+            "nodeName": spec.get("nodeName"),
+            "hostNetwork": spec.get("hostNetwork"),
+            **{
+                field: [
+                    {"ports": one["ports"], "restartPolicy": one.get("restartPolicy")}
+                    for one in spec.get(field) or ()
+                    if one.get("ports")
+                ]
+                for field in ("containers", "initContainers")
+            },
+        },
+        "status": {name: status.get(name) for name in ("phase", "podIP", "podIPs")},
+    }

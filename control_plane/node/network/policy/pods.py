@@ -1,0 +1,230 @@
+"""What an address means to the policies: the part of the table that follows one pod. Pure.
+
+The table looks at what this node forwards, and that is all that its pods exchange with others: the node's
+own packets to its pods, as the kubelet's probes, and those of pods to the node pass other hooks. What the
+kernel's virtual servers send on (kube-proxy's mode ipvs) passes the hook of the node's own packets, and is
+told from them by its sender. Forwarded packets have the pods' own addresses here, after Services' addresses
+were replaced and before the node masquerades. Each node sees to its own pods; a connection of two pods is
+allowed by the nodes (or chains) of both.
+
+Pods of one node are on one bridge, whose packets come here by br_netfilter. Services between such pods
+need it as well (an answer must pass the node to get the Service's address back), every kernel that we run
+on has it, and connections are tracked there as anywhere. nftables' own family ``bridge`` would need
+nf_conntrack_bridge, which kernels may lack, and which does not see an address through kube-proxy's
+translation.
+
+An address of this node's range that belongs to no known pod gets and sends nothing: a new pod is isolated
+from its first instant until its policies are here. It is for that moment only, and while there are
+policies at all.
+
+Source: kubernetes.io/docs/concepts/services-networking/network-policies (Pod lifecycle).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from control_plane.api.meta import Object, labels_of, namespace_of
+from control_plane.component_base.nftables import Ruleset
+from control_plane.node.network.plan import BRIDGE
+from control_plane.node.network.policy import families
+from control_plane.node.network.policy.families import Family
+from control_plane.node.network.policy.policies import (
+    DIRECTIONS,
+    DNS_LABELS,
+    DNS_NAMESPACE,
+    NamedPort,
+    Policies,
+    Policy,
+)
+
+TABLE = "kubeforge-policy"
+FAMILY = "inet"
+
+#: Pods that share a bridge have link-local addresses there, which no policy knows: a way around every one.
+#: Their neighbours they must find all the same.
+_WITHOUT_IPV6 = f'meta nfproto ipv6 iifname "{BRIDGE}" oifname "{BRIDGE}" drop'
+_NEIGHBOURS = (
+    f'iifname "{BRIDGE}" oifname "{BRIDGE}" icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept'
+)
+_LINK_LOCAL = (
+    f'iifname "{BRIDGE}" oifname "{BRIDGE}" ip6 saddr fe80::/10 drop',
+    f'iifname "{BRIDGE}" oifname "{BRIDGE}" ip6 daddr {{ fe80::/10, ff00::/8 }} drop',
+)
+
+
+def base(cluster: Sequence[Family]) -> str:
+    """The fixed part of the table, written anew as a whole. Two chains for each hook, since what the sender's
+    policies accept is still to be seen by the receiver's.
+
+    Args:
+        cluster: the families that pods have.
+    """
+    has_ipv6 = families.IPV6 in cluster
+    sets: list[str] = []
+    egress: list[str] = []
+    ingress: list[str] = []
+    for one in cluster:
+        ip, end = one.name, one.suffix
+        sets += [
+            f"set node-range{end} {{ type {one.address}; flags interval; }}",
+            f"set node-pods{end} {{ type {one.address}; }}",
+            f"set itself{end} {{ type {one.address} . {one.address}; }}",
+            f"map egress-pods{end} {{ type {one.address} : verdict; }}",
+            f"map ingress-pods{end} {{ type {one.address} : verdict; }}",
+        ]
+        to_itself = f"{ip} saddr . {ip} daddr @itself{end} accept"
+        for rules, side in ((egress, "saddr"), (ingress, "daddr")):
+            pods = "egress-pods" if side == "saddr" else "ingress-pods"
+            rules += [
+                to_itself,
+                f"{ip} {side} vmap @{pods}{end}",
+                f"{ip} {side} @node-range{end} {ip} {side} != @node-pods{end} drop",
+            ]
+    known = "ct state established,related accept"
+    own = "fib saddr type local accept"
+    between = (_NEIGHBOURS, *_LINK_LOCAL) if has_ipv6 else (_WITHOUT_IPV6,)
+    chains = "\n".join(
+        (
+            _chain("egress", "forward priority filter", *between, known, *egress),
+            _chain("ingress", "forward priority filter + 1", *between[: int(has_ipv6)], known, *ingress),
+            _chain("egress-served", "output priority filter", known, own, *egress),
+            _chain("ingress-served", "output priority filter + 1", known, own, *ingress),
+        )
+    )
+    declared = "\n  ".join(sets)
+    return f"""table {FAMILY} {TABLE}
+delete table {FAMILY} {TABLE}
+table {FAMILY} {TABLE} {{
+  comment "network policies, by kube-network"
+  {declared}
+{chains}
+}}
+"""
+
+
+def _chain(name: str, hook: str, *rules: str) -> str:
+    lines = "\n    ".join((f"type filter hook {hook}; policy accept;", *rules))
+    return f"  chain {name} {{\n    {lines}\n  }}"
+
+
+REMOVAL = f"table {FAMILY} {TABLE}\ndelete table {FAMILY} {TABLE}\n"
+
+
+def is_subject(pod: Object) -> bool:
+    """Pods of the host's network have the node's address; that of a finished pod may be another's by now."""
+    spec, status = pod.get("spec") or {}, pod.get("status") or {}
+    return not spec.get("hostNetwork") and status.get("phase") not in ("Succeeded", "Failed")
+
+
+def addresses_of(pod: Object) -> tuple[str, ...]:
+    """Those that the pod's status tells."""
+    status = pod.get("status") or {}
+    found = [str(item.get("ip") or "") for item in status.get("podIPs") or ()] or [status.get("podIP") or ""]
+    return tuple(address for address in found if address)
+
+
+def node_range(pod_cidrs: Iterable[str], cluster: Sequence[Family]) -> Ruleset:
+    found = {
+        f"node-range{families.of(cidr).suffix}": {cidr: ""}
+        for cidr in pod_cidrs
+        if families.of(cidr) in cluster
+    }
+    return Ruleset(elements=found)
+
+
+def dns_servers(
+    slices: Iterable[Object],
+    namespace_labels: Mapping[str, str],
+    policies: Policies,
+    cluster: Sequence[Family] = (families.IPV4,),
+) -> Ruleset:
+    """Machines that serve cluster DNS, for the policies that select its pods."""
+    elements: dict[str, dict[str, str]] = {}
+    selecting = [
+        selection
+        for selection in policies.selections
+        if selection.may_be_dns and selection.matches(DNS_NAMESPACE, namespace_labels, DNS_LABELS)
+    ]
+    for address, port in _served_by_machines(slices):
+        protocol, number = (port.get("protocol") or "TCP").lower(), port["port"]
+        family = families.of(address)
+        if family not in cluster:
+            continue
+        for selection in selecting:
+            name = selection.dns_set_name + family.suffix
+            elements.setdefault(name, {})[f"{address} . {protocol} . {number}"] = ""
+        named = NamedPort(protocol, port.get("name") or "")
+        if named in policies.named_ports:
+            elements.setdefault(named.set_name + family.suffix, {})[f"{address} . {number}"] = ""
+    return Ruleset(elements=elements)
+
+
+def _served_by_machines(slices: Iterable[Object]) -> Iterable[tuple[str, Mapping[str, Any]]]:
+    """Address and port of the endpoints that are no pods."""
+    for item in slices:
+        for endpoint in item.get("endpoints") or ():
+            if item.get("addressType") != "FQDN" and (endpoint.get("targetRef") or {}).get("kind") != "Pod":
+                for address in endpoint["addresses"]:
+                    yield from ((address, port) for port in item.get("ports") or ())
+
+
+def unmanaged(address: str) -> Ruleset:
+    """A container of this node that is no pod: no policy is about it."""
+    return Ruleset(elements={f"node-pods{families.of(address).suffix}": {address: ""}})
+
+
+def compile_pod(
+    address: str, pod: Object, namespace_labels: Mapping[str, str], policies: Policies, *, is_local: bool
+) -> Ruleset:
+    """Memberships of an address in the policies' sets, and on its own node the chains that isolate it."""
+    namespace, labels = namespace_of(pod), labels_of(pod)
+    end = families.of(address).suffix
+    elements = {
+        selection.set_name + end: {address: ""}
+        for scope in (namespace, "")
+        for selection in policies.peers_by_namespace.get(scope, ())
+        if selection.matches(namespace, namespace_labels, labels)
+    }
+    for port in policies.named_ports & _named_ports(pod):
+        numbers = {f"{address} . {number}": "" for number in port_numbers(pod, port.protocol, port.name)}
+        if numbers:
+            elements[port.set_name + end] = numbers
+    if not is_local:
+        return Ruleset(elements=elements)
+    elements[f"node-pods{end}"] = {address: ""}
+    chains: dict[str, tuple[str, ...]] = {}
+    selecting = [one for one in policies.by_namespace.get(namespace, ()) if one.pods.matches(labels)]
+    for direction in DIRECTIONS:
+        jumps = _jumps(selecting, direction)
+        if jumps:
+            chain = f"{direction}-{address.replace(':', '.')}"
+            chains[chain] = (*jumps, "drop")
+            elements[f"{direction}-pods{end}"] = {address: f"goto {chain}"}
+            elements[f"itself{end}"] = {f"{address} . {address}": ""}
+    return Ruleset(chains, elements=elements)
+
+
+def _jumps(policies: Iterable[Policy], direction: str) -> list[str]:
+    return sorted(f"jump {policy.chains[direction]}" for policy in policies if direction in policy.chains)
+
+
+def _named_ports(pod: Object) -> set[NamedPort]:
+    spec = pod.get("spec") or {}
+    return {
+        NamedPort((port.get("protocol") or "TCP").lower(), port["name"])
+        for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ()))
+        for port in container.get("ports") or ()
+        if port.get("name")
+    }
+
+
+def port_numbers(pod: Object, protocol: str, name: str) -> Iterable[int]:
+    """What a port's name means in this pod, its sidecars included."""
+    spec = pod.get("spec") or {}
+    sidecars = [one for one in spec.get("initContainers") or () if one.get("restartPolicy") == "Always"]
+    for container in (*(spec.get("containers") or ()), *sidecars):
+        for port in container.get("ports") or ():
+            if port.get("name") == name and (port.get("protocol") or "TCP").lower() == protocol:
+                yield int(port["containerPort"])

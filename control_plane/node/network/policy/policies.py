@@ -1,0 +1,320 @@
+"""NetworkPolicies compiled to chains of nftables. Pure.
+
+A policy becomes a chain for each direction that it isolates; its rules accept and name peers by sets, so
+that pods that come and go change elements of sets and no chain. Pods that one selector finds are one set,
+however many policies use it, and so are the pods that name a port: a port's name is looked up with the
+destination's address, and means there what that pod says. Each IP family of the cluster has sets of its own.
+
+Source: networking.k8s.io/v1 NetworkPolicy;
+kubernetes.io/docs/concepts/services-networking/network-policies.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api import selectors, validation_names
+from control_plane.api.meta import Object, name_of, namespace_of
+from control_plane.api.selectors import LabelSelector
+from control_plane.component_base.nftables import Ruleset
+from control_plane.node.network.policy import families, limits
+from control_plane.node.network.policy.families import Family
+
+INGRESS, EGRESS = "ingress", "egress"
+DIRECTIONS = (INGRESS, EGRESS)
+#: Policies allow name resolution by naming the pods of cluster DNS, which here runs on machines: what its
+#: Service leads to counts as pods with these labels, for connections to its own ports only.
+DNS_NAMESPACE, DNS_SERVICE, DNS_LABELS = "kube-system", "kube-dns", {"k8s-app": "kube-dns"}
+#: By direction: where a policy finds its rules, where these have their peers, which address is the peer's.
+_FIELDS: Final = {INGRESS: ("ingress", "from", "saddr"), EGRESS: ("egress", "to", "daddr")}
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """Pods of one namespace, or of all that ``namespaces`` selects."""
+
+    pods: LabelSelector
+    namespace: str = ""
+    namespaces: LabelSelector | None = None
+
+    def matches(self, namespace: str, namespace_labels: Mapping[str, str], labels: Mapping[str, str]) -> bool:
+        if self.namespaces is None:
+            return namespace == self.namespace and self.pods.matches(labels)
+        return self.namespaces.matches(namespace_labels) and self.pods.matches(labels)
+
+    @property
+    def may_be_dns(self) -> bool:
+        return self.namespaces is not None or self.namespace == DNS_NAMESPACE
+
+    @property
+    def dns_set_name(self) -> str:
+        return f"dns-{self.set_name}"
+
+    @property
+    def set_name(self) -> str:
+        where = self.namespace if self.namespaces is None else f"[{self.namespaces}]"
+        return f"pods-{_digest(f'{where}/{self.pods}')}"
+
+
+class NamedPort(msgspec.Struct, frozen=True):
+    protocol: str
+    name: str
+
+    @property
+    def set_name(self) -> str:
+        return f"port-{self.protocol}-{self.name}"
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """``chains``: by direction that it isolates, the chain that accepts what it allows."""
+
+    pods: LabelSelector
+    chains: Mapping[str, str]
+
+
+class Policies(msgspec.Struct, frozen=True):
+    """All policies of the cluster, and what their rules need to know of pods."""
+
+    by_namespace: Mapping[str, Sequence[Policy]]
+    selections: frozenset[Selection]
+    named_ports: frozenset[NamedPort]
+    ruleset: Ruleset
+    rejected: Sequence[tuple[Object, str]] = ()
+    """Policies that allow nothing because they cannot be compiled, with the reason."""
+    peers_by_namespace: Mapping[str, Sequence[Selection]] = {}
+    """``selections`` by the one namespace that they apply to; "" for those with a namespaceSelector."""
+
+
+#: What one family's packets match; None for a match that both families have.
+Match = tuple[Family | None, str]
+_ANY: Final[list[Match]] = [(None, "")]
+#: A rule with more IP blocks than this matches them as one set.
+_FEW_BLOCKS: Final = 8
+
+
+class _Needs:
+    """What policies need of the kernel: rules, and the sets that these refer to in each family."""
+
+    def __init__(self, cluster: Sequence[Family]) -> None:
+        self.families = cluster
+        self.selections: set[Selection] = set()
+        self.named_ports: set[NamedPort] = set()
+        self.rules = 0
+        self.bytes = 0
+
+    def add(self, other: _Needs) -> None:
+        self.selections |= other.selections
+        self.named_ports |= other.named_ports
+        self.rules += other.rules
+        self.bytes += other.bytes
+
+    def check(self, used: _Needs) -> None:
+        """Checks one policy's needs, given what its namespace has ``used``. Raises: ValueError."""
+        if self.rules > limits.POLICY_RULES:
+            raise ValueError(f"its peers times its ports exceed {limits.POLICY_RULES} rules")
+        selections, ports = self.selections - used.selections, self.named_ports - used.named_ports
+        sets = len(used.selections) + len(used.named_ports) + len(selections) + len(ports)
+        cluster_peers = 0
+        if any(one.namespaces is not None for one in selections):
+            cluster_peers = sum(one.namespaces is not None for one in (*used.selections, *selections))
+        for count, limit, what in (
+            (used.rules + self.rules, limits.NAMESPACE_POLICY_RULES, "rules"),
+            (used.bytes + self.bytes, limits.NAMESPACE_POLICY_BYTES, "bytes of rules"),
+            (sets, limits.NAMESPACE_POLICY_SETS, "distinct peer selectors and named ports"),
+            (cluster_peers, limits.NAMESPACE_CLUSTER_PEERS, "distinct peers with a namespaceSelector"),
+        ):
+            if count > limit:
+                raise ValueError(f"the policies of its namespace would have more than {limit} {what}")
+
+
+def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (families.IPV4,)) -> Policies:
+    """``cluster``: the families that its pods have. A policy that is invalid or beyond a limit still isolates
+    its pods, but allows nothing."""
+    used: dict[str, _Needs] = {}
+    found: dict[str, list[Policy]] = {}
+    chains: dict[str, tuple[str, ...]] = {}
+    rejected: list[tuple[Object, str]] = []
+    for obj in sorted(objects, key=lambda one: (str(one["metadata"].get("creationTimestamp")), name_of(one))):
+        spec, namespace = obj.get("spec") or {}, namespace_of(obj)
+        own = {direction: _chain_name(direction, obj) for direction in isolated_directions(spec)}
+        pods = selectors.EVERYTHING
+        try:
+            pods = selectors.from_object(spec.get("podSelector") or {})
+            chains |= _chains(own, spec, namespace, used.setdefault(namespace, _Needs(cluster)))
+        except ValueError as error:
+            chains |= dict.fromkeys(own.values(), ())
+            rejected.append((obj, str(error)))
+        found.setdefault(namespace, []).append(Policy(pods, own))
+    needs = _Needs(cluster)
+    for each in used.values():
+        needs.add(each)
+    peers: dict[str, list[Selection]] = {}
+    for selection in needs.selections:
+        peers.setdefault(selection.namespace, []).append(selection)
+    sets: dict[str, str] = {}
+    for one in cluster:
+        for selection in needs.selections:
+            sets[selection.set_name + one.suffix] = f"type {one.address};"
+            if selection.may_be_dns:
+                kind = f"type {one.address} . inet_proto . inet_service;"
+                sets[selection.dns_set_name + one.suffix] = kind
+        for port in needs.named_ports:
+            sets[port.set_name + one.suffix] = f"type {one.address} . inet_service;"
+    return Policies(
+        found,
+        frozenset(needs.selections),
+        frozenset(needs.named_ports),
+        Ruleset(chains, sets),
+        rejected,
+        peers,
+    )
+
+
+def isolated_directions(spec: Mapping[str, Any]) -> tuple[str, ...]:
+    """``policyTypes``; without it ingress always, and egress when there are rules for it."""
+    types = spec.get("policyTypes") or (["Ingress", "Egress"] if spec.get("egress") else ["Ingress"])
+    return tuple(direction for direction in DIRECTIONS if direction.capitalize() in types)
+
+
+def _chains(
+    names: Mapping[str, str], spec: Mapping[str, Any], namespace: str, used: _Needs
+) -> dict[str, tuple[str, ...]]:
+    """A policy's chains, by ``names`` for each direction. They are counted before they are expanded, and
+    added to what the namespace has ``used``. Raises: ValueError."""
+    needs = _Needs(used.families)
+    products = {name: list(_products(direction, spec, namespace, needs)) for direction, name in names.items()}
+    needs.check(used)
+    used.add(needs)
+    return {
+        name: tuple(
+            " ".join(filter(None, (peer, port, "accept")))
+            for peers, ports in each
+            for peer_family, peer in peers
+            for port_family, port in ports
+            if None in (peer_family, port_family) or peer_family == port_family
+        )
+        for name, each in products.items()
+    }
+
+
+def _products(
+    direction: str, spec: Mapping[str, Any], namespace: str, needs: _Needs
+) -> Iterable[tuple[list[Match], list[Match]]]:
+    """The peers and ports of each rule in one direction. An empty or missing list allows everything. A list
+    with only IP blocks of a family that the cluster lacks allows nothing."""
+    rules_field, peers_field, side = _FIELDS[direction]
+    for rule in spec.get(rules_field) or ():
+        peers = _peers(rule[peers_field], side, namespace, needs) if rule.get(peers_field) else _ANY
+        ports = list(dict.fromkeys(_ports(rule["ports"], needs))) if rule.get("ports") else _ANY
+        needs.rules += len(peers) * len(ports)
+        needs.bytes += sum(len(text) for _, text in peers) * len(ports)
+        needs.bytes += sum(len(text) for _, text in ports) * len(peers)
+        yield peers, ports
+
+
+def _peers(peers: Sequence[Mapping[str, Any]], side: str, namespace: str, needs: _Needs) -> list[Match]:
+    found: list[Match] = []
+    blocks = [peer["ipBlock"]["cidr"] for peer in peers if _is_plain_block(peer)]
+    if len(blocks) > _FEW_BLOCKS:
+        peers = [peer for peer in peers if not _is_plain_block(peer)]
+        for family in needs.families:
+            if cidrs := [cidr for cidr in blocks if families.of(cidr) == family]:
+                found.append((family, f"{family.name} {side} {_network_set(cidrs)}"))
+    found.extend(match for peer in peers for match in _peer(peer, side, namespace, needs))
+    return list(dict.fromkeys(found))
+
+
+def _is_plain_block(peer: Mapping[str, Any]) -> bool:
+    return bool(peer.get("ipBlock")) and not peer["ipBlock"].get("except")
+
+
+def _peer(peer: Mapping[str, Any], side: str, namespace: str, needs: _Needs) -> Iterable[Match]:
+    if peer.get("ipBlock"):
+        family = families.of(peer["ipBlock"]["cidr"])
+        if family in needs.families:
+            yield family, _block(peer["ipBlock"], f"{family.name} {side}")
+        return
+    pods = selectors.from_object(peer.get("podSelector") or {})
+    if peer.get("namespaceSelector") is None:
+        selection = Selection(pods, namespace)
+    else:
+        selection = Selection(pods, namespaces=selectors.from_object(peer["namespaceSelector"]))
+    needs.selections.add(selection)
+    for family in needs.families:
+        yield family, f"{family.name} {side} @{selection.set_name}{family.suffix}"
+        if side == "daddr" and selection.may_be_dns:
+            name = selection.dns_set_name + family.suffix
+            yield family, f"{family.name} daddr . meta l4proto . th dport @{name}"
+
+
+def _block(block: Mapping[str, Any], side: str) -> str:
+    match = f"{side} {_network(block['cidr'])}"
+    # An exception of the other family excludes nothing, and nft would reject it.
+    excepted = [cidr for cidr in block.get("except") or () if families.of(cidr) == families.of(block["cidr"])]
+    return f"{match} {side} != {_network_set(excepted)}" if excepted else match
+
+
+def _network_set(cidrs: Iterable[str]) -> str:
+    """An anonymous set of networks of one family, which must not overlap."""
+    networks: list[Any] = [_network(cidr) for cidr in cidrs]
+    return f"{{ {', '.join(map(str, ipaddress.collapse_addresses(networks)))} }}"
+
+
+def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+    """Parses as the API server does, which has accepted leading zeros. Raises: ValueError."""
+    network = validation_names.parse_cidr(cidr)
+    if network is None or (network.version == 6) != (":" in cidr):
+        raise ValueError(f"{cidr!r} is not a valid CIDR")
+    return network
+
+
+def _ports(ports: Sequence[Mapping[str, Any]], needs: _Needs) -> list[Match]:
+    """A match for all numbers of a protocol, and one for each name."""
+    ranges: dict[str, list[tuple[int, int]]] = {}
+    whole: set[str] = set()
+    found: list[Match] = []
+    for item in ports:
+        protocol = (item.get("protocol") or "TCP").lower()
+        port = item.get("port")
+        if port is None:
+            whole.add(protocol)
+        elif isinstance(port, str):
+            named = NamedPort(protocol, port)
+            needs.named_ports.add(named)
+            found.extend(
+                (family, f"{family.name} daddr . {protocol} dport @{named.set_name}{family.suffix}")
+                for family in needs.families
+            )
+        else:
+            ranges.setdefault(protocol, []).append((port, item.get("endPort") or port))
+    found.extend(
+        (None, f"{protocol} dport {{ {', '.join(_join_ranges(numbers))} }}")
+        for protocol, numbers in ranges.items()
+    )
+    found.extend((None, f"meta l4proto {protocol}") for protocol in sorted(whole))
+    return found
+
+
+def _join_ranges(ranges: Iterable[tuple[int, int]]) -> Iterable[str]:
+    """Ranges of a set must not overlap."""
+    joined: list[tuple[int, int]] = []
+    for first, last in sorted(ranges):
+        if joined and first <= joined[-1][1] + 1:
+            joined[-1] = (joined[-1][0], max(last, joined[-1][1]))
+        else:
+            joined.append((first, last))
+    return (str(first) if first == last else f"{first}-{last}" for first, last in joined)
+
+
+def _chain_name(direction: str, obj: Object) -> str:
+    """A hash for uniqueness and the names for people; nft allows 127 characters."""
+    text = f"{namespace_of(obj)}/{name_of(obj)}"
+    return f"{direction}-{_digest(text)}-{text}"[:120]
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]

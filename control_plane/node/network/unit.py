@@ -1,0 +1,13 @@
+"""Units of systemd that kube-network keeps running beside itself."""
+
+from __future__ import annotations
+
+from control_plane.component_base import subprocesses
+
+
+async def is_running(name: str) -> bool:
+    try:
+        await subprocesses.run("systemctl", "is-active", "--quiet", name)
+    except subprocesses.CommandError:
+        return False
+    return True

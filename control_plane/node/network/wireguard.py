@@ -1,0 +1,189 @@
+"""Pod traffic between machines through WireGuard.
+
+Each machine makes its key itself, in the device: the private half is nowhere else, and ends with the next
+boot. The public half stands in an annotation of the Node, from which the others take it. A node without one,
+while encryption is being switched on, is reached as before: so no pod loses another one.
+
+Source: wg(8); WireGuard's cryptokey routing: a peer may send from, and is sent, its ``AllowedIPs`` alone.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import logging
+from collections.abc import Iterable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from control_plane.api import errors, node_addresses
+from control_plane.api.meta import Object, annotations_of, name_of
+from control_plane.api.resources import NODES
+from control_plane.client.rest import Client, Unavailable
+from control_plane.component_base import subprocesses
+from control_plane.node.network import plan, tunnel
+
+log = logging.getLogger(__name__)
+
+DEVICE = "kubeforge-wg0"
+PORT = 51820
+ANNOTATION = node_addresses.WIREGUARD_KEY
+
+
+class Encryption(Protocol):
+    """What a node does for its pods' traffic, by whatever means."""
+
+    def overhead(self, address: str) -> int:
+        """Bytes that packets between machines with such addresses need more."""
+
+    async def ensure(
+        self, cidrs: Sequence[str], mtu: int, nodes: Sequence[Object]
+    ) -> dict[str, tuple[str, str]]:
+        """In force for all nodes that take part. Returns the routes that it needs, as ``plan`` has them.
+
+        Raises ``CommandError`` and ``OSError``.
+        """
+
+    async def remove(self) -> None:
+        """Raises ``CommandError``."""
+
+
+class Peer(msgspec.Struct, frozen=True):
+    """Another node that encrypts: where it is reached, and its pods' ranges."""
+
+    key: str
+    address: str
+    pod_cidrs: tuple[str, ...]
+
+
+def overhead(address: str) -> int:
+    """Bytes of the outer IP and UDP headers, WireGuard's own and its tag."""
+    return 80 if ":" in address else 60
+
+
+def public_key(node: Object) -> str:
+    """What the node has told; "" for nothing, or no key, for which wg would refuse the others' too."""
+    text = str(annotations_of(node).get(ANNOTATION, ""))
+    try:
+        return text if len(base64.b64decode(text, validate=True)) == 32 else ""
+    except (binascii.Error, ValueError):
+        return ""
+
+
+def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
+    """The other nodes with a key, in a stable order. One that tells another's key is none."""
+    found: dict[str, Peer] = {}
+    for node in sorted(nodes, key=name_of):
+        key, address, cidrs = public_key(node), plan.internal_ip(node), node_addresses.pod_cidrs(node)
+        if name_of(node) != own_name and key and address and cidrs:
+            found.setdefault(key, Peer(key, address, cidrs))
+    return tuple(found.values())
+
+
+def configuration(targets: Iterable[Peer]) -> str:
+    """For ``wg syncconf``, which leaves sessions alone that stay as they are."""
+    parts = [
+        f"[Peer]\nPublicKey = {peer.key}\nAllowedIPs = {', '.join(peer.pod_cidrs)}\n"
+        f"Endpoint = {f'[{peer.address}]' if ':' in peer.address else peer.address}:{PORT}\n"
+        for peer in targets
+    ]
+    return "\n".join(parts)
+
+
+def routes(targets: Iterable[Peer]) -> dict[str, tuple[str, str]]:
+    """Route per pod range, as ``plan.wanted_routes`` has them."""
+    return {
+        cidr: (plan.Peer(cidr, peer.address).tunnel_address, DEVICE)
+        for peer in targets
+        for cidr in peer.pod_cidrs
+    }
+
+
+class Tunnel:
+    """This node's end of it."""
+
+    def __init__(self, client: Client, node_name: str) -> None:
+        self._client = client
+        self._node_name = node_name
+
+    def overhead(self, address: str) -> int:
+        return overhead(address)
+
+    async def ensure(
+        self, cidrs: Sequence[str], mtu: int, nodes: Sequence[Object]
+    ) -> dict[str, tuple[str, str]]:
+        """The device with its key, which the others are told, and with them as peers. Returns the routes.
+
+        Raises ``CommandError``, also where the kernel has no WireGuard, and ``OSError`` where the API
+        does not take the key.
+        """
+        secret = await _device(cidrs, mtu)
+        targets = peers(nodes, self._node_name)
+        interface = f"[Interface]\nListenPort = {PORT}\nPrivateKey = {secret}\n"
+        wanted = f"{interface}\n{configuration(targets)}"
+        await subprocesses.run("wg", "syncconf", DEVICE, "/dev/stdin", stdin=wanted.encode())
+        key = (await subprocesses.run("wg", "pubkey", stdin=f"{secret}\n".encode())).decode().strip()
+        if not any(name_of(node) == self._node_name and public_key(node) == key for node in nodes):
+            await tell(self._client, self._node_name, ANNOTATION, key)
+        return routes(targets)
+
+    async def remove(self) -> None:
+        """Encryption was switched off: the others learn it first, and send as without.
+
+        Raises ``CommandError``.
+        """
+        if await _is_there():
+            await forget(self._client, self._node_name, ANNOTATION)
+            await remove_device()
+
+
+async def tell(client: Client, node_name: str, annotation: str, value: str | None) -> None:
+    """The other nodes, by an annotation of this one. Raises ``OSError``."""
+    try:
+        await client.patch(NODES, node_name, {"metadata": {"annotations": {annotation: value}}})
+    except (errors.StatusError, Unavailable) as error:
+        raise OSError(
+            f"cannot publish this node's encryption settings to the other nodes: {error}"
+        ) from error
+
+
+async def forget(client: Client, node_name: str, annotation: str) -> None:
+    """The other nodes are told that it is over."""
+    try:
+        await tell(client, node_name, annotation, None)
+    except OSError as error:
+        # Whoever encrypts no more does not read it either.
+        log.info("%s", error)
+
+
+async def remove_device() -> None:
+    """Raises ``CommandError``."""
+    if await _is_there():
+        await subprocesses.run("ip", "link", "del", DEVICE)
+
+
+async def _is_there() -> bool:
+    return any(link["ifname"] == DEVICE for link in await tunnel.ip_json("link", "show"))
+
+
+async def _device(cidrs: Sequence[str], mtu: int) -> str:
+    """Its private key. A device that is there is kept with its key, whoever made it: where the kernel has no
+    WireGuard, that may be a program such as wireguard-go."""
+    links = {link["ifname"]: link for link in await tunnel.ip_json("address", "show")}
+    present = links.get(DEVICE)
+    if present is None:
+        await subprocesses.run("ip", "link", "add", DEVICE, "type", "wireguard")
+    known = {str(item.get("local")) for item in (present or {}).get("addr_info") or ()}
+    wanted = [plan.Peer(cidr, "").tunnel_address for cidr in cidrs]
+    lines = [
+        f"address replace {own}/{'128 nodad' if ':' in own else '32'} dev {DEVICE}"
+        for own in wanted
+        if own not in known
+    ]
+    if present is None or present.get("mtu") != mtu or "UP" not in present.get("flags", ()):
+        lines.insert(0, f"link set {DEVICE} mtu {mtu} up")
+    if lines:
+        await subprocesses.run("ip", "-batch", "-", stdin="\n".join(lines).encode())
+    secret = (await subprocesses.run("wg", "show", DEVICE, "private-key")).decode().strip()
+    return secret if secret != "(none)" else (await subprocesses.run("wg", "genkey")).decode().strip()

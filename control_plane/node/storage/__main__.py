@@ -1,0 +1,121 @@
+"""Entry point of node-storage: volumes for claims on this node's own disk."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from typing import Final
+
+from control_plane import GIT_VERSION
+from control_plane.api import node_storage
+from control_plane.client import events
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.lib.grpc.server import Server
+from control_plane.node.storage import capacity, copies, directories, driver, provisioner, snapshotter
+
+FLAG_SET = FlagSet(
+    "node-storage",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig"),
+        Flag("hostname-override", "string", "", "name of this node (default: the host name)"),
+        Flag("path", "string", "/var/lib/kubeforge/volumes", "directory that contains all volumes"),
+        Flag("kubelet-root-dir", "string", "/var/lib/kubelet", "the kubelet's --root-dir"),
+        Flag("healthz-bind-address", "string", "127.0.0.1:10263", "address for health checks and metrics"),
+    ),
+)
+_LABEL_LENGTH: Final = 63
+
+
+def node_name(values: Values) -> str:
+    """Raises: UsageError."""
+    name = values.node_name()
+    if len(name) > _LABEL_LENGTH:
+        raise UsageError(
+            f"--hostname-override: {name} is longer than {_LABEL_LENGTH} characters, the limit for "
+            "a label value"
+        )
+    return name
+
+
+def open_disk(path: str) -> tuple[directories.Folders, copies.Copies]:
+    """Raises: UsageError."""
+    try:
+        disk = directories.Folders(path)
+        return disk, copies.Copies(disk)
+    except OSError as error:
+        raise UsageError(
+            f"--path: {path}: {error.strerror}; create the directory, or mount its disk"
+        ) from error
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    node = node_name(values)
+    disk, copied = open_disk(values.string("path"))
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    registry = os.path.join(values.string("kubelet-root-dir"), "plugins_registry")
+    os.makedirs(registry, mode=0o750, exist_ok=True)
+    host, _, port = values.string("healthz-bind-address").rpartition(":")
+    clock = RealClock()
+    async with Client(config, f"node-storage/{GIT_VERSION}") as client:
+        informers = SharedInformerFactory(client, clock)
+        recorder = events.EventRecorder(client, node_storage.DRIVER, host=node, clock=clock)
+        made = provisioner.Provisioner(
+            client, informers, disk, copied, recorder, node, clock, lambda: capacities.changed()
+        )
+        capacities = capacity.Capacities(
+            client, node, clock, lambda: disk.available(made.sizes()), made.classes
+        )
+
+        async def tell_capacities() -> None:
+            await made.wait_for_sync()
+            await capacities.run()
+
+        snapshots = snapshotter.Snapshotter(
+            client, disk, copied, recorder, node, clock, made.sizes, lambda: capacities.changed()
+        )
+
+        async def take_snapshots() -> None:
+            await made.wait_for_sync()
+            await snapshots.run()
+
+        plugin = driver.Driver(disk, copied, node, made.sizes)
+        server = Server(plugin.methods())
+        health = HealthServer(
+            checks={"registration": lambda: plugin.problem}, name="node-storage", flags=values
+        )
+        await health.start(host, int(port), None)
+        await server.start(os.path.join(registry, f"{node_storage.DRIVER}-reg.sock"))
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(
+                stop,
+                ("informers", informers.run),
+                ("events", recorder.run),
+                ("volumes", made.run),
+                ("capacity", tell_capacities),
+                ("snapshots", take_snapshots),
+            )
+        finally:
+            await server.stop()
+            await health.stop()
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, node_name)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

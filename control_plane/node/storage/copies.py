@@ -1,0 +1,143 @@
+"""Copies on the node's disk: volumes that begin as another one, and snapshots.
+
+A copy gets its name when all of it is on the disk: until then it bears another one. A snapshot is a folder
+``snapshot-<uid>`` with the files in ``data`` and what is known of it in ``about.json``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sys
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+
+from control_plane.component_base import subprocesses
+from control_plane.lib.files import atomic_write
+from control_plane.node.storage import directories
+
+log = logging.getLogger(__name__)
+
+SNAPSHOT: Final = "snapshot-"
+_SECONDS: Final = 24 * 3600.0
+
+
+class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """Of ``volume``; ``created`` in nanoseconds. A volume made of it has ``size`` bytes or more; ``used`` are
+    those on the disk."""
+
+    volume: str
+    created: int
+    size: int
+    used: int
+
+
+class Copies:
+    """``snapshots``: all there are, by their names."""
+
+    def __init__(self, disk: directories.Folders) -> None:
+        """Raises: OSError."""
+        self._disk = disk
+        self.snapshots: dict[str, Snapshot] = {}
+        self._whole: set[str] = set()
+        for entry in os.scandir(disk.path):
+            if entry.name.startswith(SNAPSHOT) and entry.is_dir(follow_symlinks=False):
+                about = os.path.join(entry.path, "about.json")
+                try:
+                    with open(about, "rb") as stream:
+                        self.snapshots[entry.name] = msgspec.json.decode(stream.read(), type=Snapshot)
+                except (OSError, msgspec.DecodeError) as error:
+                    log.warning("%s cannot be read, so its snapshot is not changed: %s", about, error)
+
+    async def begun_volumes(self) -> list[str]:
+        """Return the volumes that an earlier process may have copied and not named; remove snapshots that it
+        has not finished. Raises: OSError, CommandError."""
+        found = []
+        for entry in os.listdir(self._disk.path):
+            name = entry.removeprefix(directories.BEGUN)
+            if name != entry and name.startswith(SNAPSHOT):
+                await directories.remove_tree(os.path.join(self._disk.path, entry))
+            elif name != entry and name.startswith(directories.PREFIX):
+                found.append(name)
+        return found
+
+    async def begin_volume(self, name: str, size: int, origin: str, room: int) -> None:
+        """Copy a volume or snapshot. The copy becomes a volume by ``finish_volume``, once the cluster knows
+        of it: before that nobody would miss it. Raises: OSError, CommandError."""
+        if name not in self._whole and not self._disk.has(name):
+            async with self._begun(name, origin) as path:
+                self._disk.limit(name, path, size)
+                await _copy(self._data_of(origin), path, room)
+            self._whole.add(name)
+
+    def finish_volume(self, name: str) -> None:
+        """One that has its name already is fine. Raises: OSError."""
+        self._whole.discard(name)
+        if os.path.isdir(self._path_of_begun(name)):
+            self._finish(name)
+
+    async def drop_volume(self, name: str) -> None:
+        """Nobody wants it any more. Raises: CommandError."""
+        self._whole.discard(name)
+        await directories.remove_tree(self._path_of_begun(name))
+
+    async def take(self, name: str, volume: str, size: int, now: int, room: int) -> Snapshot:
+        """Make a snapshot of a volume; one that is there stays. Raises: OSError, CommandError."""
+        if found := self.snapshots.get(name):
+            return found
+        async with self._begun(name, volume) as path:
+            data = os.path.join(path, "data")
+            os.mkdir(data, 0o700)
+            used = await _copy(self._disk.where(volume), data, room)
+            about = Snapshot(volume=volume, created=now, size=size, used=used)
+            atomic_write.write(os.path.join(path, "about.json"), msgspec.json.encode(about))
+        self._finish(name)
+        self.snapshots[name] = about
+        return about
+
+    async def remove(self, name: str) -> None:
+        """Remove a snapshot; one that is gone is fine. Raises: InUse, OSError, CommandError."""
+        begun = self._path_of_begun(name)
+        if name in self.snapshots:
+            self._disk.check_unread(name)
+            os.rename(os.path.join(self._disk.path, name), begun)
+            del self.snapshots[name]
+        await directories.remove_tree(begun)
+
+    def _path_of_begun(self, name: str) -> str:
+        return os.path.join(self._disk.path, f"{directories.BEGUN}{name}")
+
+    def _finish(self, name: str) -> None:
+        os.rename(self._path_of_begun(name), os.path.join(self._disk.path, name))
+        directories.flush(self._disk.path)
+
+    def _data_of(self, name: str) -> str:
+        """Raises: FileNotFoundError."""
+        if name in self.snapshots:
+            return os.path.join(self._disk.path, name, "data")
+        return self._disk.where(name)
+
+    @contextlib.asynccontextmanager
+    async def _begun(self, name: str, origin: str) -> AsyncIterator[str]:
+        """A folder to fill. Meanwhile ``origin`` is not removed."""
+        path = self._path_of_begun(name)
+        with self._disk.reading(origin):
+            await directories.remove_tree(path)
+            os.mkdir(path, 0o700)
+            try:
+                yield path
+            except (OSError, subprocesses.CommandError):
+                await directories.remove_tree(path)
+                raise
+
+
+async def _copy(origin: str, path: str, room: int) -> int:
+    """Return the bytes that the copy takes, at most ``room``. Raises: CommandError."""
+    copier = (sys.executable, "-m", "control_plane.node.storage.copier")
+    try:
+        return int(await subprocesses.run(*copier, origin, path, str(room), timeout=_SECONDS))
+    except subprocesses.CommandError as error:
+        raise subprocesses.CommandError(("copying",), error.code, error.stderr) from error

@@ -1,0 +1,329 @@
+"""Makes, enlarges and removes this node's volumes, one key for each: the volume's name.
+
+It does for its own node what upstream's external-provisioner (``--node-deployment``) and external-resizer do.
+The order survives an end at any moment: the folder before the PersistentVolume, its removal before that of
+the volume's finalizer; an empty folder without either claim or volume is swept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Final
+
+from control_plane.api import data_sources, errors, meta, node_storage, pvc_matching, quantity
+from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES
+from control_plane.client import events, informer, rest
+from control_plane.client.controller import Controller
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.storage import copies, directories, origins, volumes
+
+log = logging.getLogger(__name__)
+
+_BY_VOLUME: Final = "volume"
+_LATER: Final = 60.0
+"""Seconds after which a claim that had no room is looked at again."""
+_SOURCE_SECONDS: Final = 5.0
+"""The same of one whose source is not there yet, or on another node."""
+_SOON: Final = 1.0
+"""The same of a volume that is to go and is still mounted."""
+_PATIENCE: Final = 60.0
+
+
+class Provisioner:
+    """``on_change`` is called when there is more or less room than before."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        informers: informer.SharedInformerFactory,
+        disk: directories.Folders,
+        copied: copies.Copies,
+        recorder: events.EventRecorder,
+        node: str,
+        clock: Clock,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._client = client
+        self._disk = disk
+        self._copied = copied
+        self._recorder = recorder
+        self._node = node
+        self._clock = clock
+        self._on_change = on_change
+        self._promised: dict[str, int] = {}
+        self._waits: dict[str, float] = {}
+        self._claims = informers.informer(
+            PERSISTENT_VOLUME_CLAIMS, transform=lambda claim: volumes.slim(node, claim)
+        )
+        self._volumes = informers.informer(
+            PERSISTENT_VOLUMES, label_selector=f"{node_storage.NODE_LABEL}={node}"
+        )
+        self._classes = informers.informer(STORAGE_CLASSES)
+        self._controller: Controller[str] = Controller("volumes", self.reconcile, clock=clock)
+        # Nobody else waits for what takes long.
+        self._copier: Controller[str] = Controller("copies", self.copy, workers=2, clock=clock)
+        self._claims.add_index(
+            _BY_VOLUME, lambda claim: [volumes.name_for(claim)] if volumes.selected_node(claim) else ()
+        )
+        self._claims.add_handler(
+            on_add=self._look, on_update=lambda old, new: self._look(old, new), on_delete=self._look
+        )
+        self._volumes.on_change(lambda volume: self._controller.enqueue(meta.name_of(volume)))
+        self._classes.on_change(lambda _: on_change())
+        self._steps: Mapping[str, Callable[[str, meta.Object, meta.Object], Awaitable[float | None]]] = {
+            "remove": self._remove,
+            "hold": self._hold,
+            "let go": self._let_go,
+            "grow": self._grow,
+            "tell": self._tell,
+        }
+
+    def _look(self, *states: meta.Object) -> None:
+        if any(volumes.selected_node(claim) for claim in states):
+            self._controller.enqueue(volumes.name_for(states[-1]))
+
+    async def wait_for_sync(self) -> None:
+        for one in (self._claims, self._volumes, self._classes):
+            await one.wait_for_sync()
+
+    async def run(self) -> None:
+        await self.wait_for_sync()
+        for name in self._disk.names():
+            self._controller.enqueue(name)
+        for name in await self._copied.begun_volumes():
+            self._copier.enqueue(name)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._controller.run(), name="volumes")
+            group.create_task(self._copier.run(), name="copies")
+
+    def sizes(self) -> dict[str, int]:
+        """Return this node's volumes, those too that are being made, with the bytes that each may have, and
+        its snapshots with what they take."""
+        found = {meta.name_of(volume): volumes.size_of(volume) for volume in self._volumes.lister.list()}
+        found |= {name: snapshot.used for name, snapshot in self._copied.snapshots.items()}
+        return found | self._promised
+
+    @contextlib.contextmanager
+    def _promise(self, name: str, size: int) -> Iterator[None]:
+        """Until the cluster knows of the size, nobody else is given the room."""
+        self._promised[name] = size
+        try:
+            yield
+        finally:
+            del self._promised[name]
+
+    def classes(self) -> list[str]:
+        """Return the names of the storage classes whose volumes this driver makes."""
+        found = self._classes.lister.list()
+        return [meta.name_of(one) for one in found if one.get("provisioner") == node_storage.DRIVER]
+
+    async def reconcile(self, name: str) -> float | None:
+        claim, volume = self._claim(name), self._volumes.lister.get(name)
+        step = volumes.next_step(self._node, claim, volume, has_folder=self._disk.has(name))
+        if step == "make":
+            assert claim is not None
+            if reason := volumes.why_not(claim):
+                self._recorder.event(claim, "Warning", "ProvisioningFailed", reason)
+            elif data_sources.source_of(claim):
+                self._copier.enqueue(name)
+            else:
+                await self._make(name, claim)
+        elif step == "sweep":
+            await self._sweep(name)
+        elif step:
+            assert volume is not None
+            return await self._steps[step](name, volume, claim or {})
+        return None
+
+    def _claim(self, name: str) -> meta.Object | None:
+        """The one that the volume is named after."""
+        return next(iter(self._claims.lister.by_index(_BY_VOLUME, name)), None)
+
+    # ---- a claim's volume begins
+
+    async def copy(self, name: str) -> float | None:
+        """Make the volume of a claim with a source, if that is here."""
+        claim, volume = self._claim(name), self._volumes.lister.get(name)
+        source = data_sources.source_of(claim) if claim else None
+        if claim is None or source is None or volume or not volumes.is_wanted(claim, self._node):
+            # The process may have ended between the volume's object and its folder's name.
+            if volume or await self._is_known(name):
+                self._copied.finish_volume(name)
+            else:
+                await self._copied.drop_volume(name)
+            return None
+        if not (source.is_claim or source.is_snapshot):
+            text = "Assuming an external populator will provision the volume"
+            self._recorder.event(claim, "Normal", "Provisioning", text)
+            return None
+        try:
+            origin = await origins.find(self._client, claim, source)
+        except origins.Refused as error:
+            text = f'failed to provision volume with StorageClass "{pvc_matching.class_of(claim)}": {error}'
+            self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
+            return _SOURCE_SECONDS
+        if origin.node != self._node:
+            log.info(
+                "the data source of %s is on node %s, so it must be provisioned there",
+                name,
+                origin.node or "unknown",
+            )
+            return _SOURCE_SECONDS
+        return await self._make(name, claim, origin.handle)
+
+    async def _make(self, name: str, claim: meta.Object, origin: str = "") -> float | None:
+        """``origin``: the volume or snapshot that it begins with."""
+        storage_class = self._classes.lister.get(pvc_matching.class_of(claim))
+        if storage_class is None:
+            raise TimeoutError(f"storage class {pvc_matching.class_of(claim)} does not exist")
+        key = f"{meta.namespace_of(claim)}/{meta.name_of(claim)}"
+        text = f'External provisioner is provisioning volume for claim "{key}"'
+        self._recorder.event(claim, "Normal", "Provisioning", text)
+        size = quantity.value(pvc_matching.requested(claim))
+        if (room := self._disk.available(self.sizes())) < size:
+            text = f"the requested {size} bytes exceed the {room} that {self._node} has left for volumes"
+            self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
+            if origin:
+                return _LATER
+            await self._give_back(claim)
+            return None
+        with self._promise(name, size):
+            try:
+                if origin:
+                    await self._copied.begin_volume(name, size, origin, room)
+                else:
+                    self._disk.make(name, size)
+            except (OSError, subprocesses.CommandError) as error:
+                self._recorder.event(claim, "Warning", "ProvisioningFailed", f"{self._node}: {error}")
+                if origin:
+                    return _LATER
+                raise TimeoutError(f"{name} cannot be created: {error}") from error
+            try:
+                made = await self._client.create(
+                    PERSISTENT_VOLUMES, volumes.volume_for(claim, storage_class, self._node)
+                )
+            except errors.StatusError as error:
+                if not errors.is_already_exists(error):
+                    raise
+                return None
+            if origin:
+                self._copied.finish_volume(name)
+            self._volumes.learn(made)
+        self._recorder.event(
+            claim, "Normal", "ProvisioningSucceeded", f"Successfully provisioned volume {name}"
+        )
+        self._on_change()
+        return None
+
+    async def _give_back(self, claim: meta.Object) -> None:
+        """Without a selected node the scheduler looks for another one."""
+        self._on_change()
+        patch = {
+            "metadata": {
+                "annotations": {pvc_matching.SELECTED_NODE: None},
+                "resourceVersion": meta.resource_version_of(claim),
+            }
+        }
+        await self._client.patch(
+            PERSISTENT_VOLUME_CLAIMS, meta.name_of(claim), patch, meta.namespace_of(claim)
+        )
+
+    async def _sweep(self, name: str) -> None:
+        """What the caches do not know may be there all the same."""
+        if not await self._is_known(name) and not self._disk.sweep(name):
+            log.info("keeping %s, which has data but no PersistentVolume", name)
+
+    async def _is_known(self, name: str) -> bool:
+        try:
+            return bool(await self._client.get(PERSISTENT_VOLUMES, name))
+        except errors.StatusError as error:
+            if errors.is_not_found(error):
+                return False
+            raise
+
+    # ---- its life
+
+    async def _grow(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
+        wanted = pvc_matching.requested(claim)
+        size = quantity.value(wanted)
+        more = size - volumes.size_of(volume)
+        if (room := self._disk.available(self.sizes())) < more:
+            text = f"the additional {more} bytes exceed the {room} that {self._node} has left for volumes"
+            self._recorder.event(claim, "Warning", "VolumeResizeFailed", text)
+            return _LATER
+        text = f"External resizer is resizing volume {name}"
+        self._recorder.event(claim, "Normal", "Resizing", text)
+        with self._promise(name, size):
+            self._disk.resize(name, size)
+            await self._patch(volume, {"spec": {"capacity": {"storage": wanted}}})
+        self._on_change()
+        return None
+
+    async def _tell(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
+        status = {"capacity": {"storage": pvc_matching.capacity(volume)}}
+        await self._client.patch(
+            PERSISTENT_VOLUME_CLAIMS,
+            meta.name_of(claim),
+            {"status": status},
+            meta.namespace_of(claim),
+            subresource="status",
+        )
+        self._recorder.event(claim, "Normal", "VolumeResizeSuccessful", "Resize volume succeeded")
+
+    async def _hold(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
+        await self._patch(
+            volume, {"metadata": {"finalizers": [*_finalizers(volume), node_storage.FINALIZER]}}
+        )
+
+    async def _let_go(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
+        kept = [one for one in _finalizers(volume) if one != node_storage.FINALIZER]
+        await self._patch(volume, {"metadata": {"finalizers": kept}})
+
+    async def _patch(self, volume: meta.Object, patch: meta.Object) -> None:
+        """Write what was decided by this state of the volume and no later one."""
+        metadata = {**patch.get("metadata", {}), "resourceVersion": meta.resource_version_of(volume)}
+        changed = await self._client.patch(
+            PERSISTENT_VOLUMES, meta.name_of(volume), {**patch, "metadata": metadata}
+        )
+        self._volumes.learn(changed)
+
+    # ---- and its end
+
+    async def _remove(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
+        # Somebody may have given the volume to another claim since.
+        volume = await self._client.get(PERSISTENT_VOLUMES, name)
+        if volumes.next_step(self._node, None, volume, has_folder=True) != "remove":
+            return None
+        try:
+            await self._disk.remove(name)
+        except directories.InUse as error:
+            self._wait(name, volume, error)
+            return _SOON
+        except (OSError, subprocesses.CommandError) as error:
+            self._recorder.event(volume, "Warning", "VolumeFailedDelete", f"{self._node}: {error}")
+            raise TimeoutError(f"{name} cannot be removed: {error}") from error
+        log.info("removed %s", name)
+        self._waits.pop(name, None)
+        if not meta.is_deleting(volume):
+            volume = await self._client.delete(PERSISTENT_VOLUMES, name, uid=meta.uid_of(volume))
+        if node_storage.FINALIZER in _finalizers(volume):
+            await self._let_go(name, volume, claim)
+        self._on_change()
+        return None
+
+    def _wait(self, name: str, volume: meta.Object, error: directories.InUse) -> None:
+        """A kubelet takes a volume down a little after its pod has gone: only a long wait is worth a word."""
+        now = self._clock.monotonic()
+        if name not in self._waits:
+            log.info("%s", error)
+        if now - self._waits.setdefault(name, now) > _PATIENCE:
+            self._recorder.event(volume, "Warning", "VolumeFailedDelete", f"{self._node}: {error}")
+            self._waits[name] = now
+
+
+def _finalizers(volume: meta.Object) -> list[str]:
+    return list(meta.metadata(volume).get("finalizers") or ())

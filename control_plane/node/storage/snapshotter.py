@@ -1,0 +1,192 @@
+"""Takes and deletes the snapshots of this node's volumes: what csi-snapshotter does beside other drivers.
+
+Keys are VolumeSnapshotContents with the label that gives them to this node. A cluster without their
+definition is asked for it now and then.
+
+Source: github.com/kubernetes-csi/external-snapshotter/pkg/sidecar-controller (``--node-deployment``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import Final, Literal
+
+from control_plane.api import errors, meta
+from control_plane.api.data_sources import CONTENT_BOUND, CONTENTS, MANAGED_BY
+from control_plane.api.node_storage import DRIVER
+from control_plane.client import events, informer, rest
+from control_plane.client.controller import Controller
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import Clock
+from control_plane.node.storage import copies, directories
+
+log = logging.getLogger(__name__)
+
+BEING_CREATED: Final = "snapshot.storage.kubernetes.io/volumesnapshot-being-created"
+BEING_DELETED: Final = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted"
+_LOOK_SECONDS: Final = 60.0
+_AGAIN: Final = 30.0
+_TOLD: Final = ("snapshotHandle", "readyToUse", "creationTime", "restoreSize")
+
+Step = Literal["", "take", "look", "delete", "let go"]
+"""``look``: whether a snapshot that somebody else has noted is there."""
+
+
+def next_step(content: meta.Object) -> Step:
+    spec, status = content["spec"], content.get("status") or {}
+    if spec.get("driver") != DRIVER:
+        return ""
+    annotations = meta.annotations_of(content)
+    is_noted = bool(spec["source"].get("snapshotHandle"))
+    is_free = is_noted and not spec["volumeSnapshotRef"].get("uid")
+    may_go = BEING_CREATED not in annotations and (BEING_DELETED in annotations or is_free)
+    if meta.is_deleting(content) and may_go:
+        if spec["deletionPolicy"] == "Delete" and status.get("snapshotHandle"):
+            return "delete"
+        return "let go" if CONTENT_BOUND in (meta.metadata(content).get("finalizers") or ()) else ""
+    if status.get("readyToUse") and BEING_CREATED not in annotations:
+        return ""
+    return "look" if is_noted else "take"
+
+
+def status_of(name: str, snapshot: copies.Snapshot) -> meta.Object:
+    """``error`` goes with a merge patch."""
+    return {
+        "snapshotHandle": name,
+        "creationTime": snapshot.created,
+        "restoreSize": snapshot.size,
+        "readyToUse": True,
+        "error": None,
+    }
+
+
+class Snapshotter:
+    """``sizes`` has what the node's volumes may have, by their names; ``on_change`` is called when there is
+    more or less room than before."""
+
+    def __init__(
+        self,
+        client: rest.Client,
+        disk: directories.Folders,
+        copied: copies.Copies,
+        recorder: events.EventRecorder,
+        node: str,
+        clock: Clock,
+        sizes: Callable[[], Mapping[str, int]],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._client = client
+        self._disk = disk
+        self._copied = copied
+        self._recorder = recorder
+        self._node = node
+        self._clock = clock
+        self._sizes = sizes
+        self._on_change = on_change
+        self._controller: Controller[str] = Controller("snapshots", self.reconcile, workers=2, clock=clock)
+        self._contents = informer.Informer(
+            client, CONTENTS, label_selector=f"{MANAGED_BY}={node}", clock=clock
+        )
+        self._contents.on_change(lambda content: self._controller.enqueue(meta.name_of(content)))
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while not await self._is_served():
+            await self._clock.sleep(_LOOK_SECONDS)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._contents.run(), name="contents")
+            group.create_task(self._controller.run(), name="snapshots")
+
+    async def _is_served(self) -> bool:
+        try:
+            await self._client.list(CONTENTS, limit=1)
+        except errors.StatusError as error:
+            if not errors.is_not_found(error):
+                log.warning("snapshots: %s", error)
+            return False
+        except rest.Unavailable:
+            return False
+        return True
+
+    async def reconcile(self, name: str) -> float | None:
+        content = self._contents.lister.get(name)
+        step = next_step(content) if content else ""
+        if content is None or not step:
+            return None
+        try:
+            if step == "take":
+                await self._take(content)
+            elif step == "look":
+                handle = str(content["spec"]["source"]["snapshotHandle"])
+                if handle not in self._copied.snapshots:
+                    raise FileNotFoundError(f"{self._node} has no snapshot {handle}")
+                await self._write(content, status_of(handle, self._copied.snapshots[handle]))
+            elif step == "delete":
+                await self._delete(content)
+            else:
+                held = meta.metadata(content).get("finalizers") or ()
+                await self._patch(content, {"finalizers": [one for one in held if one != CONTENT_BOUND]})
+        except (OSError, subprocesses.CommandError, directories.InUse) as error:
+            await self._tell(content, step, str(error))
+            return _AGAIN
+        return None
+
+    async def _take(self, content: meta.Object) -> None:
+        """Raises: OSError, CommandError."""
+        name = f"{copies.SNAPSHOT}{content['spec']['volumeSnapshotRef']['uid']}"
+        volume = str(content["spec"]["source"]["volumeHandle"])
+        # Until this goes, the content is not deleted: a snapshot that nobody knows of would stay.
+        if BEING_CREATED not in meta.annotations_of(content):
+            content = await self._patch(content, {"annotations": {BEING_CREATED: "yes"}})
+        sizes = self._sizes()
+        now = int(self._clock.now().timestamp() * 10**9)
+        snapshot = await self._copied.take(
+            name, volume, sizes.get(volume, 0), now, self._disk.available(sizes)
+        )
+        content = await self._write(content, status_of(name, snapshot))
+        await self._patch(content, {"annotations": {BEING_CREATED: None}})
+        self._on_change()
+
+    async def _delete(self, content: meta.Object) -> None:
+        """Raises: OSError, CommandError, InUse."""
+        handle = str(content["status"]["snapshotHandle"])
+        await self._copied.remove(handle)
+        log.info("removed %s", handle)
+        await self._write(content, dict.fromkeys(_TOLD))
+        self._on_change()
+
+    async def _tell(self, content: meta.Object, step: Step, why: str) -> None:
+        if step == "delete":
+            text = f"Failed to delete snapshot: {why}"
+            self._recorder.event(content, "Warning", "SnapshotDeleteError", text)
+            return
+        reason, text = "SnapshotCreationFailed", f"Failed to create snapshot: {self._node}: {why}"
+        if step == "look":
+            reason, text = (
+                "SnapshotContentCheckandUpdateFailed",
+                f"Failed to check and update snapshot content: {why}",
+            )
+        present = self._contents.lister.get(meta.name_of(content)) or content
+        if ((present.get("status") or {}).get("error") or {}).get("message") != text:
+            self._recorder.event(present, "Warning", reason, text)
+            told = {"time": meta.format_time(self._clock.now()), "message": text}
+            present = await self._write(present, {"readyToUse": False, "error": told})
+        if BEING_CREATED in meta.annotations_of(present):
+            await self._patch(present, {"annotations": {BEING_CREATED: None}})
+
+    async def _write(self, content: meta.Object, status: meta.Object) -> meta.Object:
+        return self._learn(
+            await self._client.patch(
+                CONTENTS, meta.name_of(content), {"status": status}, subresource="status"
+            )
+        )
+
+    async def _patch(self, content: meta.Object, fields: meta.Object) -> meta.Object:
+        body = {"metadata": {**fields, "resourceVersion": meta.resource_version_of(content)}}
+        return self._learn(await self._client.patch(CONTENTS, meta.name_of(content), body))
+
+    def _learn(self, content: meta.Object) -> meta.Object:
+        self._contents.learn(content)
+        return content

@@ -1,0 +1,1 @@
+"""Cluster services that other distributions install as add-ons."""

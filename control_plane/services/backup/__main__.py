@@ -1,0 +1,80 @@
+"""Entry point of cluster-backup: one scheduled run, as the machine's root."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import sys
+from pathlib import Path
+
+from control_plane import GIT_VERSION
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.rest import Client
+from control_plane.component_base import logs
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.services.backup import run, source
+
+FLAG_SET = FlagSet(
+    "cluster-backup",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig for the API server"),
+        Flag("hostname-override", "string", "", "this machine's node name (default: the host name)"),
+        Flag(
+            "cluster-name", "string", "kubernetes", "the cluster's name, used as the prefix of backup names"
+        ),
+        Flag("target", "string", "", "directory for the backups, or s3://bucket/prefix"),
+        Flag("store-config", "string", "", "file with the connection settings for the object storage"),
+        Flag("keep", "int", 7, "number of backups to keep"),
+        Flag("sealed-keys", "string", "", "file with the passphrase-protected encryption keys of Secrets"),
+        Flag("datastore", "string", "", "the SQLite datastore, as sqlite:///path"),
+        Flag("etcd-servers", "strings", (), "etcd URLs"),
+        Flag("etcd-cafile", "string", "", "CA certificate for etcd"),
+        Flag("etcd-certfile", "string", "", "client certificate for etcd"),
+        Flag("etcd-keyfile", "string", "", "key of the client certificate for etcd"),
+    ),
+)
+
+
+def settings(values: Values) -> run.Settings:
+    """Raises: UsageError."""
+    for name in ("kubeconfig", "target"):
+        if not values.string(name):
+            raise UsageError(f"--{name} must be specified")
+    return run.Settings(
+        cluster=values.string("cluster-name"),
+        machine=values.node_name(),
+        target=values.string("target"),
+        store=Path(values.string("store-config")),
+        keep=max(1, values.integer("keep")),
+        keys=Path(values.string("sealed-keys")),
+        datastore=values.string("datastore"),
+        etcd=source.Etcd(
+            servers=values.strings("etcd-servers"),
+            cafile=values.string("etcd-cafile"),
+            certfile=values.string("etcd-certfile"),
+            keyfile=values.string("etcd-keyfile"),
+        ),
+    )
+
+
+async def _run(values: Values) -> bool:
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    async with Client(config, user_agent=run.LEASE) as client:
+        return await run.run(client, settings(values), datetime.datetime.now(datetime.UTC))
+
+
+def main() -> None:
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, settings)
+    logs.start(values)
+    try:
+        raise SystemExit(0 if asyncio.run(_run(values)) else 1)
+    except UsageError as error:
+        print(f"Error: {error}", file=sys.stderr)
+        raise SystemExit(1) from None
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,152 @@
+"""One run: claimed by one machine, made, told to the cluster; the oldest backups go."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import logging
+import tempfile
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from control_plane import __version__
+from control_plane.api import errors, meta
+from control_plane.api.meta import Object
+from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
+from control_plane.client.rest import Client, Unavailable
+from control_plane.lib.datastore_files import archive, record
+from control_plane.lib.s3 import bucket
+from control_plane.services.backup import source, targets
+
+log = logging.getLogger(__name__)
+
+LEASE: Final = "cluster-backup"
+CLAIM: Final = datetime.timedelta(seconds=40)
+"""Runs begin at most every minute, and the machines' clocks hardly differ."""
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """``target`` and ``store``: see ``targets.of``; ``keep``: how many stay; ``keys``: a file with the sealed
+    keys of Secrets, which need not be there."""
+
+    cluster: str
+    machine: str
+    target: str
+    store: Path
+    keep: int
+    keys: Path
+    datastore: str
+    etcd: source.Etcd
+
+
+async def claim(client: Client, machine: str, now: datetime.datetime) -> bool:
+    """Whether this machine does the run that begins ``now``."""
+    spec = {"holderIdentity": machine, "acquireTime": meta.format_micro_time(now)}
+    lease: Object = {
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": LEASE, "namespace": record.NAMESPACE},
+        "spec": spec,
+    }
+    try:
+        try:
+            found = await client.get(LEASES, LEASE, record.NAMESPACE)
+        except errors.StatusError as error:
+            if not errors.is_not_found(error):
+                raise
+            await client.create(LEASES, lease, record.NAMESPACE)
+            return True
+        taken = (found.get("spec") or {}).get("acquireTime")
+        if taken and abs(now - meta.parse_time(taken)) < CLAIM:
+            return False
+        await client.update(LEASES, {**found, "spec": spec})
+        return True
+    except errors.StatusError as error:
+        if errors.is_conflict(error) or errors.is_already_exists(error):
+            return False
+        raise
+
+
+def make(settings: Settings, now: datetime.datetime) -> str:
+    """Where the new backup is. The oldest ones of this cluster go; others' files stay.
+
+    Raises: source.NoSource, targets.NoTarget, bucket.StoreError, OSError.
+    """
+    target = targets.of(settings.target, settings.store, settings.machine)
+    manifest = archive.Manifest(
+        cluster=settings.cluster, time=f"{now:%Y-%m-%dT%H:%M:%SZ}", release=__version__
+    )
+    target.scratch.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.scratch) as folder:
+        data, made = Path(folder, "data"), Path(folder, record.file_name(settings.cluster, now))
+        source.save(settings.datastore, settings.etcd, data)
+        archive.write(made, manifest, data, settings.keys.read_bytes() if settings.keys.exists() else b"")
+        data.unlink()
+        place = target.take(made)
+    for name in record.outdated(settings.cluster, target.names(), settings.keep):
+        target.remove(name)
+        log.info("removed %s", name)
+    return place
+
+
+async def run(client: Client, settings: Settings, now: datetime.datetime) -> bool:
+    """False when the backup failed. One is made without the API too, as it may be needed most then."""
+    try:
+        if not await claim(client, settings.machine, now):
+            log.info("another machine is taking this backup")
+            return True
+    except (Unavailable, errors.StatusError) as error:
+        log.warning("cannot ask the API server which machine should take the backup: %s", error)
+    try:
+        place = await asyncio.to_thread(make, settings, now)
+    except (source.NoSource, targets.NoTarget, bucket.StoreError, OSError) as error:
+        log.error("the backup failed: %s", error)
+        await _tell(client, settings, {"failed": record.show(now), "reason": str(error)})
+        await _event(client, settings, now, str(error))
+        return False
+    log.info("saved %s", place)
+    done = record.Record(time=record.show(now), operator=settings.machine, file=place)
+    await _tell(client, settings, msgspec.to_builtins(done))
+    return True
+
+
+async def _tell(client: Client, settings: Settings, data: dict[str, str]) -> None:
+    body: Object = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": record.NAME, "namespace": record.NAMESPACE},
+        "data": data,
+    }
+    try:
+        try:
+            await client.create(CONFIG_MAPS, body, record.NAMESPACE)
+        except errors.StatusError as error:
+            if not errors.is_already_exists(error):
+                raise
+            await client.patch(CONFIG_MAPS, record.NAME, {"data": data}, record.NAMESPACE)
+    except (Unavailable, errors.StatusError) as error:
+        log.warning("cannot record the backup's result in the cluster: %s", error)
+
+
+async def _event(client: Client, settings: Settings, now: datetime.datetime, reason: str) -> None:
+    """Of the machine's Node, as its other troubles are."""
+    time = meta.format_time(now)
+    event: Object = {
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"name": f"{settings.machine}.{int(now.timestamp()):x}", "namespace": "default"},
+        "involvedObject": {"apiVersion": "v1", "kind": "Node", "name": settings.machine},
+        "type": "Warning",
+        "reason": "BackupFailed",
+        "message": f"The scheduled backup failed: {reason}"[:1024],
+        "source": {"component": LEASE, "host": settings.machine},
+        "firstTimestamp": time,
+        "lastTimestamp": time,
+        "count": 1,
+    }
+    try:
+        await client.create(EVENTS, event, "default")
+    except (Unavailable, errors.StatusError) as error:
+        log.warning("cannot write the Event: %s", error)

@@ -1,0 +1,122 @@
+"""The running datastore's data as a file.
+
+Source: etcd's api/etcdserverpb/rpc.proto (Maintenance.Snapshot) through its JSON gateway, which needs no
+program of etcd's on the machine.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import http.client
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from control_plane.lib.datastore_files import entries
+from control_plane.lib.tls import trust as tls_trust
+
+_GATEWAYS: Final = ("v3", "v3beta")
+"""The second one is of etcd 3.3."""
+_TIMEOUT: Final = 60.0
+_SQLITE: Final = "sqlite://"
+
+
+class NoSource(Exception):
+    """The datastore did not give its data."""
+
+
+class Etcd(msgspec.Struct, frozen=True, kw_only=True):
+    """``servers`` are URLs."""
+
+    servers: Sequence[str]
+    cafile: str
+    certfile: str
+    keyfile: str
+
+
+def save(datastore: str, etcd: Etcd, target: Path) -> None:
+    """Writes the data of the embedded store at the URL ``datastore``, or of etcd where that is empty.
+
+    Raises: NoSource.
+    """
+    if datastore:
+        _save_sqlite(datastore.removeprefix(_SQLITE), target)
+        _verify(target)
+        return
+    problems = []
+    for server in etcd.servers:
+        try:
+            _save_etcd(server, etcd, target)
+            _verify(target)
+            return
+        except (OSError, http.client.HTTPException, msgspec.DecodeError, NoSource) as error:
+            problems.append(f"{server}: {error}")
+    raise NoSource("; ".join(problems))
+
+
+def _verify(file: Path) -> None:
+    """Reads every object, so that a damaged copy never replaces a good backup. Raises: NoSource."""
+    try:
+        with entries.opened(file) as found:
+            for _ in found:
+                pass
+    except entries.Damaged as error:
+        raise NoSource(f"the copy is damaged: {error}") from error
+
+
+def _save_sqlite(path: str, target: Path) -> None:
+    try:
+        with (
+            closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as source,
+            closing(sqlite3.connect(target)) as copy,
+        ):
+            source.backup(copy)
+    except sqlite3.Error as error:
+        raise NoSource(f"{path}: {error}") from error
+
+
+class _Part(msgspec.Struct, frozen=True):
+    blob: str = ""
+
+
+class _Line(msgspec.Struct, frozen=True):
+    result: _Part | None = None
+    error: object = None
+
+
+def _save_etcd(server: str, etcd: Etcd, target: Path) -> None:
+    context = tls_trust.context(cafile=etcd.cafile)
+    context.load_cert_chain(etcd.certfile, etcd.keyfile)
+    place = urlsplit(server).netloc
+    for gateway in _GATEWAYS:
+        with closing(http.client.HTTPSConnection(place, timeout=_TIMEOUT, context=context)) as connection:
+            connection.request("POST", f"/{gateway}/maintenance/snapshot", "{}")
+            answer = connection.getresponse()
+            if answer.status == http.HTTPStatus.NOT_FOUND:
+                continue
+            if answer.status != http.HTTPStatus.OK:
+                raise NoSource(f"{answer.status} {answer.reason}")
+            _receive(answer, target)
+            return
+    raise NoSource("it has no gateway")
+
+
+def _receive(answer: http.client.HTTPResponse, target: Path) -> None:
+    """A part a line; the last one is the checksum of the others, which ``etcdctl snapshot restore`` wants."""
+    total, last = hashlib.sha256(), b""
+    with target.open("wb") as file:
+        for text in answer:
+            line = msgspec.json.decode(text, type=_Line)
+            if line.result is None:
+                raise NoSource(f"{line.error}")
+            total.update(last)
+            last = base64.b64decode(line.result.blob)
+            file.write(last)
+    if last != total.digest():
+        raise NoSource("the snapshot was interrupted")

@@ -1,0 +1,74 @@
+"""Where backups go: a folder of this machine, or an object store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from control_plane.lib.datastore_files import archive
+from control_plane.lib.s3 import bucket, credentials, signature
+
+
+class NoTarget(Exception):
+    """The target does not take the backup, or is none."""
+
+
+class Target(Protocol):
+    """``scratch``: the folder where a backup is made. ``take`` moves it from there and returns where it is,
+    for people. All raise bucket.StoreError or OSError."""
+
+    scratch: Path
+
+    def take(self, made: Path) -> str: ...
+
+    def names(self) -> list[str]: ...
+
+    def remove(self, name: str) -> None: ...
+
+
+class Folder:
+    def __init__(self, path: Path, machine: str) -> None:
+        self.scratch, self._machine = path, machine
+
+    def take(self, made: Path) -> str:
+        return f"{self._machine}:{made.replace(self.scratch / made.name)}"
+
+    def names(self) -> list[str]:
+        return sorted(path.name for path in self.scratch.iterdir())
+
+    def remove(self, name: str) -> None:
+        (self.scratch / name).unlink(missing_ok=True)
+
+
+class Store:
+    def __init__(self, place: bucket.Place) -> None:
+        self.scratch = Path(archive.scratch())
+        self._bucket = bucket.Bucket(place)
+
+    def take(self, made: Path) -> str:
+        self._bucket.put(made, made.name)
+        return self._bucket.url(made.name)
+
+    def names(self) -> list[str]:
+        return self._bucket.names()
+
+    def remove(self, name: str) -> None:
+        self._bucket.delete(name)
+
+
+def of(target: str, store: Path, machine: str) -> Target:
+    """``target``: a folder or a URL; ``store``: the file that says how its store is reached.
+
+    Raises: NoTarget, OSError.
+    """
+    if not target.startswith(bucket.SCHEME):
+        return Folder(Path(target), machine)
+    try:
+        place = msgspec.json.decode(store.read_bytes(), type=bucket.Place)
+        if place.credentials == signature.Credentials():
+            place = msgspec.structs.replace(place, credentials=credentials.of_machine())
+        return Store(msgspec.structs.replace(place, url=target))
+    except (ValueError, credentials.NoCredentials) as error:
+        raise NoTarget(f"{target}: {error}") from error

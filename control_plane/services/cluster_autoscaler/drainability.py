@@ -1,0 +1,56 @@
+"""Whether a pod may leave its node for the sake of fewer machines; pure.
+
+Source: k8s.io/autoscaler/cluster-autoscaler/simulator/drainability/rules, in their order.
+"""
+
+from __future__ import annotations
+
+from control_plane.api.meta import Object, annotations_of, controller_of, name_of, namespace_of
+from control_plane.services.cluster_autoscaler.messages import Options
+from control_plane.services.cluster_autoscaler.simulation import is_over
+
+SAFE = "cluster-autoscaler.kubernetes.io/safe-to-evict"
+SAFE_VOLUMES = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+_MIRROR = "kubernetes.io/config.mirror"
+_REPLICATED = ("ReplicationController", "Job", "ReplicaSet", "StatefulSet")
+
+
+def stays(pod: Object, options: Options) -> bool:
+    """Whether nobody looks for another place for it: it belongs to the node, is over, or may be killed."""
+    owner = controller_of(pod)
+    return (
+        _MIRROR in annotations_of(pod)
+        or is_over(pod)
+        or (owner is not None and owner["kind"] == "DaemonSet")
+        or int(pod["spec"].get("priority") or 0) < options.expendable_pods_priority_cutoff
+    )
+
+
+def obstacle(pod: Object, options: Options, *, has_budget: bool) -> str:
+    """Why a pod keeps its node; empty when it may move."""
+    name = f"{namespace_of(pod)}/{name_of(pod)}"
+    safe = annotations_of(pod).get(SAFE)
+    if safe == "true":
+        return ""
+    owner = controller_of(pod)
+    if owner is None or owner["kind"] not in _REPLICATED:
+        return f"{name} is not replicated"
+    if options.skip_nodes_with_system_pods and namespace_of(pod) == "kube-system" and not has_budget:
+        return f"{name} is a kube-system pod without a PodDisruptionBudget"
+    if safe == "false":
+        return f"{name} has the annotation {SAFE}: false"
+    if options.skip_nodes_with_local_storage and (volume := _local_volume(pod)):
+        return f"{name} has local storage: {volume}"
+    return ""
+
+
+def _local_volume(pod: Object) -> str:
+    """The first volume whose data would be lost and that the pod does not name as safe."""
+    safe = {name.strip() for name in annotations_of(pod).get(SAFE_VOLUMES, "").split(",")}
+    for volume in pod["spec"].get("volumes") or ():
+        local = "hostPath" in volume or (
+            "emptyDir" in volume and (volume["emptyDir"] or {}).get("medium") != "Memory"
+        )
+        if local and volume["name"] not in safe:
+            return str(volume["name"])
+    return ""

@@ -1,0 +1,95 @@
+"""Why pods wait, node by node: ``python -m control_plane.services.cluster_autoscaler.reasons KUBECONFIG``.
+
+Each line that it reads is answered by one, from copies of what the API has. The scheduler's own filters
+say what speaks against each node, all of them and not the first alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from control_plane.api.meta import Object, labels_of, name_of
+from control_plane.api.resources import NAMESPACES, NODES, PODS
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.scheduler.pod_info import parse
+from control_plane.scheduler.volume_binder import VolumeBinder
+from control_plane.services.cluster_autoscaler.messages import Reasons
+from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
+
+_SYNC_SECONDS = 20.0
+_MOST = 200
+"""Pods that are looked at; nobody reads more."""
+
+
+def waiting(pods: Sequence[Object]) -> list[Object]:
+    """Pods that the scheduler has found no node for, the oldest first."""
+    found = [
+        pod
+        for pod in pods
+        if not pod["spec"].get("nodeName")
+        and (pod.get("status") or {}).get("phase", "Pending") == "Pending"
+        and "deletionTimestamp" not in pod["metadata"]
+    ]
+    return sorted(found, key=lambda pod: str(pod["metadata"].get("creationTimestamp")))[:_MOST]
+
+
+def explain(cluster: Cluster) -> Reasons:
+    """What speaks against each node, by the pod's UID."""
+    simulation = Simulation(cluster)
+    everywhere: dict[str, str] = {}
+    nodes: dict[str, dict[str, tuple[str, ...]]] = {}
+    for pod in waiting(cluster.pods):
+        info = parse(pod)
+        if problem := simulation.problem(info):
+            everywhere[info.uid] = problem
+        else:
+            nodes[info.uid] = simulation.against(info)
+    return Reasons(everywhere=everywhere, nodes=nodes)
+
+
+async def serve(kubeconfig: str) -> None:
+    """Runs until standard input ends."""
+    reader = asyncio.StreamReader()
+    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+        lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
+    )
+    try:
+        async with Client(load_kubeconfig(kubeconfig), user_agent="kubeforge-dashboard") as client:
+            informers = SharedInformerFactory(client)
+            nodes, namespaces = informers.informer(NODES), informers.informer(NAMESPACES)
+            pods = informers.informer(PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed")
+            volumes = VolumeBinder(client, informers, lambda _: None)
+
+            def namespace_labels(name: str) -> Mapping[str, str]:
+                return labels_of(namespaces.lister.get(name) or {})
+
+            async with asyncio.TaskGroup() as group:
+                task = group.create_task(informers.run(), name="informers")
+                while await reader.readline():
+                    await informers.wait_for_sync(_SYNC_SECONDS)
+                    found = explain(
+                        Cluster(
+                            nodes=sorted(nodes.lister.list(), key=name_of),
+                            pods=pods.lister.list(),
+                            volumes=volumes.known,
+                            namespace_labels=namespace_labels,
+                        )
+                    )
+                    sys.stdout.buffer.write(msgspec.json.encode(found) + b"\n")
+                    sys.stdout.buffer.flush()
+                task.cancel()
+    finally:
+        transport.close()
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(serve(sys.argv[1]))
+    except ConfigError as error:
+        sys.exit(str(error))

@@ -1,0 +1,206 @@
+"""Which pools grow for pods that no node can take; pure.
+
+Source: k8s.io/autoscaler/cluster-autoscaler/core/scaleup, estimator/binpacking_estimator.go; the expander is
+`least-waste`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+
+import msgspec
+
+from control_plane.api.meta import (
+    Object,
+    annotations_of,
+    get_condition,
+    is_deleting,
+    labels_of,
+    name_of,
+    parse_time,
+)
+from control_plane.lib.duration import parse_duration
+from control_plane.scheduler.pod_info import PodInfo, parse
+from control_plane.services.cluster_autoscaler import templates
+from control_plane.services.cluster_autoscaler.messages import Pool
+from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
+
+DELAY = "cluster-autoscaler.kubernetes.io/pod-scale-up-delay"
+MAXIMUM = "max node group size reached"
+PAUSED = "in backoff after failed scale-up"
+
+
+class Growth(msgspec.Struct, frozen=True):
+    """``sizes``: how large pools shall be. ``helped``: pods for which they grow. ``left``: why pods stay."""
+
+    sizes: dict[str, int] = {}
+    helped: tuple[PodInfo, ...] = ()
+    left: tuple[tuple[PodInfo, str], ...] = ()
+
+
+def waits_for_room(pod: Object, cutoff: int, now: datetime) -> bool:
+    """Whether the scheduler has found no node for a pod, and nobody has to go for it."""
+    spec, status = pod["spec"], pod.get("status") or {}
+    if spec.get("nodeName") or is_deleting(pod) or status.get("nominatedNodeName"):
+        return False
+    told = get_condition(pod, "PodScheduled") or {}
+    if told.get("status") != "False" or told.get("reason") != "Unschedulable":
+        return False
+    return int(spec.get("priority") or 0) >= cutoff and _age(pod, now) >= _delay(pod)
+
+
+def _age(pod: Object, now: datetime) -> float:
+    created = pod["metadata"].get("creationTimestamp")
+    return (now - parse_time(created)).total_seconds() if created else float("inf")
+
+
+def _delay(pod: Object) -> float:
+    try:
+        return parse_duration(annotations_of(pod).get(DELAY) or "0")
+    except ValueError:
+        return 0.0  # as upstream, which only logs it
+
+
+def decide(
+    simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], cutoff: int, now: datetime
+) -> Growth:
+    """The simulation has the pods where they will be afterwards, and no new nodes."""
+    pending = [parse(pod) for pod in cluster.pods if waits_for_room(pod, cutoff, now)]
+    pending.sort(key=lambda info: (-info.priority, info.namespace, info.name))
+    # The scheduler is about to take some: what they waited for has come.
+    left = [info for info in pending if not simulation.place(info)]
+    if not left:
+        return Growth()
+    options = {pool.name: option for pool in pools if (option := _option(pool, cluster))}
+    sizes: dict[str, int] = {}
+    helped: list[PodInfo] = []
+    while left and options:
+        found: list[tuple[tuple[float, float], int, Trial]] = []
+        for option in options.values():
+            trial = Trial(simulation, option, cluster)
+            trial.run(left)
+            if trial.placed and trial.grows():
+                found.append((trial.waste(), len(found), trial))
+            trial.undo()
+        if not found:
+            break
+        *_, best = min(found)
+        taken = {info.uid for info in best.placed}
+        helped += best.placed
+        left = [info for info in left if info.uid not in taken]
+        pool = best.option.pool
+        sizes[pool.name] = best.size()
+        del options[pool.name]
+    return Growth(sizes, tuple(helped), tuple(_explained(simulation, cluster, pools, left)))
+
+
+class Option(msgspec.Struct, frozen=True):
+    """A pool that may grow, and the nodes that it would get."""
+
+    pool: Pool
+    nodes: tuple[Object, ...]
+
+
+def _option(pool: Pool, cluster: Cluster) -> Option | None:
+    found = templates.offered(pool, cluster.nodes) if pool.coming and not pool.paused else None
+    if found is None:
+        return None
+    return Option(pool, tuple(templates.node(machine, *found) for machine in pool.coming))
+
+
+class Trial:
+    """New nodes of one pool are added one by one, while that gives a pod a place."""
+
+    def __init__(self, simulation: Simulation, option: Option, cluster: Cluster) -> None:
+        self.option = option
+        self.placed: list[PodInfo] = []
+        self._simulation = simulation
+        self._cluster = cluster
+        self._added: dict[str, Object] = {}
+        self._used: set[str] = set()
+        self._daemons: list[PodInfo] = []
+
+    def run(self, pods: Sequence[PodInfo]) -> None:
+        hopeless: set[bytes] = set()
+        for info in pods:
+            alone = not (info.affinity or info.anti_affinity or info.spread or info.ports or info.claims)
+            if alone and info.kind in hopeless:
+                continue
+            name = self._simulation.place(info) or self._place_on_new(info)
+            if name:
+                self.placed.append(info)
+                self._used.add(name)
+            elif alone:
+                hopeless.add(info.kind)
+
+    def _place_on_new(self, info: PodInfo) -> str:
+        """An empty one that is there would have done as well as another of its zone."""
+        for node in self.option.nodes[len(self._added) :]:
+            if _zone(node) in {_zone(one) for name, one in self._added.items() if name not in self._used}:
+                break
+            self._add(node)
+            if name := self._simulation.place(info):
+                return name
+        return ""
+
+    def _add(self, node: Object) -> None:
+        self._simulation.table.set_node(node)
+        self._added[name_of(node)] = node
+        for info in templates.daemons(self._cluster.daemon_sets, node):
+            self._simulation.table.add_pod(info, name_of(node))
+            self._daemons.append(info)
+
+    def grows(self) -> bool:
+        return any(name in self._used for name in self._added)
+
+    def size(self) -> int:
+        """How large the pool has to be."""
+        last = max(number for number, name in enumerate(self._added, start=1) if name in self._used)
+        return len(self.option.pool.nodes) + last
+
+    def waste(self) -> tuple[float, float]:
+        """What part of the new nodes' CPU, and memory, nobody would use."""
+        table = self._simulation.table
+        rows = [table.index[name] for name in self._added]
+
+        def idle(resource: str) -> float:
+            whole = int(table.allocatable[resource][rows].sum())
+            return 1 - int(table.requested[resource][rows].sum()) / whole if whole else 0.0
+
+        return idle("cpu"), idle("memory")
+
+    def undo(self) -> None:
+        self._simulation.take((*self.placed, *self._daemons))
+        for name in self._added:
+            self._simulation.table.remove_node(name)
+
+
+def _zone(node: Object) -> str:
+    return labels_of(node).get("topology.kubernetes.io/zone", "")
+
+
+def _explained(
+    simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], left: Sequence[PodInfo]
+) -> Iterator[tuple[PodInfo, str]]:
+    """Source: processors/status/eventing_scale_up_processor.go (ReasonsMessage)."""
+    known: dict[bytes, str] = {}
+    for info in left:
+        if info.kind not in known:
+            reasons: Counter[str] = Counter()
+            for pool in pools:
+                reasons.update(_obstacles(simulation, cluster, pool, info))
+            known[info.kind] = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
+        yield info, known[info.kind]
+
+
+def _obstacles(simulation: Simulation, cluster: Cluster, pool: Pool, info: PodInfo) -> tuple[str, ...]:
+    if pool.paused:
+        return (PAUSED,)
+    if not pool.coming:
+        return (MAXIMUM,)
+    option = _option(pool, cluster)
+    if option is None:
+        return (templates.UNKNOWN,)
+    return simulation.reasons(info, option.nodes[0]) or (MAXIMUM,)

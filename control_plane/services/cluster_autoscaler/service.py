@@ -1,0 +1,129 @@
+"""Answers requests, one line each, from copies of what the API has that are kept up to date.
+
+It ends with its input, so that it lives no longer than who started it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import logging
+import sys
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.meta import Object, labels_of
+from control_plane.api.resources import (
+    CONFIG_MAPS,
+    DAEMON_SETS,
+    NAMESPACES,
+    NODES,
+    POD_DISRUPTION_BUDGETS,
+    PODS,
+)
+from control_plane.client.config import load_kubeconfig
+from control_plane.client.events import EventRecorder
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client, Unavailable
+from control_plane.scheduler.volume_binder import VolumeBinder
+from control_plane.services.cluster_autoscaler import decisions, status
+from control_plane.services.cluster_autoscaler.messages import Answer, Request
+from control_plane.services.cluster_autoscaler.simulation import Cluster
+
+log = logging.getLogger(__name__)
+
+NAME = "cluster-autoscaler"
+_SYNC_SECONDS = 20.0
+_LINE = 64 * 1024 * 1024
+
+
+class Service:
+    """Keeps since when nodes are unneeded."""
+
+    def __init__(self, client: Client, informers: SharedInformerFactory, recorder: EventRecorder) -> None:
+        self._client = client
+        self._informers = informers
+        self._recorder = recorder
+        self._since: Mapping[str, float] = {}
+        self._nodes = informers.informer(NODES)
+        self._pods = informers.informer(PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed")
+        self._namespaces = informers.informer(NAMESPACES)
+        self._daemon_sets = informers.informer(DAEMON_SETS)
+        self._budgets = informers.informer(POD_DISRUPTION_BUDGETS)
+        self._volumes = VolumeBinder(client, informers, lambda _: None)
+
+    def _namespace_labels(self, name: str) -> Mapping[str, str]:
+        return labels_of(self._namespaces.lister.get(name) or {})
+
+    async def answer(self, request: Request, now: datetime.datetime) -> Answer:
+        """Decide, and say it in the cluster."""
+        try:
+            await self._informers.wait_for_sync(_SYNC_SECONDS)
+        except TimeoutError as error:
+            return Answer(problem=str(error))
+        cluster = Cluster(
+            nodes=self._nodes.lister.list(),
+            pods=self._pods.lister.list(),
+            daemon_sets=self._daemon_sets.lister.list(),
+            budgets=self._budgets.lister.list(),
+            volumes=self._volumes.known,
+            namespace_labels=self._namespace_labels,
+        )
+        decision = decisions.decide(cluster, request, self._since, now)
+        self._since = decision.since
+        if request.write:
+            for about, kind, reason, message in status.events(request, decision, cluster.nodes):
+                self._recorder.event(about, kind, reason, message)
+            try:
+                await self._write(cluster.nodes, request, decision, now)
+            except (StatusError, Unavailable) as error:
+                log.warning("%s/%s: %s", status.NAMESPACE, status.NAME, error)
+        return decisions.answer(decision, request)
+
+    async def _write(
+        self,
+        nodes: Sequence[Object],
+        request: Request,
+        decision: decisions.Decision,
+        now: datetime.datetime,
+    ) -> None:
+        try:
+            before = await self._client.get(CONFIG_MAPS, status.NAME, status.NAMESPACE)
+        except StatusError as error:
+            if not is_not_found(error):
+                raise
+            new = status.config_map(nodes, request, decision, now, None)
+            await self._client.create(CONFIG_MAPS, new, status.NAMESPACE)
+            return
+        new = status.config_map(nodes, request, decision, now, before)
+        patch = {"metadata": {"annotations": new["metadata"]["annotations"]}, "data": new["data"]}
+        await self._client.patch(CONFIG_MAPS, status.NAME, patch, status.NAMESPACE)
+
+
+async def serve(kubeconfig: str) -> None:
+    """Runs until standard input ends."""
+    reader = asyncio.StreamReader(limit=_LINE)
+    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+        lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
+    )
+    try:
+        async with Client(load_kubeconfig(kubeconfig), user_agent=NAME) as client:
+            recorder = EventRecorder(client, NAME)
+            informers = SharedInformerFactory(client)
+            service = Service(client, informers, recorder)
+            async with asyncio.TaskGroup() as group:
+                tasks = [
+                    group.create_task(informers.run(), name="informers"),
+                    group.create_task(recorder.run(), name="events"),
+                ]
+                while line := await reader.readline():
+                    request = msgspec.json.decode(line, type=Request)
+                    found = await service.answer(request, datetime.datetime.now(datetime.UTC))
+                    sys.stdout.buffer.write(msgspec.json.encode(found) + b"\n")
+                    sys.stdout.buffer.flush()
+                for task in tasks:
+                    task.cancel()
+    finally:
+        transport.close()

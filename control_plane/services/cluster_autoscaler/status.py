@@ -1,0 +1,151 @@
+"""The ConfigMap `kube-system/cluster-autoscaler-status` and the events, in upstream's words; pure.
+
+Source: k8s.io/autoscaler/cluster-autoscaler/clusterstate/api/types.go, utils/status.go,
+processors/status/eventing_scale_up_processor.go, core/scaledown/actuation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime
+from typing import Any
+
+import yaml
+
+from control_plane.api.meta import Object, format_time, is_condition_true, name_of, namespace_of
+from control_plane.services.cluster_autoscaler.decisions import Decision
+from control_plane.services.cluster_autoscaler.messages import Pool, Request
+
+NAME, NAMESPACE = "cluster-autoscaler-status", "kube-system"
+UPDATED = "cluster-autoscaler.kubernetes.io/last-updated"
+REFERENCE: Object = {"apiVersion": "v1", "kind": "ConfigMap", "name": NAME, "namespace": NAMESPACE}
+Event = tuple[Object, str, str, str]
+"""About what, its type, reason and message."""
+
+
+def config_map(
+    nodes: Sequence[Object], request: Request, decision: Decision, now: datetime, before: Object | None
+) -> Object:
+    """``before``: the one that is there, for the times of transitions."""
+    said = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
+    was = said if isinstance(said, dict) else {}
+    groups = {one.get("name"): one for one in was.get("nodeGroups") or ()}
+    text = str(now)
+    content = {
+        "time": text,
+        "autoscalerStatus": "Running",
+        "clusterWide": _conditions(nodes, None, decision, now, was.get("clusterWide") or {}),
+        "nodeGroups": [
+            {"name": pool.name, **_conditions(nodes, pool, decision, now, groups.get(pool.name) or {})}
+            for pool in request.pools
+        ],
+    }
+    return {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": NAME, "namespace": NAMESPACE, "annotations": {UPDATED: text}},
+        "data": {"status": yaml.safe_dump(content, sort_keys=False)},
+    }
+
+
+def _conditions(
+    nodes: Sequence[Object], pool: Pool | None, decision: Decision, now: datetime, before: dict[str, Any]
+) -> dict[str, Any]:
+    own = [node for node in nodes if pool is None or name_of(node) in pool.nodes]
+    ready = sum(is_condition_true(node, "Ready") for node in own)
+    missing = len(set(pool.nodes) - {name_of(node) for node in own}) if pool else 0
+    spare = [one for one in decision.shrinking.unneeded if pool is None or one.name in pool.nodes]
+    grows = bool(decision.growth.sizes) if pool is None else pool.name in decision.growth.sizes
+    counts = {
+        "registered": {
+            "total": len(own),
+            "ready": ready,
+            "notStarted": 0,
+            "unready": {"total": len(own) - ready, "resourceUnready": 0},
+        },
+        "longUnregistered": 0,
+        "unregistered": missing,
+    }
+    bounds = (
+        {"cloudProviderTarget": len(pool.nodes), "minSize": pool.min, "maxSize": pool.max} if pool else {}
+    )
+    up = "InProgress" if grows else "Backoff" if pool and pool.paused else "NoActivity"
+    found: dict[str, dict[str, Any]] = {
+        "health": {
+            "status": "Healthy" if decision.healthy else "Unhealthy",
+            "nodeCounts": counts,
+            **bounds,
+        },
+        "scaleUp": {"status": up},
+        "scaleDown": {
+            "status": "CandidatesPresent" if spare else "NoCandidates",
+            **({"candidates": len(spare)} if spare else {}),
+        },
+    }
+    for name, condition in found.items():
+        was = before.get(name) or {}
+        same = was.get("status") == condition["status"] and was.get("lastTransitionTime")
+        condition["lastProbeTime"] = format_time(now)
+        condition["lastTransitionTime"] = str(same or format_time(now))
+    return found
+
+
+def events(request: Request, decision: Decision, nodes: Sequence[Object]) -> Iterator[Event]:
+    """What is said about pods, nodes and the ConfigMap."""
+    growth = decision.growth
+    pools = {pool.name: pool for pool in request.pools}
+    groups = [
+        f"{{{name} {len(pools[name].nodes)}->{size} (max: {pools[name].max})}}"
+        for name, size in growth.sizes.items()
+    ]
+    for info in growth.helped:
+        yield (
+            _reference("Pod", info.pod),
+            "Normal",
+            "TriggeredScaleUp",
+            f"pod triggered scale-up: [{' '.join(groups)}]",
+        )
+    for name, size in growth.sizes.items():
+        pool = pools[name]
+        text = f"Scale-up: setting group {name} size to {size} instead of {len(pool.nodes)} (max: {pool.max})"
+        yield REFERENCE, "Normal", "ScaledUpGroup", text
+    if not growth.sizes:
+        for info, why in growth.left:
+            yield (
+                _reference("Pod", info.pod),
+                "Normal",
+                "NotTriggerScaleUp",
+                f"pod didn't trigger scale-up: {why}",
+            )
+    by_name = {name_of(node): node for node in nodes}
+    for one in decision.removed:
+        yield from _removal(by_name[one.name], one.pods, one.utilization)
+    for name in _known(request.failed, by_name):
+        yield (
+            _reference("Node", by_name[name]),
+            "Warning",
+            "ScaleDownFailed",
+            f"failed to drain the node: {request.failed[name]}",
+        )
+
+
+def _removal(node: Object, pods: Sequence[Object], utilization: float) -> Iterator[Event]:
+    name = name_of(node)
+    yield _reference("Node", node), "Normal", "ScaleDown", "marked the node as toBeDeleted/unschedulable"
+    for pod in pods:
+        yield _reference("Pod", pod), "Normal", "ScaleDown", "deleting pod for node scale down"
+    if not pods:
+        yield REFERENCE, "Normal", "ScaleDownEmpty", f'Scale-down: removing empty node "{name}"'
+        return
+    moved = ",".join(f"{namespace_of(pod)}/{name_of(pod)}" for pod in pods)
+    text = f"Scale-down: removing node {name}, utilization: {utilization:.2f}, pods to reschedule: {moved}"
+    yield REFERENCE, "Normal", "ScaleDown", text
+
+
+def _reference(kind: str, obj: Object) -> Object:
+    """Items of a list do not say what they are."""
+    return {"apiVersion": "v1", "kind": kind, **obj}
+
+
+def _known(names: Collection[str], nodes: Collection[str]) -> list[str]:
+    return [name for name in names if name in nodes]

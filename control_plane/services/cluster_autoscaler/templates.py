@@ -1,0 +1,58 @@
+"""What the next machine of a pool will be as a node; pure.
+
+Source: k8s.io/autoscaler/cluster-autoscaler/simulator (node templates from nodes of the group).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from control_plane.api.meta import Object, is_condition_true, labels_of, name_of, namespace_of, uid_of
+from control_plane.controller_manager.workload import daemon_util
+from control_plane.scheduler.pod_info import PodInfo, parse
+from control_plane.services.cluster_autoscaler.messages import Machine, Pool
+
+_TYPE = "node.kubernetes.io/instance-type"
+_SHARED = ("kubernetes.io/arch", "kubernetes.io/os")
+UNKNOWN = "the node group has never had a node, so its node size is unknown; start it with one node"
+
+
+def offered(pool: Pool, nodes: Sequence[Object]) -> tuple[Object, Object] | None:
+    """Return what each machine of the pool offers, and a node that is like it; None where nobody knows."""
+    ready = [node for node in nodes if is_condition_true(node, "Ready")]
+    own = [node for node in ready if name_of(node) in pool.nodes]
+    kind = pool.coming[0].labels.get(_TYPE) if pool.coming else None
+    same = own or [node for node in ready if kind and labels_of(node).get(_TYPE) == kind]
+    if same:
+        return same[0]["status"]["allocatable"], same[0]
+    if pool.allocatable and ready:
+        return {**ready[0]["status"]["allocatable"], **pool.allocatable}, ready[0]
+    return None
+
+
+def node(machine: Machine, allocatable: Object, like: Object) -> Object:
+    """A node of the simulation."""
+    shared = {key: value for key, value in labels_of(like).items() if key in _SHARED}
+    labels = {**shared, "kubernetes.io/hostname": machine.name, **machine.labels}
+    features = (like.get("status") or {}).get("declaredFeatures") or []
+    return {
+        "metadata": {"name": machine.name, "labels": labels},
+        "spec": {"taints": [dict(taint) for taint in machine.taints]},
+        "status": {"allocatable": allocatable, "declaredFeatures": features},
+    }
+
+
+def daemons(daemon_sets: Iterable[Object], node: Object) -> list[PodInfo]:
+    """The pods that every such node has from its first moment."""
+    found = []
+    for one in daemon_sets:
+        if not daemon_util.should_run(one, node)[0]:
+            continue
+        template = daemon_util.pod_template(one, "", name_of(node))
+        identity = {
+            "name": f"{name_of(one)}-{name_of(node)}",
+            "namespace": namespace_of(one),
+            "uid": f"{uid_of(one)}/{name_of(node)}",
+        }
+        found.append(parse({**template, "metadata": {**template["metadata"], **identity}}))
+    return found

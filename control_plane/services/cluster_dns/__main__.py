@@ -1,0 +1,230 @@
+"""Entry point of cluster-dns: answers for the cluster domain, forwards the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import sys
+from collections.abc import Iterable
+
+from control_plane import GIT_VERSION
+from control_plane.api import validation_names
+from control_plane.api.meta import Object, labels_of, name_of, namespace_of
+from control_plane.api.name_servers import server as parse_server
+from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES
+from control_plane.client.config import ConfigError, load_kubeconfig
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs
+from control_plane.component_base.endpoints import Instance, Registration, slim_node
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
+from control_plane.component_base.serving import HealthServer
+from control_plane.lib.clock import RealClock
+from control_plane.services.cluster_dns.forward import Forwarder, read_resolv_conf
+from control_plane.services.cluster_dns.overrides import Overrides
+from control_plane.services.cluster_dns.responder import Responder
+from control_plane.services.cluster_dns.server import AccessList, DnsServer, Network
+from control_plane.services.cluster_dns.zone import SERVICE_NAME, Sources, Zone
+
+#: How long the kernels of the nodes may take to send clients elsewhere, in seconds.
+_LEAVING = 0.5
+
+FLAG_SET = FlagSet(
+    "cluster-dns",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig"),
+        Flag("cluster-domain", "string", "cluster.local", "the DNS zone to serve"),
+        Flag("bind-address", "strings", (), "addresses to listen on"),
+        Flag("port", "int", 53, "port for UDP and TCP"),
+        Flag("hostname-override", "string", "", "name of this node (default: the host name)"),
+        Flag("cluster-cidr", "strings", (), "pod CIDRs from which queries are accepted"),
+        Flag(
+            "cluster-dns",
+            "strings",
+            (),
+            "addresses of the kube-dns Service, published as the zone's name server",
+        ),
+        Flag(
+            "allow-cidrs", "strings", (), "additional client networks, besides pods and the nodes' addresses"
+        ),
+        Flag("resolv-conf", "string", "/etc/resolv.conf", "upstream name servers for all other names"),
+        Flag(
+            "upstream-servers", "strings", (), "name servers (address[:port]) to use instead of --resolv-conf"
+        ),
+        Flag("stub-domains", "strings", (), "domain=address[:port] pairs for domains with their own servers"),
+        Flag("hosts", "strings", (), "name=address pairs to answer without forwarding"),
+        Flag("register", "bool", True, "maintain an EndpointSlice for the kube-dns Service"),
+        Flag("healthz-bind-address", "string", "127.0.0.1:10262", "address for health checks and metrics"),
+    ),
+)
+
+
+class Listers:
+    """The informers behind the zone's sources."""
+
+    def __init__(self, informers: SharedInformerFactory) -> None:
+        self.services = informers.informer(SERVICES)
+        self.slices = informers.informer(ENDPOINT_SLICES)
+        self.namespaces = informers.informer(NAMESPACES)
+        self.services.add_index("ip", _service_ips)
+        self.slices.add_index("service", _slice_service)
+        self.slices.add_index("ip", _slice_ips)
+
+    @property
+    def ready(self) -> bool:
+        return all(item.has_synced for item in (self.services, self.slices, self.namespaces))
+
+    def notify(self, responder: Responder) -> None:
+        """Makes each change drop the cached responses that depend on it."""
+
+        def slices_changed(*items: Object) -> None:
+            responder.changed(*(service for item in items for service in _slice_service(item)))
+
+        self.services.on_change(lambda item: responder.changed(f"{namespace_of(item)}/{name_of(item)}"))
+        self.slices.add_handler(on_add=slices_changed, on_update=slices_changed, on_delete=slices_changed)
+        self.namespaces.on_change(lambda _: responder.changed())
+
+    def sources(self) -> Sources:
+        return Sources(
+            service=lambda namespace, name: self.services.lister.get(name, namespace),
+            services_by_ip=lambda ip: self.services.lister.by_index("ip", ip),
+            slices=lambda namespace, name: self.slices.lister.by_index("service", f"{namespace}/{name}"),
+            slices_by_ip=lambda ip: self.slices.lister.by_index("ip", ip),
+            namespace_exists=lambda name: self.namespaces.lister.get(name) is not None,
+        )
+
+
+def _service_ips(service: Object) -> Iterable[str]:
+    return [ip for ip in service["spec"].get("clusterIPs") or () if ip != "None"]
+
+
+def _slice_service(item: Object) -> Iterable[str]:
+    service = labels_of(item).get(SERVICE_NAME)
+    return (f"{namespace_of(item)}/{service}",) if service else ()
+
+
+def _slice_ips(item: Object) -> Iterable[str]:
+    if "service.kubernetes.io/headless" not in labels_of(item):
+        return ()
+    return [ip for endpoint in item.get("endpoints") or () for ip in endpoint.get("addresses") or ()]
+
+
+def networks_of(values: Values) -> list[Network]:
+    """Raises ``UsageError``."""
+    found: list[Network] = []
+    for flag in ("cluster-cidr", "allow-cidrs"):
+        try:
+            found += [ipaddress.ip_network(text) for text in values.strings(flag)]
+        except ValueError as error:
+            raise UsageError(f"--{flag}: {error}") from error
+    return found
+
+
+def name_servers_of(values: Values) -> tuple[str, ...]:
+    """Raises ``UsageError``."""
+    try:
+        return tuple(str(ipaddress.ip_address(text)) for text in values.strings("cluster-dns"))
+    except ValueError as error:
+        raise UsageError(f"--cluster-dns: {error}") from error
+
+
+def upstream_servers(values: Values) -> tuple[str, ...]:
+    """The servers of --resolv-conf, except addresses that lead back to cluster DNS. Raises UsageError."""
+    listening = values.strings("bind-address") if values.integer("port") == 53 else ()
+    return read_resolv_conf(values.string("resolv-conf"), frozenset((*listening, *name_servers_of(values))))
+
+
+def overrides_of(values: Values) -> Overrides:
+    """Checks the configured servers and hosts. Raises UsageError."""
+    own = {(address, values.integer("port")) for address in values.strings("bind-address")}
+    own |= {(address, 53) for address in name_servers_of(values)}
+    try:
+        for text in (*values.strings("upstream-servers"), *values.strings("stub-domains")):
+            if parse_server(text.rpartition("=")[2]) in own:
+                raise ValueError(f"{text} is cluster DNS itself, so queries would loop")
+        return Overrides(values.strings("stub-domains"), values.strings("hosts"))
+    except ValueError as error:
+        raise UsageError(f"--upstream-servers, --stub-domains or --hosts: {error}") from error
+
+
+def validate(values: Values) -> None:
+    """For ``--validate-only``. Raises UsageError."""
+    networks_of(values)
+    overrides_of(values)
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    addresses = values.strings("bind-address")
+    if not addresses:
+        raise UsageError("--bind-address is required: set the addresses to listen on")
+    clock = RealClock()
+    fixed, name_servers = networks_of(values), name_servers_of(values)
+    servers = values.strings("upstream-servers") or upstream_servers(values)
+    forwarder = Forwarder(servers, clock, overrides=overrides_of(values))
+    async with Client(config, f"cluster-dns/{GIT_VERSION}") as client:
+        informers = SharedInformerFactory(client, clock)
+        listers = Listers(informers)
+        zone = Zone(values.string("cluster-domain"), listers.sources(), name_servers)
+        responder = Responder(zone, forwarder.forward, ready=lambda: listers.ready, forwarder=forwarder)
+        listers.notify(responder)
+        access = AccessList(fixed)
+        server = DnsServer(responder, access)
+        nodes = informers.informer(NODES, transform=slim_node)
+        nodes.on_change(lambda _: access.replace([*fixed, *_node_networks(nodes.lister.list())]))
+        port = values.integer("port")
+        instance = Instance(
+            service="kube-dns",
+            manager="cluster-dns.kubeforge.io",
+            node_name=values.node_name(),
+            address=addresses[0],
+            ports=(("dns", "UDP", port), ("dns-tcp", "TCP", port)),
+        )
+        registration = Registration(client, informers, clock, instance)
+        workers = [("informers", informers.run)]
+        if values.boolean("register"):
+            workers.append(("registration", registration.run))
+        health = HealthServer(
+            checks={"sync": lambda: "" if listers.ready else "informers are not synced"},
+            name="cluster-dns",
+            flags=values,
+        )
+        host, _, health_port = values.string("healthz-bind-address").rpartition(":")
+        await health.start(host, int(health_port), None)
+        for address in addresses:
+            await server.start(address, port)
+        app.notify("READY=1")
+        try:
+            await app.run_until_stopped(stop, *workers)
+            if values.boolean("register"):
+                await registration.withdraw()
+                # Clients are sent elsewhere in the meantime; until they are, they are answered.
+                await clock.sleep(_LEAVING)
+        finally:
+            await server.stop()
+            await health.stop()
+
+
+def _node_networks(nodes: Iterable[Object]) -> list[Network]:
+    """What a Node says is no address is none; the others' clients are answered all the same."""
+    found = (
+        validation_names.parse_ip(str(item["address"]))
+        for node in nodes
+        for item in (node.get("status") or {}).get("addresses") or ()
+        if item.get("type") in ("InternalIP", "ExternalIP")
+    )
+    return [ipaddress.ip_network(address) for address in found if address is not None]
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, validate)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,198 @@
+"""Forwards queries for external names to the machine's name servers, and caches the replies.
+
+Search domains turn many lookups of cluster names into external ones, so a server that is down is tried last
+instead of costing each of them a timeout.
+
+Source: CoreDNS' plugins forward and cache (success up to 30 s, as kubeadm configures).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import ipaddress
+import logging
+import math
+import random
+import socket
+import struct
+from collections import OrderedDict
+
+import dns.exception
+import dns.inet
+import dns.message
+import dns.rcode
+
+from control_plane.api import name_servers
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import Clock
+from control_plane.services.cluster_dns import limits, upstream
+from control_plane.services.cluster_dns.overrides import Overrides
+
+log = logging.getLogger(__name__)
+
+_MAX_TTL = 30
+_DENIAL_TTL = 5
+#: Seconds for which a question that nobody answered is not asked again.
+_FAILURE_TTL = 5
+#: Seconds for which a server that did not answer is asked last.
+_DOWN = 10
+_FAILURE = upstream.Reply(dns.rcode.SERVFAIL)
+
+
+def read_resolv_conf(path: str, own_addresses: frozenset[str]) -> tuple[str, ...]:
+    """Name servers of a resolv.conf, without this server itself (which would make a loop).
+
+    Args:
+        own_addresses: where port 53 leads to this server. 0.0.0.0 and :: stand for every local address.
+
+    Raises:
+        UsageError: the file cannot be read.
+    """
+    try:
+        with open(path, encoding="utf-8") as file:
+            lines = file.read().splitlines()
+    except OSError as error:
+        raise UsageError(f"cannot read {path} (--resolv-conf): {error.strerror}") from error
+    words = [line.split() for line in lines]
+    servers = [line[1] for line in words if len(line) >= 2 and line[0] == "nameserver"]
+    usable = tuple(server for server in servers if _is_other_server(server, own_addresses))
+    if not usable:
+        log.warning(
+            "%s has no name server other than cluster DNS itself, so external names will not resolve; "
+            "add one there, or pass another file as --resolv-conf",
+            path,
+        )
+    return usable
+
+
+def _is_other_server(server: str, own_addresses: frozenset[str]) -> bool:
+    try:
+        address = ipaddress.ip_address(server)
+    except ValueError:
+        log.warning("ignoring the name server %r, which is not an IP address", server)
+        return False
+    for text in own_addresses:
+        with contextlib.suppress(ValueError):  # --bind-address also accepts a host name
+            own = ipaddress.ip_address(text)
+            if own == address or (
+                own.is_unspecified and own.version == address.version and _is_local(server)
+            ):
+                return False
+    return True
+
+
+def _is_local(address: str) -> bool:
+    try:
+        with socket.socket(dns.inet.af_for_address(address), socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError:
+        return False
+    return True
+
+
+class Forwarder:
+    """Asks the servers in random order; the answer is remembered for its TTL, at most 30 s.
+
+    Args:
+        timeout: seconds for one server.
+    """
+
+    def __init__(
+        self,
+        servers: tuple[str, ...],
+        clock: Clock,
+        *,
+        port: int = 53,
+        timeout: float = 2.0,
+        overrides: Overrides | None = None,
+    ) -> None:
+        self._servers = servers
+        self._overrides = overrides or Overrides()
+        self._clock = clock
+        self._port = port
+        self._timeout = timeout
+        self._down: dict[str, float] = {}
+        self._sockets: upstream.IdleSockets = {}
+        self._cache_bytes = 0
+        self._cache: OrderedDict[bytes, tuple[float, upstream.Reply]] = OrderedDict()
+
+    def servers(self, question: bytes = b"") -> list[str]:
+        """The servers of the question's stub domain, or else the upstream servers, in the order to try."""
+        servers = list(self._overrides.servers(question) or self._servers)
+        random.shuffle(servers)
+        if not self._down:
+            return servers
+        now = self._clock.monotonic()
+        return sorted(servers, key=lambda server: self._down.get(server, 0.0) > now)
+
+    def now(self) -> float:
+        """The time on the clock that ``expiry`` uses."""
+        return self._clock.monotonic()
+
+    def expiry(self, query: dns.message.Message) -> float:
+        """When the cached answer to this query expires. Without one, that time has passed."""
+        return self._cache.get(upstream.normalized(_question(query)), (-math.inf, None))[0]
+
+    async def forward(self, query: dns.message.Message) -> dns.message.Message | None:
+        """Returns the decoded response to any query, or None if no server sent a valid one."""
+        question = _question(query)
+        _, reply = await self.resolve(question)
+        if reply is _FAILURE:
+            return None
+        header = struct.pack("!6H", 0, 0x8000, 1, reply.answers, reply.authorities, 0)
+        wire = b"".join((header, question, reply.before, *reply.addresses, reply.after))
+        try:
+            decoded = dns.message.from_wire(wire)
+        except dns.exception.DNSException as error:
+            log.info("invalid response for %s: %s", query.question[0].name, error)
+            return None
+        response = dns.message.make_response(query, recursion_available=True)
+        response.set_rcode(dns.rcode.Rcode.make(reply.rcode))
+        response.answer, response.authority = decoded.answer, decoded.authority
+        return response
+
+    async def resolve(self, question: bytes) -> tuple[float, upstream.Reply]:
+        """Returns the expiry time and the reply for an encoded question. Without a reply, it is SERVFAIL."""
+        key = upstream.normalized(question)
+        cached = self._cache.get(key)
+        if cached is not None and cached[0] > self._clock.monotonic():
+            return cached
+        reply = self._overrides.answer(question) or await self._ask(question)
+        ttl = _FAILURE_TTL
+        if reply.rcode in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+            ttl = min(_MAX_TTL, reply.ttl) if reply.answers else _DENIAL_TTL
+        if replaced := self._cache.pop(key, None):
+            self._cache_bytes -= len(key) + replaced[1].size
+        entry = self._cache[key] = (self._clock.monotonic() + ttl, reply)
+        self._cache_bytes += len(key) + reply.size
+        while len(self._cache) > limits.DNS_CACHE_ENTRIES or self._cache_bytes > limits.DNS_CACHE_BYTES:
+            key, (_, oldest) = self._cache.popitem(last=False)
+            self._cache_bytes -= len(key) + oldest.size
+        return entry
+
+    async def _ask(self, question: bytes) -> upstream.Reply:
+        for server in self.servers(question):
+            try:
+                reply = await self._exchange(question, server)
+            except OSError as error:
+                log.info("name server %s: %s", server, str(error) or type(error).__name__)
+                self._down[server] = self._clock.monotonic() + _DOWN
+                continue
+            self._down.pop(server, None)
+            return reply
+        return _FAILURE
+
+    async def _exchange(self, question: bytes, server: str) -> upstream.Reply:
+        return await upstream.ask(question, _endpoint(server, self._port), self._timeout, self._sockets)
+
+
+@functools.cache
+def _endpoint(server: str, default_port: int) -> tuple[str, int]:
+    """Only resolv.conf can name a link-local server, and it has no ports."""
+    return (server, default_port) if "%" in server else name_servers.server(server, default_port)
+
+
+def _question(query: dns.message.Message) -> bytes:
+    question = query.question[0]
+    return (question.name.to_wire() or b"") + struct.pack("!HH", question.rdtype, question.rdclass)

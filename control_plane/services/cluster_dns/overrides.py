@@ -1,0 +1,63 @@
+"""Static hosts and stub domains, which take precedence over the upstream servers; pure.
+
+Source: CoreDNS's plugins `hosts` (with `fallthrough`) and `forward`.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import struct
+from collections.abc import Iterable
+
+import dns.name
+import dns.rcode
+from dns.rdatatype import AAAA, PTR, A
+
+from control_plane.api import name_servers
+from control_plane.services.cluster_dns.upstream import Reply
+
+_TTL = 30
+#: A compression pointer to the name in the question.
+_QUESTION_NAME = 0xC00C
+
+
+class Overrides:
+    """Built from `domain=server` and `name=address` pairs. Raises: ValueError for a malformed pair."""
+
+    def __init__(self, stub_domains: Iterable[str] = (), hosts: Iterable[str] = ()) -> None:
+        self._servers: dict[bytes, list[str]] = {}
+        self._records: dict[bytes, dict[int, list[bytes]]] = {}
+        for pair in stub_domains:
+            domain, _, server = pair.partition("=")
+            name_servers.server(server)
+            self._servers.setdefault(_encoded(domain), []).append(server)
+        for pair in hosts:
+            host, _, text = pair.partition("=")
+            address = ipaddress.ip_address(name_servers.address(text))
+            self._add(host, A if address.version == 4 else AAAA, address.packed)
+            self._add(address.reverse_pointer, PTR, _encoded(host))
+
+    def _add(self, name: str, kind: int, data: bytes) -> None:
+        record = struct.pack("!HHHIH", _QUESTION_NAME, kind, 1, _TTL, len(data)) + data
+        self._records.setdefault(_encoded(name), {}).setdefault(kind, []).append(record)
+
+    def servers(self, question: bytes) -> list[str]:
+        """Return the servers of the longest stub domain that contains an encoded question's name."""
+        name = question[:-4].lower() if self._servers else b""
+        while name and name not in self._servers:
+            name = name[1 + name[0] :]
+        return self._servers.get(name, [])
+
+    def answer(self, question: bytes) -> Reply | None:
+        """Return the reply for a static host. It is empty for other record types, which are not forwarded."""
+        by_type = self._records.get(question[:-4].lower())
+        if by_type is None:
+            return None
+        records = tuple(by_type.get(int.from_bytes(question[-4:-2]), ()))
+        return Reply(
+            dns.rcode.NOERROR, len(records), ttl=_TTL, addresses=records, size=sum(map(len, records))
+        )
+
+
+def _encoded(domain: str) -> bytes:
+    return dns.name.from_text(name_servers.domain(domain)).to_digestable()

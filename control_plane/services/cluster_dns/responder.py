@@ -1,0 +1,266 @@
+"""From a query packet to a response packet: the zone's answer, or a forwarded one.
+
+Responses are cached as bytes: the zone's until their Service changes, and forwarded ones until the
+forwarder's answer expires. Ordinary address lookups bypass dnspython, so a miss is cheap too.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import random
+import struct
+from collections.abc import Awaitable, Callable
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
+import dns.opcode
+import dns.rcode
+import dns.rdataclass
+import dns.rdatatype
+import dns.rrset
+from prometheus_client import Counter
+
+from control_plane.services.cluster_dns import limits, packets
+from control_plane.services.cluster_dns.cache import ResponseCache
+from control_plane.services.cluster_dns.forward import Forwarder
+from control_plane.services.cluster_dns.zone import Answer, Record, Zone
+
+log = logging.getLogger(__name__)
+
+UDP_LIMIT = packets.UDP_LIMIT
+#: More records than fit into a UDP response, so the client gets the TC flag without the rest being encoded.
+_UDP_RECORDS = 100
+#: More addresses may not fit into a TCP response, and dnspython then sends as many as fit.
+_TCP_ADDRESSES = 2000
+_HEADER = struct.Struct("!6H")
+
+REQUESTS = Counter(
+    "coredns_dns_requests", "Counter of DNS requests made per zone, protocol and family", ["proto"]
+)
+RESPONSES = Counter("coredns_dns_responses", "Counter of response status codes", ["rcode"])
+
+Forward = Callable[[dns.message.Message], Awaitable[dns.message.Message | None]]
+
+
+class Responder:
+    """Answers queries. With ``forwarder``, the owner of ``forward``, forwarded responses are cached too."""
+
+    def __init__(
+        self, zone: Zone, forward: Forward, *, ready: Callable[[], bool], forwarder: Forwarder | None = None
+    ) -> None:
+        self._zone = zone
+        self._forward = forward
+        self._forwarder = forwarder
+        self._ready = ready
+        self._encoder = packets.Encoder(zone.soa())
+        self._cluster = ResponseCache()
+        self._forwarded = ResponseCache()
+
+    def invalidate(self) -> None:
+        """Drops the cached responses for cluster names."""
+        self._cluster.clear()
+
+    def changed(self, *services: str) -> None:
+        """Drops the responses for these Services (``namespace/name``) and those without a Service."""
+        for group in ("", *services):
+            self._cluster.drop(group)
+
+    async def respond(self, wire: bytes, *, tcp: bool) -> bytes | None:
+        """The response, or None for a packet that gets none."""
+        lookup = packets.parse(wire)
+        if lookup is not None and self._forwarder is not None and not self._zone.covers(lookup.name):
+            expires, reply = await self._forwarder.resolve(lookup.question)
+            relayed = packets.relayed(lookup, reply, packets.MAX_TCP if tcp else lookup.udp_limit)
+            self._forwarded.put(wire, tcp, relayed, expires=expires)
+            return _counted(relayed, wire, tcp)
+        known = self.immediate(wire, tcp=tcp)
+        if known is not None:
+            return known
+        REQUESTS.labels("tcp" if tcp else "udp").inc()
+        if not _is_within_limits(wire):
+            RESPONSES.labels("FORMERR").inc()
+            return _format_error(wire)
+        try:
+            query = dns.message.from_wire(wire)
+        except dns.exception.DNSException:
+            return _format_error(wire)
+        if query.flags & dns.flags.QR:
+            return None
+        response, memo = await self._answer(query, limits.RESPONSE_RECORDS if tcp else _UDP_RECORDS)
+        rcode = dns.rcode.to_text(response.rcode())
+        RESPONSES.labels(rcode).inc()
+        data = encode(query, response, tcp=tcp)
+        # Padding and cookies make each query unique, so such entries would only displace useful ones.
+        if query.options:
+            return data
+        if memo:
+            service = self._zone.service_of(query.question[0].name.to_text().lower())
+            self._cluster.put(wire, tcp, packets.split(response, data, rcode), group=service)
+        elif self._forwarder is not None and self._is_external(query):
+            expires = self._forwarder.expiry(query)
+            self._forwarded.put(wire, tcp, packets.split(response, data, rcode), expires=expires)
+        return data
+
+    def known(self, wire: bytes, *, tcp: bool) -> bytes | None:
+        """The cached response, if there is one."""
+        found = self._cluster.get(wire, tcp)
+        if found is None:
+            found = self._forwarded.get(wire, tcp)
+            if found is None or self._forwarder is None or found[1] <= self._forwarder.now():
+                return None
+        return _counted(found[0], wire, tcp)
+
+    def immediate(self, wire: bytes, *, tcp: bool) -> bytes | None:
+        """The response if it is cached, or if this is an ordinary address lookup in the zone."""
+        if (known := self.known(wire, tcp=tcp)) is not None:
+            return known
+        query = packets.parse(wire)
+        if query is None or not self._zone.covers(query.name) or not self._ready():
+            return None
+        answer = self._zone.answer(query.name, query.kind)
+        limit = packets.MAX_TCP if tcp else query.udp_limit
+        if not answer.records:
+            response = self._encoder.denial(query, exists=answer.exists)
+        elif answer.records[0].type != query.kind or (tcp and len(answer.records) > _TCP_ADDRESSES):
+            return None
+        else:
+            try:
+                response = self._encoder.addresses(query, answer.records, limit)
+            except OSError:  # an address in an unusual notation
+                return None
+        if response.size + 2 > limit:
+            return None
+        self._cluster.put(wire, tcp, response, group=self._zone.service_of(query.name))
+        return _counted(response, wire, tcp)
+
+    def _is_external(self, query: dns.message.Message) -> bool:
+        """Whether the query is always forwarded. A reverse lookup can become the cluster's at any time."""
+        if query.opcode() != dns.opcode.QUERY or len(query.question) != 1:
+            return False
+        question = query.question[0]
+        return question.rdtype != dns.rdatatype.PTR and not self._zone.covers(question.name.to_text().lower())
+
+    async def _answer(self, query: dns.message.Message, most: int) -> tuple[dns.message.Message, bool]:
+        """The response, with at ``most`` that many records in a section, and whether it may be memoised."""
+        if query.opcode() != dns.opcode.QUERY or len(query.question) != 1:
+            return _status(query, dns.rcode.NOTIMP), False
+        question = query.question[0]
+        if question.rdclass != dns.rdataclass.IN:
+            return _status(query, dns.rcode.REFUSED), False
+        name = question.name.to_text().lower()
+        kind = dns.rdatatype.to_text(question.rdtype)
+        if self._zone.covers(name):
+            if not self._ready():
+                return _status(query, dns.rcode.SERVFAIL), False
+            answer = self._zone.answer(name, kind)
+            if any(record.type == "CNAME" for record in answer.records) and kind in ("A", "AAAA"):
+                return await self._follow(query, answer, kind, most), False
+            several = len(answer.records) > 1
+            return self._authoritative(query, _limited(answer, most)), not several
+        if kind == "PTR" and self._ready():
+            reverse = self._zone.reverse(name)
+            if reverse is not None:
+                return self._authoritative(query, _limited(reverse, most)), True
+        forwarded = await self._forward(query)
+        if forwarded is None:
+            return _status(query, dns.rcode.SERVFAIL), False
+        forwarded.id = query.id
+        forwarded.flags |= dns.flags.RA
+        return forwarded, False
+
+    def _authoritative(self, query: dns.message.Message, answer: Answer) -> dns.message.Message:
+        response = _status(query, dns.rcode.NOERROR if answer.exists else dns.rcode.NXDOMAIN)
+        response.flags |= dns.flags.AA
+        original = query.question[0].name
+        records = list(answer.records)
+        # Clients take the first address: shuffled, all endpoints of a headless Service get their share.
+        random.shuffle(records)
+        _add(response.answer, records, original)
+        _add(response.additional, answer.additional, None)
+        if not answer.records:
+            _add(response.authority, [self._zone.soa()], None)
+        return response
+
+    async def _follow(
+        self, query: dns.message.Message, answer: Answer, kind: str, most: int
+    ) -> dns.message.Message:
+        """An ExternalName Service: the alias and what it leads to."""
+        response = self._authoritative(query, answer)
+        target = next(record.value for record in answer.records if record.type == "CNAME")
+        inner = dns.message.make_query(target, kind)
+        if self._zone.covers(target.lower()):
+            found = _limited(self._zone.answer(target.lower(), kind), most)
+            _add(response.answer, found.records, None)
+            return response
+        forwarded = await self._forward(inner)
+        if forwarded is not None:
+            response.answer.extend(forwarded.answer)
+        return response
+
+
+def _counted(response: packets.Response, query: bytes, tcp: bool) -> bytes:
+    requests, responses = _counters(tcp, response.rcode)
+    requests.inc()
+    responses.inc()
+    return response.packet(query)
+
+
+@functools.cache
+def _counters(tcp: bool, rcode: str) -> tuple[Counter, Counter]:
+    return REQUESTS.labels("tcp" if tcp else "udp"), RESPONSES.labels(rcode)
+
+
+def _is_within_limits(wire: bytes) -> bool:
+    """Checks the size and the counts in the header, before anything is parsed. Source: RFC 9619."""
+    if not _HEADER.size <= len(wire) <= limits.QUERY_BYTES:
+        return False
+    _, _, questions, *records = _HEADER.unpack_from(wire)
+    return bool(questions <= 1 and sum(records) <= limits.QUERY_RECORDS)
+
+
+def _limited(answer: Answer, most: int) -> Answer:
+    if len(answer.records) <= most and len(answer.additional) <= most:
+        return answer
+    records = random.sample(answer.records, min(most, len(answer.records)))
+    return Answer(answer.exists, tuple(records), answer.additional[:most])
+
+
+def _status(query: dns.message.Message, rcode: dns.rcode.Rcode) -> dns.message.Message:
+    response = dns.message.make_response(query, recursion_available=True)
+    response.set_rcode(rcode)
+    return response
+
+
+def _add(
+    section: list[dns.rrset.RRset], records: list[Record] | tuple[Record, ...], name: dns.name.Name | None
+) -> None:
+    """Adds records as sets of one name and type, in the case in which the client asked."""
+    groups: dict[tuple[str, str], list[Record]] = {}
+    for record in records:
+        groups.setdefault((record.name, record.type), []).append(record)
+    for (owner, kind), items in groups.items():
+        shown = name if name is not None and name.to_text().lower() == owner else dns.name.from_text(owner)
+        section.append(dns.rrset.from_text_list(shown, items[0].ttl, "IN", kind, [i.value for i in items]))
+
+
+def encode(query: dns.message.Message, response: dns.message.Message, *, tcp: bool) -> bytes:
+    """The response as wire bytes; over UDP truncated to what the client can take."""
+    if tcp:
+        return response.to_wire(max_size=packets.MAX_TCP, prefer_truncation=True)
+    limit = min(max(query.payload, UDP_LIMIT), packets.MAX_UDP) if query.edns >= 0 else UDP_LIMIT
+    try:
+        return response.to_wire(max_size=limit)
+    except dns.exception.TooBig:
+        short = _status(query, response.rcode())
+        short.flags |= dns.flags.TC | (response.flags & dns.flags.AA)
+        return short.to_wire(max_size=limit)
+
+
+def _format_error(wire: bytes) -> bytes | None:
+    """FORMERR for what has at least a header; nothing for less, or for a response."""
+    if len(wire) < _HEADER.size or wire[2] & 0x80:
+        return None
+    return wire[:2] + bytes((0x80 | (wire[2] & 0x79), 0x81)) + bytes(8)

@@ -1,0 +1,177 @@
+"""DNS over UDP and TCP. Only clients inside the allowed networks are answered: this is no open resolver.
+
+Source: RFC 1035, RFC 7766 (DNS over TCP).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import logging
+import struct
+from collections.abc import Sequence
+from typing import cast
+
+from control_plane.component_base.flags import UsageError
+from control_plane.services.cluster_dns import limits
+from control_plane.services.cluster_dns.responder import Responder
+
+log = logging.getLogger(__name__)
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+
+class AccessList:
+    """Which source addresses are answered; decisions are remembered."""
+
+    def __init__(self, networks: Sequence[Network]) -> None:
+        self._networks = tuple(networks)
+        self._known: dict[str, bool] = {}
+
+    def allows(self, address: str) -> bool:
+        known = self._known.get(address)
+        if known is None:
+            ip = ipaddress.ip_address(address.partition("%")[0])
+            known = ip.is_loopback or any(ip in network for network in self._networks)
+            if len(self._known) > 10_000:
+                self._known.clear()
+            self._known[address] = known
+        return known
+
+    def replace(self, networks: Sequence[Network]) -> None:
+        self._networks = tuple(networks)
+        self._known.clear()
+
+
+class _Slots:
+    """Counts work in progress, in total and by client, so that one pod cannot take all of it."""
+
+    def __init__(self, total: int, per_client: int) -> None:
+        self._free = total
+        self._per_client = per_client
+        self._used: dict[str, int] = {}
+
+    def acquire(self, client: str) -> bool:
+        used = self._used.get(client, 0)
+        if not self._free or used >= self._per_client:
+            return False
+        self._free -= 1
+        self._used[client] = used + 1
+        return True
+
+    def release(self, client: str) -> None:
+        self._free += 1
+        if used := self._used.pop(client) - 1:
+            self._used[client] = used
+
+
+class _Udp(asyncio.DatagramProtocol):
+    def __init__(self, server: DnsServer) -> None:
+        self._server = server
+        self._transport: asyncio.DatagramTransport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's datagram transport is none of asyncio's classes, it only behaves like one.
+        self._transport = cast(asyncio.DatagramTransport, transport)
+
+    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
+        if self._transport is None or not self._server.access.allows(addr[0]):
+            return
+        known = self._server.known(data)
+        if known is not None:
+            self._transport.sendto(known, addr)
+        else:
+            self._server.start_udp(self._transport, data, addr)
+
+
+class DnsServer:
+    def __init__(self, responder: Responder, access: AccessList) -> None:
+        self._responder = responder
+        self.access = access
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._transports: list[asyncio.BaseTransport] = []
+        self._servers: list[asyncio.Server] = []
+        self._queries = _Slots(limits.PENDING_QUERIES, limits.CLIENT_PENDING_QUERIES)
+        self._connections = _Slots(limits.TCP_CONNECTIONS, limits.CLIENT_TCP_CONNECTIONS)
+
+    async def start(self, address: str, port: int) -> None:
+        """Raises ``UsageError`` when the address cannot be bound."""
+        loop = asyncio.get_running_loop()
+        try:
+            transport, _ = await loop.create_datagram_endpoint(lambda: _Udp(self), local_addr=(address, port))
+            self._transports.append(transport)
+            self._servers.append(await asyncio.start_server(self._serve_tcp, address, port))
+        except OSError as error:
+            await self.stop()
+            raise UsageError(f"cannot listen on {address}:{port}: {error.strerror or error}") from error
+
+    async def stop(self) -> None:
+        for transport in self._transports:
+            transport.close()
+        for server in self._servers:
+            server.close()
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def known(self, data: bytes) -> bytes | None:
+        """The response to a UDP query, if it needs no waiting."""
+        try:
+            return self._responder.immediate(data, tcp=False)
+        except Exception:  # it would close the socket
+            log.exception("a query could not be answered")
+            return None
+
+    def start_udp(self, transport: asyncio.DatagramTransport, data: bytes, addr: tuple[str, int]) -> None:
+        if not self._queries.acquire(addr[0]):
+            return
+        task = asyncio.get_running_loop().create_task(self._answer_udp(transport, data, addr))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _answer_udp(
+        self, transport: asyncio.DatagramTransport, data: bytes, addr: tuple[str, int]
+    ) -> None:
+        try:
+            response = await self._respond(data, tcp=False)
+        finally:
+            self._queries.release(addr[0])
+        if response is not None and not transport.is_closing():
+            transport.sendto(response, addr)
+
+    async def _respond(self, data: bytes, *, tcp: bool) -> bytes | None:
+        try:
+            return await self._responder.respond(data, tcp=tcp)
+        except Exception:
+            log.exception("a query could not be answered")
+            return None
+
+    async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer = writer.get_extra_info("peername")
+        try:
+            if not peer or not self.access.allows(peer[0]) or not self._connections.acquire(peer[0]):
+                return
+            try:
+                await self._converse(reader, writer)
+            finally:
+                self._connections.release(peer[0])
+        finally:
+            writer.close()
+            with contextlib.suppress(OSError):
+                await writer.wait_closed()
+
+    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(TimeoutError, asyncio.IncompleteReadError, OSError):
+            while True:
+                async with asyncio.timeout(limits.TCP_IDLE_SECONDS):
+                    (length,) = struct.unpack("!H", await reader.readexactly(2))
+                    data = await reader.readexactly(length)
+                response = await self._respond(data, tcp=True)
+                if response is None:
+                    return
+                writer.write(struct.pack("!H", len(response)) + response)
+                async with asyncio.timeout(limits.TCP_IDLE_SECONDS):
+                    await writer.drain()
+                # Nothing above suspends while pipelined queries are buffered.
+                await asyncio.sleep(0)

@@ -1,0 +1,238 @@
+"""Entry point of metrics-server: measures nodes and pods by their kubelets and serves metrics.k8s.io.
+
+Flags are those of sigs.k8s.io/metrics-server; ``--register`` and ``--service-address`` are ours, since it
+runs as a service of the control-plane machines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+
+import msgspec
+from prometheus_client import REGISTRY
+from prometheus_client.core import GaugeMetricFamily
+
+from control_plane import GIT_VERSION
+from control_plane.api.meta import Object
+from control_plane.api.resources import NODES, PODS
+from control_plane.client.config import ClientConfig, ConfigError, load_kubeconfig
+from control_plane.client.informer import Informer, SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import app, logs
+from control_plane.component_base.delegated_auth import DelegatedAuth
+from control_plane.component_base.endpoints import Instance, Registration
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, read_file
+from control_plane.component_base.front_proxy import FrontProxy
+from control_plane.component_base.serving import HealthServer, tls_context
+from control_plane.lib.clock import Clock, RealClock
+from control_plane.lib.http import server as http
+from control_plane.services.metrics_server.api import MetricsApi
+from control_plane.services.metrics_server.scraper import KubeletSettings, Scraper
+from control_plane.services.metrics_server.storage import Storage
+
+#: A round of measurements may take this part of the time between two.
+_SCRAPE_SHARE = 0.9
+
+FLAG_SET = FlagSet(
+    "metrics-server",
+    (
+        Flag("kubeconfig", "string", "", "path to the kubeconfig for the API server and the kubelets"),
+        Flag("metric-resolution", "duration", 60.0, "interval between scrapes"),
+        Flag("kubelet-port", "int", 10250, "port of the kubelets"),
+        Flag("kubelet-use-node-status-port", "bool", False, "use the port in the Node's status instead"),
+        Flag("kubelet-insecure-tls", "bool", False, "do not verify kubelets' serving certificates"),
+        Flag("kubelet-certificate-authority", "string", "", "CA of kubelets' serving certificates"),
+        Flag("kubelet-client-certificate", "string", "", "client certificate for kubelets"),
+        Flag("kubelet-client-key", "string", "", "key of the client certificate for kubelets"),
+        Flag(
+            "kubelet-preferred-address-types",
+            "strings",
+            KubeletSettings.__struct_defaults__[-1],
+            "node address types to use, in order of preference",
+        ),
+        Flag("bind-address", "string", "0.0.0.0", "address of the secure port"),
+        Flag("secure-port", "int", 443, "port to serve on"),
+        Flag("tls-cert-file", "string", "", "serving certificate (self-signed when empty)"),
+        Flag("tls-private-key-file", "string", "", "key of the serving certificate"),
+        Flag("client-ca-file", "string", "", "CA of client certificates"),
+        Flag("requestheader-client-ca-file", "string", "", "CA of front proxies, for the aggregation layer"),
+        Flag("register", "bool", False, "maintain an EndpointSlice for the metrics-server Service"),
+        Flag(
+            "service-address",
+            "string",
+            "",
+            "address to publish in the EndpointSlice (default: --bind-address)",
+        ),
+        Flag(
+            "hostname-override",
+            "string",
+            "",
+            "node name to publish in the EndpointSlice (default: the host name)",
+        ),
+    ),
+)
+
+
+def slim(obj: Object) -> Object:
+    """Name, labels and where the kubelet is: what this process reads of Nodes and Pods."""
+    meta = obj.get("metadata") or {}
+    status = obj.get("status") or {}
+    slimmed: Object = {
+        "metadata": {
+            key: meta[key] for key in ("name", "namespace", "labels", "resourceVersion") if key in meta
+        }
+    }
+    if "addresses" in status:
+        slimmed["status"] = {key: status.get(key) for key in ("addresses", "daemonEndpoints", "conditions")}
+    return slimmed
+
+
+def kubelet_settings(values: Values, config: ClientConfig) -> KubeletSettings:
+    """The API server's credentials, unless flags name others. Raises: UsageError."""
+    authority, certificate = (
+        values.string("kubelet-certificate-authority"),
+        values.string("kubelet-client-certificate"),
+    )
+    key, insecure = values.string("kubelet-client-key"), values.boolean("kubelet-insecure-tls")
+    if authority and insecure:
+        raise UsageError("cannot use both --kubelet-certificate-authority and --kubelet-insecure-tls")
+    if bool(key) != bool(certificate):
+        raise UsageError("need both --kubelet-client-key and --kubelet-client-certificate")
+    changes: dict[str, object] = {"insecure": insecure}
+    if authority:
+        changes |= {"ca": b"", "ca_file": authority}
+    if certificate:
+        changes |= {"certificate_file": certificate, "key_file": key, "token": "", "token_file": ""}
+    return KubeletSettings(
+        config=msgspec.structs.replace(config, **changes),
+        port=values.integer("kubelet-port"),
+        use_node_status_port=values.boolean("kubelet-use-node-status-port"),
+        address_types=values.strings("kubelet-preferred-address-types"),
+    )
+
+
+async def measure(
+    nodes: Informer, scraper: Scraper, storage: Storage, clock: Clock, resolution: float
+) -> None:
+    """A round every ``resolution`` seconds, until cancelled."""
+    await nodes.wait_for_sync()
+    while True:
+        begun = clock.monotonic()
+        storage.store(await scraper.scrape(nodes.lister.list()))
+        await clock.sleep(max(0.0, begun + resolution - clock.monotonic()))
+
+
+class StoragePoints:
+    """The metric of what can be answered with."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+
+    def collect(self) -> list[GaugeMetricFamily]:
+        family = GaugeMetricFamily(
+            "metrics_server_storage_points", "Number of metrics points stored.", labels=["type"]
+        )
+        for kind, count in self._storage.counts():
+            family.add_metric([kind], count)
+        return [family]
+
+
+def validate(values: Values) -> None:
+    """For ``--validate-only``. Raises UsageError."""
+    if values.seconds("metric-resolution") < 10:
+        raise UsageError(
+            "--metric-resolution must be at least 10s, because kubelets do not measure more often"
+        )
+
+
+async def serve(values: Values, stop: asyncio.Event) -> None:
+    """Until ``stop``. Raises: UsageError."""
+    try:
+        config = load_kubeconfig(values.string("kubeconfig"))
+    except ConfigError as error:
+        raise UsageError(f"--kubeconfig: {error}") from error
+    validate(values)
+    resolution = values.seconds("metric-resolution")
+    proxy_ca = values.string("requestheader-client-ca-file")
+    context = tls_context(
+        values.string("tls-cert-file"),
+        values.string("tls-private-key-file"),
+        values.string("client-ca-file"),
+        front_proxy_ca=proxy_ca,
+    )
+    front_proxy, client_ca = None, values.string("client-ca-file")
+    if proxy_ca:
+        front_proxy = FrontProxy(
+            read_file(proxy_ca, "requestheader-client-ca-file"),
+            client_ca=read_file(client_ca, "client-ca-file") if client_ca else b"",
+        )
+    clock = RealClock()
+    storage = Storage(resolution)
+    REGISTRY.register(StoragePoints(storage))
+    async with contextlib.AsyncExitStack() as stack:
+        client = await stack.enter_async_context(Client(config, f"metrics-server/{GIT_VERSION}"))
+        informers = SharedInformerFactory(client, clock)
+        nodes = informers.informer(NODES, transform=slim)
+        pods = informers.informer(PODS, transform=slim, field_selector="status.phase=Running")
+        scraper = Scraper(kubelet_settings(values, config), clock, resolution * _SCRAPE_SHARE)
+        stack.push_async_callback(scraper.close)
+        auth = DelegatedAuth(client, clock=clock, front_proxy=front_proxy)
+
+        def synced() -> str:
+            return "" if nodes.has_synced and pods.has_synced else "informers are not synced"
+
+        def measured() -> str:
+            return "" if storage.ready else "no metrics to serve"
+
+        health = HealthServer(
+            checks={"metric-informer-sync": synced},
+            ready={"metric-storage-ready": measured},
+            auth=auth,
+            name="metrics-server",
+            flags=values,
+        )
+        api = MetricsApi(storage, nodes.lister, pods.lister, auth, clock)
+
+        async def handle(request: http.Request) -> http.Response:
+            ours = request.path.startswith(("/apis", "/openapi", "/version"))
+            return await (api.handle(request) if ours else health.handle(request))
+
+        server = http.Server(handle)
+        try:
+            await server.start(values.string("bind-address"), values.integer("secure-port"), context)
+        except OSError as error:
+            where = f"{values.string('bind-address')}:{values.integer('secure-port')}"
+            raise UsageError(f"cannot listen on {where}: {error.strerror or error}") from error
+        stack.push_async_callback(server.stop)
+        parts = [
+            ("informers", informers.run),
+            ("measurements", lambda: measure(nodes, scraper, storage, clock, resolution)),
+        ]
+        registration = None
+        if values.boolean("register"):
+            instance = Instance(
+                service="metrics-server",
+                manager="metrics-server.kubeforge.io",
+                node_name=values.node_name(),
+                address=values.string("service-address") or values.string("bind-address"),
+                ports=(("https", "TCP", values.integer("secure-port")),),
+            )
+            registration = Registration(client, informers, clock, instance)
+            parts.append(("registration", registration.run))
+        app.notify("READY=1")
+        await app.run_until_stopped(stop, *parts)
+        if registration is not None:
+            await registration.withdraw()
+
+
+def main() -> None:
+    """Parses the command line and runs; exits 1 with one line for a bad flag or file."""
+    values = FLAG_SET.parse_or_exit(sys.argv[1:], GIT_VERSION, validate)
+    logs.start(values)
+    raise SystemExit(app.run(lambda stop: serve(values, stop)))
+
+
+if __name__ == "__main__":
+    main()

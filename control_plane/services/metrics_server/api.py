@@ -1,0 +1,235 @@
+"""``metrics.k8s.io/v1beta1`` over HTTP: nodes and pods, to get and to list, as objects or tables.
+
+Callers come through the API server's aggregation layer or directly; the API server says who they are and
+what they may read.
+
+Source: sigs.k8s.io/metrics-server/pkg/api (node.go, pod.go, table.go),
+k8s.io/metrics/pkg/apis/metrics/v1beta1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from fractions import Fraction
+
+import msgspec
+
+from control_plane import GIT_VERSION
+from control_plane.api import quantity, selectors
+from control_plane.api.errors import (
+    StatusError,
+    bad_request,
+    generic_not_found,
+    method_not_supported,
+    not_found,
+)
+from control_plane.api.meta import Object, ObjectKey, format_time, key_of, labels_of, name_of, namespace_of
+from control_plane.client.informer import Lister
+from control_plane.component_base.delegated_auth import DelegatedAuth
+from control_plane.lib.clock import Clock
+from control_plane.lib.duration import format_duration
+from control_plane.lib.http import server as http
+from control_plane.services.metrics_server import openapi
+from control_plane.services.metrics_server.storage import Measurements, Usage
+
+GROUP, VERSION = "metrics.k8s.io", "v1beta1"
+API_VERSION = f"{GROUP}/{VERSION}"
+ROOT = f"/apis/{API_VERSION}"
+_VERSIONS = {"groupVersion": API_VERSION, "version": VERSION}
+_GROUP = {"name": GROUP, "versions": [_VERSIONS], "preferredVersion": _VERSIONS}
+_KINDS = {"nodes": "NodeMetrics", "pods": "PodMetrics"}
+
+#: What anybody may read who may read at all: paths and their documents.
+DOCUMENTS: Mapping[str, Object] = {
+    "/apis": {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_GROUP]},
+    f"/apis/{GROUP}": {"kind": "APIGroup", "apiVersion": "v1", **_GROUP},
+    ROOT: {
+        "kind": "APIResourceList",
+        "apiVersion": "v1",
+        "groupVersion": API_VERSION,
+        "resources": [
+            {
+                "name": resource,
+                "singularName": "",
+                "namespaced": resource == "pods",
+                "kind": kind,
+                "verbs": ["get", "list"],
+            }
+            for resource, kind in _KINDS.items()
+        ],
+    },
+    "/version": {"gitVersion": GIT_VERSION},
+    "/openapi/v2": openapi.V2,
+    "/openapi/v3": {"paths": {ROOT.lstrip("/"): {"serverRelativeURL": f"/openapi/v3{ROOT}"}}},
+    f"/openapi/v3{ROOT}": openapi.V3,
+}
+
+
+class _Asked(msgspec.Struct, frozen=True):
+    """A request for metrics; an empty name asks for a list."""
+
+    resource: str
+    namespace: str = ""
+    name: str = ""
+
+
+def _asked(path: str) -> _Asked:
+    """Raises: StatusError, 404."""
+    parts = path.removeprefix(f"{ROOT}/").split("/")
+    match parts:
+        case [("nodes" | "pods") as resource]:
+            return _Asked(resource)
+        case ["nodes", name]:
+            return _Asked("nodes", name=name)
+        case ["namespaces", namespace, "pods"]:
+            return _Asked("pods", namespace)
+        case ["namespaces", namespace, "pods", name]:
+            return _Asked("pods", namespace, name)
+    raise generic_not_found()
+
+
+def _quantities(cpu: float, memory: int) -> dict[str, str]:
+    nanos = Fraction(round(cpu * 10**9), 10**9)
+    return {
+        "cpu": f"{nanos * 10**9}n" if nanos else "0",
+        "memory": quantity.render(Fraction(memory), quantity.Format.BINARY_SI),
+    }
+
+
+class MetricsApi:
+    """Answers everything below /apis and /openapi."""
+
+    def __init__(
+        self, storage: Measurements, nodes: Lister, pods: Lister, auth: DelegatedAuth, clock: Clock
+    ) -> None:
+        self._storage = storage
+        self._nodes = nodes
+        self._pods = pods
+        self._auth = auth
+        self._clock = clock
+
+    async def handle(self, request: http.Request) -> http.Response:
+        try:
+            return await self._answer(request)
+        except StatusError as error:
+            return http.json_response(error.status, error.code)
+
+    async def _answer(self, request: http.Request) -> http.Response:
+        path = request.path.rstrip("/")
+        caller = await self._auth.authenticate(request.peer, request.headers)
+        if path in DOCUMENTS:
+            await self._auth.authorize(caller, {"nonResourceAttributes": {"path": path, "verb": "get"}})
+            return http.json_response(DOCUMENTS[path])
+        if not path.startswith(f"{ROOT}/"):
+            raise generic_not_found()
+        asked = _asked(path)
+        verb = "get" if asked.name else "list"
+        if request.method != "GET" or request.query.get("watch", [""])[0] in ("true", "1"):
+            action = "watch" if request.method == "GET" else request.method.lower()
+            raise method_not_supported(asked.resource, action, GROUP)
+        wanted = {"verb": verb, "group": GROUP, "version": VERSION, **msgspec.to_builtins(asked)}
+        await self._auth.authorize(caller, {"resourceAttributes": wanted})
+        found = self._one(asked) if asked.name else self._list(asked, request.query)
+        if "as=Table" in request.headers.get("Accept", ""):
+            items = [found] if asked.name else found["items"]
+            return http.json_response(table(items, request.query.get("includeObject", ["Metadata"])[0]))
+        return http.json_response(found)
+
+    def _one(self, asked: _Asked) -> Object:
+        lister, build = self._source(asked.resource)
+        item = lister.get(asked.name, asked.namespace)
+        if item is None:
+            raise not_found(asked.resource, asked.name)
+        found = build(item)
+        if found is None:
+            full = f"{asked.namespace}/{asked.name}" if asked.namespace else asked.name
+            raise not_found(asked.resource, full, GROUP)
+        return found
+
+    def _list(self, asked: _Asked, query: Mapping[str, Sequence[str]]) -> Object:
+        lister, build = self._source(asked.resource)
+        try:
+            labels = selectors.parse_labels("".join(query.get("labelSelector", ())))
+            fields = selectors.parse_fields("".join(query.get("fieldSelector", ())))
+        except selectors.SelectorError as error:
+            raise bad_request(str(error)) from error
+        items = (
+            item
+            for item in sorted(lister.list(asked.namespace), key=key_of)
+            if labels.matches(labels_of(item))
+            and fields.matches({"metadata.name": name_of(item), "metadata.namespace": namespace_of(item)})
+        )
+        return {
+            "kind": f"{_KINDS[asked.resource]}List",
+            "apiVersion": API_VERSION,
+            "metadata": {},
+            "items": [found for item in items if (found := build(item)) is not None],
+        }
+
+    def _source(self, resource: str) -> tuple[Lister, Callable[[Object], Object | None]]:
+        return (self._nodes, self._node) if resource == "nodes" else (self._pods, self._pod)
+
+    def _node(self, node: Object) -> Object | None:
+        usage = self._storage.node(name_of(node))
+        if usage is None:
+            return None
+        return self._metrics("NodeMetrics", node, usage, {"usage": _quantities(usage.cpu, usage.memory)})
+
+    def _pod(self, pod: Object) -> Object | None:
+        containers = self._storage.pod(ObjectKey(namespace_of(pod), name_of(pod)))
+        if not containers:
+            return None
+        listed = [
+            {"name": name, "usage": _quantities(usage.cpu, usage.memory)}
+            for name, usage in containers.items()
+        ]
+        earliest = min(containers.values(), key=lambda usage: usage.taken)
+        return self._metrics("PodMetrics", pod, earliest, {"containers": listed})
+
+    def _metrics(self, kind: str, of: Object, usage: Usage, measured: Object) -> Object:
+        metadata: Object = {"name": name_of(of), "creationTimestamp": format_time(self._clock.now())}
+        if namespace_of(of):
+            metadata["namespace"] = namespace_of(of)
+        if labels_of(of):
+            metadata["labels"] = labels_of(of)
+        return {
+            "kind": kind,
+            "apiVersion": API_VERSION,
+            "metadata": metadata,
+            "timestamp": format_time(datetime.fromtimestamp(usage.taken, UTC)),
+            "window": format_duration(round(usage.window, 3)),
+            **measured,
+        }
+
+
+def table(items: Iterable[Object], include: str) -> Object:
+    """``kubectl get``'s columns. ``include``: None, Metadata or Object, what each row carries."""
+    rows = []
+    for item in items:
+        usages = [item["usage"]] if "usage" in item else [part["usage"] for part in item["containers"]]
+        row: Object = {
+            "cells": [
+                name_of(item),
+                quantity.total(usage["cpu"] for usage in usages),
+                quantity.total(usage["memory"] for usage in usages),
+                item["window"],
+            ]
+        }
+        if include == "Object":
+            row["object"] = item
+        elif include != "None":
+            kind = {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1"}
+            row["object"] = {**kind, "metadata": item["metadata"]}
+        rows.append(row)
+    columns = [("Name", "name", "Name of the resource"), ("cpu", "quantity", ""), ("memory", "quantity", "")]
+    return {
+        "kind": "Table",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": {},
+        "columnDefinitions": [
+            {"name": name, "type": "string", "format": form, "description": text, "priority": 0}
+            for name, form, text in (*columns, ("Window", "duration", ""))
+        ],
+        "rows": rows,
+    }

@@ -1,0 +1,155 @@
+"""Asks every kubelet for /metrics/resource, all at once, each with a deadline.
+
+Source: sigs.k8s.io/metrics-server/pkg/scraper,
+k8s.io/kubernetes/pkg/kubelet/metrics/collectors/resource_metrics.go.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import Iterable, Sequence
+
+import msgspec
+from prometheus_client import Counter, Histogram
+
+from control_plane.api.errors import StatusError
+from control_plane.api.meta import Object, ObjectKey, name_of
+from control_plane.client.config import ClientConfig
+from control_plane.client.rest import Client, Unavailable
+from control_plane.lib.clock import Clock
+from control_plane.services.metrics_server.storage import Batch, Point
+
+log = logging.getLogger(__name__)
+
+#: Kubelets asked at the same time.
+_AT_ONCE = 64
+_CPU, _MEMORY, _STARTED = (
+    "container_cpu_usage_seconds_total",
+    "container_memory_working_set_bytes",
+    "container_start_time_seconds",
+)
+_NODE_CPU, _NODE_MEMORY = "node_cpu_usage_seconds_total", "node_memory_working_set_bytes"
+_SAMPLE = re.compile(r"^(\w+)(?:\{([^}\n]*)\})? (\S+)(?: (\d+))?$", re.MULTILINE)
+_LABEL = re.compile(r'(\w{1,64})="([^"]*)"')
+
+_requests = Counter(
+    "metrics_server_kubelet_request_total", "Number of requests sent to Kubelet API", ["success"]
+)
+_durations = Histogram(
+    "metrics_server_kubelet_request_duration_seconds",
+    "Duration of requests to Kubelet API in seconds",
+    ["node"],
+)
+
+
+class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """How kubelets are reached: ``config`` has the credentials, its server is replaced."""
+
+    config: ClientConfig
+    port: int = 10250
+    use_node_status_port: bool = False
+    address_types: Sequence[str] = ("Hostname", "InternalDNS", "InternalIP", "ExternalDNS", "ExternalIP")
+
+
+class NoMetrics(Exception):
+    """A kubelet's answer that lacks what every node has; the message says what."""
+
+
+def parse(text: str, now: float) -> Batch:
+    """The text format of Prometheus; a sample without a time stamp is of ``now``.
+
+    Raises: NoMetrics.
+    """
+    node: dict[str, tuple[float, float]] = {}
+    containers: dict[tuple[ObjectKey, str], dict[str, tuple[float, float]]] = {}
+    for name, labels, value, stamp in _SAMPLE.findall(text):
+        taken = int(stamp) / 1000 if stamp else now
+        if name in (_NODE_CPU, _NODE_MEMORY):
+            node[name] = float(value), taken
+        elif name in (_CPU, _MEMORY, _STARTED):
+            found = dict(_LABEL.findall(labels))
+            key = ObjectKey(found["namespace"], found["pod"]), found["container"]
+            containers.setdefault(key, {})[name] = float(value), taken
+    if not (_NODE_CPU in node and _NODE_MEMORY in node):
+        raise NoMetrics(f"no {_NODE_CPU} or {_NODE_MEMORY}")
+    pods: dict[ObjectKey, dict[str, Point]] = {}
+    for (pod, container), samples in containers.items():
+        point = _point(samples.get(_CPU), samples.get(_MEMORY), samples.get(_STARTED, (0.0, now))[0])
+        if point is not None:
+            pods.setdefault(pod, {})[container] = point
+    whole = _point(node[_NODE_CPU], node[_NODE_MEMORY], 0.0)
+    if whole is None:
+        raise NoMetrics("the node reports no memory usage")
+    return Batch(whole, pods)
+
+
+def _point(
+    cpu: tuple[float, float] | None, memory: tuple[float, float] | None, started: float
+) -> Point | None:
+    """None for a container that is not running: it has no memory."""
+    if cpu is None or memory is None or not memory[0]:
+        return None
+    return Point(started, cpu[1], cpu[0], int(memory[0]))
+
+
+class Scraper:
+    """``timeout``: seconds for one kubelet to answer."""
+
+    def __init__(self, settings: KubeletSettings, clock: Clock, timeout: float) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._timeout = timeout
+        self._clients: dict[str, Client] = {}
+        self._slots = asyncio.Semaphore(_AT_ONCE)
+
+    async def scrape(self, nodes: Iterable[Object]) -> dict[str, Batch]:
+        """What the nodes that answered have measured; the others are logged."""
+        servers = {name_of(node): self._server(node) for node in nodes}
+        await self._forget(set(servers.values()))
+        async with asyncio.TaskGroup() as group:
+            tasks = {
+                name: group.create_task(self._ask(name, server), name=f"scrape {name}")
+                for name, server in servers.items()
+            }
+        return {name: batch for name, task in tasks.items() if (batch := task.result()) is not None}
+
+    async def close(self) -> None:
+        await self._forget(set())
+
+    async def _forget(self, wanted: set[str]) -> None:
+        for server in self._clients.keys() - wanted:
+            await self._clients.pop(server).close()
+
+    def _server(self, node: Object) -> str:
+        """The kubelet's URL; empty for a node that has told no address yet."""
+        status = node.get("status") or {}
+        addresses = {item["type"]: item["address"] for item in reversed(status.get("addresses") or ())}
+        address = next((addresses[kind] for kind in self._settings.address_types if kind in addresses), "")
+        told = ((status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}).get("Port")
+        port = told if told and self._settings.use_node_status_port else self._settings.port
+        host = f"[{address}]" if ":" in address else address
+        return f"https://{host}:{port}" if address else ""
+
+    async def _ask(self, node: str, server: str) -> Batch | None:
+        if not server:
+            log.warning('Failed to scrape node "%s": it has no address of a preferred type', node)
+            return None
+        client = self._clients.get(server)
+        if client is None:
+            config = msgspec.structs.replace(self._settings.config, server=server, server_name="")
+            client = self._clients[server] = Client(config, "metrics-server")
+        async with self._slots:
+            begun = self._clock.monotonic()
+            try:
+                text = await client.raw("GET", "/metrics/resource", timeout=self._timeout)
+                batch = parse(text.decode(), self._clock.now().timestamp())
+            except (StatusError, Unavailable, TimeoutError, NoMetrics, ValueError) as error:
+                log.warning('Failed to scrape node "%s": %s', node, str(error) or type(error).__name__)
+                _requests.labels("false").inc()
+                return None
+            finally:
+                _durations.labels(node).observe(self._clock.monotonic() - begun)
+            _requests.labels("true").inc()
+            return batch

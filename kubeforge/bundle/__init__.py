@@ -1,2 +1,0 @@
-"""What machines are given, so that they need no internet: wheels, images, checksums; see
-`kubeforge.bundle.stage`."""

@@ -1,0 +1,250 @@
+"""Sends objects to an API server that is there for this check alone.
+
+What bears on others (definitions, policies, namespaces, accounts, classes) is made, in that order; all else
+is a dry run.
+
+Source: kubernetes.io/docs/reference/using-api/api-concepts (dry run, field validation).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import difflib
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+
+from control_plane.api import resources
+from control_plane.api.errors import StatusError
+from control_plane.api.meta import Object
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client import config, rest
+from control_plane.lib.http.client import Pool
+from kubeforge import errors
+from kubeforge.dev.check.documents import Manifest
+
+_AT_ONCE = 8
+_DEFINITION_SECONDS = 15.0
+_POLL = 0.02
+_AGENT = "kubeforge-check"
+_AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
+_DEFINITION = "CustomResourceDefinition"
+_NAMESPACE = "Namespace"
+_POLICIES = tuple(
+    f"{kind}AdmissionPolicy{part}" for kind in ("Mutating", "Validating") for part in ("", "Binding")
+)
+_REFERRED = ("PriorityClass", "RuntimeClass", "ServiceAccount")
+_BUILT_IN_GROUPS = {one.group for one in vars(resources).values() if isinstance(one, GroupVersionResource)}
+_BUILT_IN_GROUPS |= {"apiextensions.k8s.io", "events.k8s.io", "flowcontrol.apiserver.k8s.io"}
+#: Objects of the simulated cluster, which manifests of the same name must not be merged into.
+_SIMULATED = (
+    "/apis/storage.k8s.io/v1/storageclasses/standard",
+    "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io",
+)
+_ENFORCE, _WARN = "pod-security.kubernetes.io/enforce", "pod-security.kubernetes.io/warn"
+
+
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """What the server said of an object. `unknown`: it serves no such kind; `others` are the group versions
+    in which it serves one of that name. `enforced`: its namespace refuses pods that break its policy."""
+
+    warnings: tuple[str, ...] = ()
+    error: StatusError | None = None
+    unknown: bool = False
+    others: tuple[str, ...] = ()
+    enforced: bool = False
+    similar: str = ""
+    """A kind of the same group that an unknown kind may be a misspelling of."""
+
+
+Kinds = dict[tuple[str, str], GroupVersionResource]
+
+
+async def ask(kubeconfig: Path, manifests: Sequence[Manifest]) -> list[Answer]:
+    """Return the server's answer to each. Raises: errors.DevError when it breaks off."""
+    server = _Server(config.load_kubeconfig(str(kubeconfig)))
+    try:
+        return await server.check(manifests)
+    except (OSError, rest.Unavailable) as error:
+        raise errors.DevError(f"the temporary API server stopped unexpectedly: {error}") from error
+    finally:
+        server.close()
+
+
+class _Server:
+    def __init__(self, found: config.ClientConfig) -> None:
+        address = urlsplit(found.server)
+        self._pool = Pool(address.hostname or "", address.port or 443, found.ssl_context(), found.server_name)
+        self._kinds: Kinds = {}
+        self._enforced: set[str] = set()
+        #: Names that no namespace can have.
+        self._unfit: dict[str, StatusError] = {}
+        self._slots = asyncio.Semaphore(_AT_ONCE)
+
+    def close(self) -> None:
+        self._pool.close()
+
+    async def check(self, manifests: Sequence[Manifest]) -> list[Answer]:
+        answers: dict[int, Answer] = {}
+        for path in _SIMULATED:
+            await self._request("DELETE", path)
+        await self._discover()
+
+        async def send(chosen: Iterable[int], *, real: bool) -> None:
+            async def one(index: int) -> None:
+                async with self._slots:
+                    answers[index] = await self._send(manifests[index], real=real)
+
+            async with asyncio.TaskGroup() as group:
+                for index in chosen:
+                    group.create_task(one(index))
+
+        def those(*kinds: str) -> list[int]:
+            return [index for index, manifest in enumerate(manifests) if manifest.kind in kinds]
+
+        definitions, namespaces = those(_DEFINITION), those(_NAMESPACE)
+        await send(definitions, real=True)
+        await self._established([manifests[index] for index in definitions if answers[index].error is None])
+        named = {manifests[index].name for index in namespaces if manifests[index].name}
+        used = {"default", *(manifest.namespace for manifest in manifests if manifest.namespace)}
+        await self._make_namespaces(used - named)  # before there are policies for them
+        await send(those(*_POLICIES), real=True)
+        await send(namespaces, real=True)
+        await self._make_namespaces(named)
+        await send(those(*_REFERRED, *_parameters(manifests)), real=True)
+        await send((index for index in range(len(manifests)) if index not in answers), real=False)
+        return [answers[index] for index in range(len(manifests))]
+
+    async def _discover(self) -> None:
+        for prefix in ("/api", "/apis"):
+            status, _, body = await self._request("GET", prefix, accept=_AGGREGATED)
+            if status != 200:
+                raise errors.DevError(f"the temporary API server's discovery failed: {status}")
+            for group in msgspec.json.decode(body)["items"]:
+                name = group["metadata"].get("name", "")
+                for version in group["versions"]:
+                    for resource in version.get("resources", ()):
+                        found = GroupVersionResource(
+                            name,
+                            version["version"],
+                            resource["resource"],
+                            resource["responseKind"]["kind"],
+                            resource["scope"] == "Namespaced",
+                        )
+                        self._kinds.setdefault((found.api_version, found.kind), found)
+
+    async def _established(self, definitions: Sequence[Manifest]) -> None:
+        """Waits until what they define is served."""
+        missing = {kind for manifest in definitions for kind in _defined(manifest.object)}
+        deadline = time.monotonic() + _DEFINITION_SECONDS
+        while missing and time.monotonic() < deadline:
+            await self._discover()
+            missing -= self._kinds.keys()
+            if missing:
+                await asyncio.sleep(_POLL)
+
+    async def _make_namespaces(self, names: Iterable[str]) -> None:
+        """Those that are not there yet, each with the account that pods need."""
+        for name in sorted(names):
+            status, _, body = await self._request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+            if status == 422:
+                self._unfit[name] = _of_namespace(rest.error_of(status, body))
+                continue
+            account = {"metadata": {"name": "default"}}
+            await self._request("POST", f"/api/v1/namespaces/{name}/serviceaccounts", account)
+
+    async def _send(self, manifest: Manifest, *, real: bool) -> Answer:
+        obj = manifest.object
+        resource = self._kinds.get((str(obj["apiVersion"]), manifest.kind))
+        if resource is None:
+            return self._unknown(str(obj["apiVersion"]), manifest.kind)
+        if manifest.kind == _NAMESPACE:
+            obj = self._told_of_pods(obj)
+        namespace = (manifest.namespace or "default") if resource.namespaced else ""
+        if namespace in self._unfit:
+            return Answer(error=self._unfit[namespace])
+        params = {"fieldManager": _AGENT, "fieldValidation": "Strict", **({} if real else {"dryRun": "All"})}
+        status, warnings, body = await self._request("POST", resource.path(namespace), obj, params)
+        if status == 409 and manifest.name:
+            path = resource.path(namespace, manifest.name)
+            status, warnings, body = await self._request("PATCH", path, obj, params)
+        error = rest.error_of(status, body) if status >= 300 else None
+        return Answer(warnings=warnings, error=error, enforced=namespace in self._enforced)
+
+    def _unknown(self, api_version: str, kind: str) -> Answer:
+        """Suggests served kinds. A custom group's kind is unrelated to others of the same name."""
+        group = api_version.rpartition("/")[0].lower()
+        is_custom = is_custom_group(api_version)
+        related = [one for one in self._kinds.values() if one.group == group or not is_custom]
+        names = {one.kind.lower(): one.kind for one in related if one.group == group}
+        # A custom group often has similar kinds, whose CRDs may not all be among the files.
+        close = difflib.get_close_matches(kind[:100].lower(), names, n=1, cutoff=1.0 if is_custom else 0.8)
+        others = tuple(one.api_version for one in related if one.kind == kind)
+        return Answer(unknown=True, others=others, similar=names[close[0]] if close else "")
+
+    def _told_of_pods(self, namespace: Object) -> Object:
+        """Enforced are only the rules for pods: the server warns of templates whose pods would be refused."""
+        metadata = namespace.get("metadata")
+        labels = metadata.get("labels") if isinstance(metadata, dict) else None
+        if not isinstance(metadata, dict) or not isinstance(labels, dict) or _ENFORCE not in labels:
+            return namespace
+        self._enforced.add(str(metadata.get("name")))
+        told = {**labels, _WARN: labels[_ENFORCE]}
+        if f"{_ENFORCE}-version" in labels:
+            told[f"{_WARN}-version"] = labels[f"{_ENFORCE}-version"]
+        return {**namespace, "metadata": {**metadata, "labels": told}}
+
+    async def _request(
+        self,
+        method: str,
+        path: str,
+        body: Object | None = None,
+        params: dict[str, str] | None = None,
+        *,
+        accept: str = "application/json",
+    ) -> tuple[int, tuple[str, ...], bytes]:
+        """Status, warnings and body of the answer."""
+        content = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = [("User-Agent", _AGENT), ("Accept", accept), ("Content-Type", content)]
+        target = f"{path}?{urlencode(params)}" if params else path
+        data = None if body is None else msgspec.json.encode(body)
+        async with self._pool.exchange(method, target, headers, data) as answer:
+            warnings = tuple(_warning(text) for text in answer.headers.getall("Warning", []))
+            return answer.status, warnings, await answer.body()
+
+
+def is_custom_group(api_version: str) -> bool:
+    """Whether a CustomResourceDefinition could provide this apiVersion."""
+    group = api_version.rpartition("/")[0].lower()
+    return "." in group and group not in _BUILT_IN_GROUPS
+
+
+def _parameters(manifests: Iterable[Manifest]) -> Iterable[str]:
+    """The kinds of objects that policies take parameters from."""
+    for manifest in manifests:
+        spec = manifest.object.get("spec")
+        if manifest.kind in _POLICIES and isinstance(spec, dict) and isinstance(spec.get("paramKind"), dict):
+            yield str(spec["paramKind"].get("kind"))
+
+
+def _of_namespace(error: StatusError) -> StatusError:
+    """What is wrong with a namespace's name, told of an object that is to be in it."""
+    causes = [{**cause, "field": "metadata.namespace"} for cause in error.details.get("causes") or ()]
+    return StatusError(error.code, error.reason, error.message, {**error.details, "causes": causes})
+
+
+def _defined(definition: Object) -> Iterable[tuple[str, str]]:
+    """The apiVersions and the kind that a definition brings."""
+    spec = definition["spec"]
+    for version in spec["versions"]:
+        if version.get("served"):
+            yield f"{spec['group']}/{version['name']}", spec["names"]["kind"]
+
+
+def _warning(header: str) -> str:
+    """The text of `299 - "text"`. Source: RFC 7234 section 5.5."""
+    text = header.partition('"')[2].rpartition('"')[0]
+    return text.replace('\\"', '"').replace("\\\\", "\\")

@@ -1,0 +1,307 @@
+"""An inventory as Ansible itself reads it: every form, plug-in, vault and template that Ansible knows.
+
+Nothing else but `faults` imports Ansible, which costs half a second: `load` imports this module when it reads
+an inventory. Ansible keeps what it read in its modules: a new `Reading` clears that and ends the one before.
+What Ansible would only warn about, because it leaves a part out, is an error here.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from ansible import _internal as controller
+from ansible import constants
+from ansible._internal._datatag._tags import Origin, TrustedAsTemplate
+from ansible._internal._display_utils import DeferredWarningContext
+from ansible.errors import AnsibleError
+from ansible.inventory.manager import InventoryManager
+from ansible.module_utils._internal._datatag import AnsibleTagHelper
+from ansible.parsing import vault
+from ansible.parsing.dataloader import DataLoader
+from ansible.parsing.utils.addresses import parse_address
+from ansible.plugins import loader as plugins
+from ansible.plugins.inventory import detect_range, expand_hostname_range
+from ansible.template import Templar
+from ansible.utils.collection_loader import AnsibleCollectionConfig
+from ansible.utils.display import Display
+from ansible.vars.manager import VariableManager
+
+from kubeforge import errors
+from kubeforge.inventory import ansible_errors, model, source_locations, text
+
+controller.setup()
+
+_DROPS = re.compile(r"Failed to parse|Unable to parse|Skipping|Found duplicate|No inventory was parsed")
+_HARMLESS = re.compile(
+    r"Invalid characters were found in group names|Found both group and host with same name"
+)
+
+
+class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
+    """Reads files as people save them."""
+
+    _reads_yaml = False
+
+    def _decrypt_if_vault_data(self, b_data: bytes) -> tuple[bytes, bool]:
+        plain = AnsibleTagHelper.tag_copy(b_data, text.to_utf8(bytes(b_data)))
+        return super()._decrypt_if_vault_data(plain)  # type: ignore[no-any-return]
+
+    def get_text_file_contents(self, file_name: str, encoding: str | None = None) -> str:
+        self._reads_yaml = True
+        try:
+            return super().get_text_file_contents(file_name, encoding)  # type: ignore[no-any-return]
+        finally:
+            self._reads_yaml = False
+
+    def _get_file_contents(self, file_name: str) -> tuple[bytes, bool]:
+        """Called by itself for INI inventories alone."""
+        data, visible = super()._get_file_contents(file_name)
+        if self._reads_yaml:
+            clean = text.plain_comments(bytes(data))
+        else:
+            clean = text.clean_ini(text.decode(bytes(data), file_name)).encode()
+        return AnsibleTagHelper.tag_copy(data, clean), visible
+
+    def load(
+        self, data: str, file_name: str | None = None, show_content: bool = True, json_only: bool = False
+    ) -> Any:
+        clean = AnsibleTagHelper.tag_copy(data, text.clean_yaml(str(data)))
+        return super().load(clean, file_name, show_content, json_only)
+
+
+class _Asked(vault.VaultSecret):  # type: ignore[misc]
+    """A password that is asked for when the first vault is met."""
+
+    _password = b""
+
+    @property
+    def bytes(self) -> bytes:
+        if not self._password:
+            self._password = getpass.getpass("Vault password: ").encode()
+        return self._password
+
+
+def _secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str, vault.VaultSecret]]:
+    """The vaults' passwords, in the order in which ansible-playbook tries them."""
+    named = [str(one) for one in constants.config.get_config_value("DEFAULT_VAULT_IDENTITY_LIST")]
+    default = constants.config.get_config_value("DEFAULT_VAULT_PASSWORD_FILE")
+    named += [*sources.vault_password_files, *([str(default)] if default else [])]
+    found: list[tuple[str, vault.VaultSecret]] = []
+    for one in named:
+        label, _, file = one.rpartition("@")
+        if file.startswith("prompt"):
+            found.append((label or "default", _Asked()))
+            continue
+        try:
+            secret = vault.get_file_vault_secret(filename=file, vault_id=label or None, loader=loader)
+            secret.load()
+        except AnsibleError as error:
+            raise errors.ConfigError(
+                [f"{file}: {ansible_errors.reason(error)}"], hint=ansible_errors.VAULT_HINT
+            ) from error
+        found.append((label or "default", secret))
+        loader.set_vault_secrets(found)
+    ask = sources.ask_vault_password
+    if ask or (ask is None and not found and sys.stdin.isatty()):
+        found.append(("default", _Asked()))
+    return found
+
+
+class Reading:
+    """What stands in the inventory: hosts with their groups, and their variables on demand."""
+
+    def __init__(self, sources: model.Sources) -> None:
+        """Raises: errors.ConfigError with what Ansible cannot read, or would leave out."""
+        _forget()
+        self._loader = _Loader()
+        secrets = _secrets(sources, self._loader)
+        self._loader.set_vault_secrets(secrets)
+        vault.VaultSecretsContext._current = vault.VaultSecretsContext(secrets)
+        given = [Path(path) for path in sources.paths if "," not in path]
+        self.places = source_locations.Places(given, _expand)
+        with DeferredWarningContext(variables={}) as warnings:
+            try:
+                # As Ansible's commands do: it finds no group_vars beside a name without a folder.
+                paths = [path if "," in path else os.path.abspath(path) for path in sources.paths]
+                self._manager = InventoryManager(loader=self._loader, sources=paths)
+                self._variables = VariableManager(loader=self._loader, inventory=self._manager)
+                self._variables.safe_basedir = False  # group_vars of the current folder are a playbook's
+            except AnsibleError as error:
+                raise ansible_errors.of(error, self.places) from error
+        read = [str(file) for file in self._manager._inventory.processed_sources if file and "," not in file]
+        # Lookups find files beside the inventory, wherever the command runs.
+        if given:
+            home = given[0] if given[0].is_dir() else given[0].parent
+            self._loader.set_basedir(str(home.absolute()))
+        self._refuse(warnings.get_warnings())
+        self.places = source_locations.Places([Path(self.places.shown(file)) for file in read], _expand)
+
+    @property
+    def hosts(self) -> dict[str, tuple[str, ...]]:
+        """The groups of each host, the outermost first, without `all`."""
+        return {
+            str(name): tuple(
+                str(group.name)
+                for group in sorted(host.get_groups(), key=lambda group: (group.depth, group.name))
+                if group.name not in ("all", "ungrouped")
+            )
+            for name, host in self._manager.hosts.items()
+        }
+
+    @property
+    def groups(self) -> tuple[str, ...]:
+        return tuple(str(name) for name in self._manager.groups)
+
+    def derive(self, groups: Mapping[str, tuple[str, ...]]) -> None:
+        """Put the hosts of some groups into further ones."""
+        for target, members in groups.items():
+            for name, present in self.hosts.items():
+                if set(present) & set(members):
+                    self._manager.add_group(target)
+                    self._manager.add_host(name, target)
+        self._manager.reconcile_inventory()
+
+    def add(self, host: str, groups: tuple[str, ...]) -> None:
+        """Have a machine that no file names, with the variables that files have for it."""
+        self._manager.add_host(host, "all")
+        for group in groups:
+            if group in self._manager.groups:
+                self._manager.add_host(host, group)
+        self._manager.reconcile_inventory()
+
+    def variables(self, host: str = "") -> Variables:
+        """The variables of a host, or those of `all`.
+
+        Raises: errors.ConfigError for files beside the inventory that cannot be read.
+        """
+        with DeferredWarningContext(variables={}) as warnings:
+            try:
+                if host:
+                    found = self._variables.get_vars(host=self._manager.get_host(host), stage="all")
+                else:
+                    found = self._of_all()
+            except AnsibleError as error:
+                raise ansible_errors.of(error, self.places) from error
+        self._refuse(warnings.get_warnings())
+        return Variables(found, self._loader, self.places)
+
+    def _of_all(self) -> dict[str, Any]:
+        """A host that is in no group sees just those."""
+        name = "kubeforge-all"
+        self._manager.add_host(name, "all")
+        try:
+            return self._variables.get_vars(host=self._manager.get_host(name), stage="all")  # type: ignore[no-any-return]
+        finally:
+            self._manager._inventory.remove_host(self._manager.get_host(name))
+
+    def _refuse(self, warnings: list[Any]) -> None:
+        """Raises: errors.ConfigError where Ansible would go on without a part of the inventory."""
+        events = [warning.event for warning in warnings if not _HARMLESS.search(warning.event.msg)]
+        problems = ansible_errors.explain(
+            [event for event in events if _DROPS.search(event.msg)], self.places
+        )
+        if problems:
+            raise errors.ConfigError(problems, hint=ansible_errors.hint(problems))
+        for warning in warnings:
+            if warning.event in events:
+                Display()._warning(warning)
+
+
+class Variables:
+    """Variables of one host as Ansible has them; templates and vaults are opened when one is asked for."""
+
+    def __init__(self, raw: dict[str, Any], loader: DataLoader, noted: source_locations.Places) -> None:
+        self._raw = raw
+        self._templar = Templar(loader=loader, variables=raw)
+        self._places = noted
+
+    def __iter__(self) -> Iterator[str]:
+        """Names, without those that Ansible sets itself."""
+        return (str(name) for name in self._raw if name not in constants.INTERNAL_STATIC_VARS)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._raw
+
+    def raw(self, name: str) -> Any:
+        """The variable as it came out of its file: machines that have it from one place share it."""
+        return self._raw[name]
+
+    def value(self, name: str, keys: source_locations.Keys) -> Any:
+        """Return a variable's value, all of it plain; `keys` is what messages call it.
+
+        Raises: errors.ConfigError when a template cannot be filled or a vault not be opened.
+        """
+        self._note(next(key for key in self._raw if key == name), keys)
+        return self._plain(self._raw[name], keys)
+
+    def unopened(self, name: str) -> Any:
+        """Return a variable for Ansible to evaluate later; None for what no plain file could hold."""
+        return _as_written(self._raw[name])
+
+    def _note(self, key: Any, keys: source_locations.Keys) -> None:
+        origin = Origin.get_tag(key)
+        if origin and origin.path and origin.line_num:
+            self._places.note(keys, origin.path, origin.line_num)
+
+    def _plain(self, value: Any, keys: source_locations.Keys) -> Any:
+        if isinstance(value, Mapping):
+            found = {}
+            for key, item in value.items():
+                here = (*keys, str(key))
+                self._note(key, here)
+                found[AnsibleTagHelper.as_native_type(key)] = self._plain(item, here)
+            return found
+        if isinstance(value, (list, tuple)):
+            return [self._plain(item, (*keys, str(number))) for number, item in enumerate(value, start=1)]
+        if not isinstance(value, (str, vault.EncryptedString)):
+            return AnsibleTagHelper.as_native_type(value)
+        try:
+            if isinstance(value, vault.EncryptedString):
+                return str(AnsibleTagHelper.as_native_type(str(value)))
+            filled = self._templar.template(value)
+        except AnsibleError as error:
+            reason = ansible_errors.reason(error)
+            raise errors.ConfigError(
+                [f"{self._places.where(keys)}: {reason}"], hint=ansible_errors.hint([reason])
+            ) from error
+        return (
+            AnsibleTagHelper.as_native_type(filled) if isinstance(filled, str) else self._plain(filled, keys)
+        )
+
+
+def _as_written(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        found = {str(key): _as_written(item) for key, item in value.items()}
+        return None if None in found.values() else found
+    if isinstance(value, (list, tuple)):
+        items = [_as_written(item) for item in value]
+        return None if None in items else items
+    if isinstance(value, vault.EncryptedString):
+        return None
+    if isinstance(value, str) and "{" in value and not TrustedAsTemplate.is_tagged_on(value):
+        return None  # marked !unsafe: a copy would be filled in
+    return AnsibleTagHelper.as_native_type(value)
+
+
+def _expand(pattern: str) -> list[str]:
+    """The hosts of a pattern such as `w[01:12]:2222`."""
+    try:
+        name, _ = parse_address(pattern, allow_ranges=True)
+        return list(expand_hostname_range(name)) if detect_range(name) else [name]
+    except AnsibleError:
+        return [pattern]
+
+
+def _forget() -> None:
+    """Have files read again that an earlier reading in this process has seen."""
+    if AnsibleCollectionConfig.collection_finder is None:
+        plugins.init_plugin_loader()
+    module = sys.modules.get("ansible.plugins.vars.host_group_vars")
+    for kept in ("FOUND", "NAK", "CANONICAL_PATHS") if module else ():
+        getattr(module, kept).clear()

@@ -1,0 +1,41 @@
+"""How ssh gets to machines of a cloud that have no public address: through the bastion, or by the cloud's own
+command, which the operator's rights in the account open the way for.
+"""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+
+from kubeforge.config import cloud, providers
+from kubeforge.state import local as states
+
+TUNNELS = {one.tunnel.mode: one.tunnel for one in providers.CLOUDS.values() if one.tunnel}
+"""By `cloud.access.mode`."""
+
+
+def lacking(settings: cloud.CloudSettings) -> str:
+    """Return the program that is needed and not here, "" when all are."""
+    tunnel = TUNNELS.get(settings.access.mode)
+    return next((one for one in (tunnel.programs if tunnel else ()) if shutil.which(one) is None), "")
+
+
+def arguments(
+    machine: cloud.CloudMachine,
+    settings: cloud.CloudSettings,
+    outputs: cloud.CloudOutputs,
+    state: states.ClusterState,
+    key: str,
+) -> str:
+    """What ssh needs to get to a machine, "" where it connects by itself."""
+    bastion = next((one for one in outputs.machines if one.group == "bastion"), None)
+    if tunnel := TUNNELS.get(settings.access.mode):
+        command = tunnel.command(machine, settings)
+    elif bastion and machine.name != bastion.name:
+        # A ProxyCommand, because ProxyJump would connect to the bastion without our key and our known hosts.
+        command = ["ssh", "-W", "%h:%p", "-q", "-i", key, "-o", "IdentitiesOnly=yes"]
+        command += ["-o", f"UserKnownHostsFile={state.known_hosts}", "-o", "StrictHostKeyChecking=accept-new"]
+        command += ["-o", "ServerAliveInterval=5", f"{outputs.ssh_user}@{bastion.public_address}"]
+    else:
+        return ""
+    return shlex.join(["-o", f"ProxyCommand={shlex.join(command)}"])

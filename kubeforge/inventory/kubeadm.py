@@ -1,5 +1,0 @@
-"""The released path of `importers.kubeadm`."""
-
-from kubeforge.inventory.importers.kubeadm import KINDS, convert
-
-__all__ = ["KINDS", "convert"]

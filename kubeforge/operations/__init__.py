@@ -1,0 +1,1 @@
+"""Operations on a running cluster, such as upgrades, backups and key rotation."""

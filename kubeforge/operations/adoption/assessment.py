@@ -1,0 +1,221 @@
+"""Decides whether a cluster can be adopted, and derives its inventory and keys. No I/O."""
+
+from __future__ import annotations
+
+import functools
+import re
+import urllib.parse
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+import yaml
+
+from control_plane.api import meta
+from kubeforge.config import families, schema, software, upstream
+from kubeforge.inventory import connection, model
+from kubeforge.operations.adoption import control_plane, keys, machines, nodes, objects
+from kubeforge.operations.adoption.findings import Findings
+from kubeforge.stages.software import switching
+from kubeforge.stages.verify import stage as verify
+
+_OURS = software.numbers(schema.ClusterSettings().kubernetes_version)[:2]
+_VOLUMES = frozenset(
+    {"configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "hostPath", "image", "local", "nfs"}
+    | {"persistentVolumeClaim", "projected", "secret"}
+)
+"""The types whose mounts our kubelet can take over. It keeps iSCSI sessions in another layout."""
+_FIXED = (
+    *(
+        "provider",
+        "datastore",
+        "api.host",
+        "api.port",
+        "api.vip",
+        "service_cidr",
+        "cluster_domain",
+        "upstream",
+    ),
+    *("cgroup_driver", "container_runtime", "network.plugin", "dns.provider", "kube_proxy", "proxy_mode"),
+    *("encryption_at_rest", "hardening", "software.source"),
+)
+"""Settings that must stay as they were read until the adoption is finished."""
+
+
+class Assessment(msgspec.Struct, frozen=True, kw_only=True):
+    """`inventory` is YAML text. `pki` has the files for the state's directory of that name."""
+
+    inventory: str
+    pki: dict[str, bytes]
+    etcd_version: str
+    blockers: list[str]
+    notes: list[str]
+    risks: list[str]
+
+
+def addresses(node: meta.Object) -> list[str]:
+    """Return a node's first internal address of each IP family."""
+    found: dict[bool, str] = {}
+    for one in node["status"].get("addresses") or ():
+        if one["type"] == "InternalIP":
+            found.setdefault(":" in one["address"], one["address"])
+    return list(found.values())
+
+
+def assess(surveys: Sequence[machines.Survey], cluster: objects.Objects) -> Assessment:
+    """Assess a cluster. At least one of `surveys` is a node with an API server."""
+    findings = Findings()
+    by_name = {meta.name_of(node): node for node in cluster.nodes}
+    servers = [one for one in surveys if control_plane.API in one.programs]
+    _check_machines(surveys, by_name, findings)
+    _check_objects(cluster, findings)
+    converted, files = control_plane.convert(surveys, findings)
+    with_kubelet = [one for one in surveys if "kubelet" in one.programs and one.machine.name in by_name]
+    of_nodes, kubelets = nodes.kubelet_settings(with_kubelet, findings)
+    if flags := of_nodes.pop("flags"):
+        converted["component_flags"]["kubelet"] = flags
+    name = re.sub("[^a-z0-9]+", "-", str(cluster.kubeadm.get("clusterName", "")).lower())[:63].strip("-")
+    settings = {
+        "name": name or "kubernetes",
+        "api": _api(servers, cluster, findings),
+        "network": {"plugin": "none"},
+        "hardening": "none",
+        "metrics_server": False,
+        "node_storage": {"enabled": False},
+        **of_nodes,
+        **nodes.proxy_settings(cluster.proxy, converted.get("pod_cidr")),
+        **converted,
+    }
+    oldest = min(software.numbers(one.programs[control_plane.API].version or "1.0")[1] for one in servers)
+    members = [one.programs["etcd"].version for one in surveys if "etcd" in one.programs]
+    return Assessment(
+        inventory=_inventory(surveys, by_name, settings, kubelets),
+        pki=keys.collect(surveys, findings) | files,
+        etcd_version=max(members, key=software.numbers, default=""),
+        blockers=findings.blockers.render(),
+        notes=findings.notes.render(),
+        risks=list(switching.api_skew(oldest, _OURS[1])),
+    )
+
+
+def _check_machines(
+    surveys: Sequence[machines.Survey], by_name: dict[str, meta.Object], findings: Findings
+) -> None:
+    with_kubelet = {one.machine.name for one in surveys if "kubelet" in one.programs}
+    for name, node in by_name.items():
+        if name not in with_kubelet:
+            findings.blockers.add("no machine of this node's name runs kubelet.service", name)
+        elif not verify.node_info(node).ready:
+            findings.blockers.add("the node is not Ready; repair or remove it first", name)
+    for survey in surveys:
+        name = survey.machine.name
+        if 0 < len(survey.programs.keys() & set(upstream.CONTROL_PLANE)) < len(upstream.CONTROL_PLANE):
+            findings.blockers.add(f"{machines.MANIFESTS} has only a part of the control plane", name)
+        for component, program in survey.programs.items():
+            if component != "etcd" and not upstream.OLDEST <= software.numbers(program.version)[:2] <= _OURS:
+                findings.blockers.add(
+                    f"{component} has version {program.version or 'unknown'}, and only "
+                    f"1.{upstream.OLDEST[1]} to 1.{_OURS[1]} can be adopted",
+                    name,
+                )
+        for manifest in survey.static_pods:
+            if re.match(r"(etcd|kube-(apiserver|controller-manager|scheduler))\b", manifest):
+                findings.blockers.add(
+                    f"the kubelet would start {machines.MANIFESTS}/{manifest}; move it away", name
+                )
+            else:
+                findings.notes.add(f"the static pod in {manifest} stays, and restarts once", name)
+
+
+def _check_objects(cluster: objects.Objects, findings: Findings) -> None:
+    for resource in cluster.unserved:
+        findings.blockers.add(f"KubeForge does not serve {resource}; stop using it, and turn it off")
+    for kind in sorted(cluster.volumes.keys() - _VOLUMES):
+        findings.blockers.add(
+            f"{cluster.volumes[kind]} has an in-tree {kind} volume; move it to a CSI driver"
+        )
+
+
+def _api(servers: Sequence[machines.Survey], cluster: objects.Objects, findings: Findings) -> dict[str, Any]:
+    first = servers[0].programs[control_plane.API]
+    endpoint = cluster.kubeadm.get("controlPlaneEndpoint") or families.in_url(first.flag("advertise-address"))
+    url = urllib.parse.urlsplit(f"//{endpoint}")
+    for server in servers:
+        if server.programs[control_plane.API].flag("advertise-address") != server.machine.address:
+            text = (
+                "the API server's --advertise-address is not the node's InternalIP; set the "
+                "kubelet's --node-ip"
+            )
+            findings.blockers.add(text, server.machine.name)
+    if len(servers) > 1 and url.hostname in {one.machine.address for one in servers}:
+        findings.notes.add(
+            f"all components will use {url.hostname}, which is a single machine, and no proxy on localhost; "
+            "for high availability, replace api.host with api.vip after the adoption"
+        )
+    names = {name for one in servers for name in keys.api_names(one.programs[control_plane.API])}
+    port = url.port or int(first.flag("secure-port", "6443"))
+    return {"host": url.hostname, "port": port, "extra_sans": sorted(names)}
+
+
+def _inventory(
+    surveys: Sequence[machines.Survey],
+    by_name: dict[str, meta.Object],
+    settings: dict[str, Any],
+    kubelets: dict[str, dict[str, Any]],
+) -> str:
+    groups: dict[str, dict[str, Any]] = {"control_plane": {}, "workers": {}, "etcd": {}}
+    common = yaml.safe_load(Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0])
+    for survey in surveys:
+        machine, node = survey.machine, by_name.get(survey.machine.name)
+        host = {
+            key: value
+            for key, value in machine.variables.items()
+            if key.startswith("ansible_") and key not in connection.SECRETS
+        }
+        host["kubeforge_address"] = ",".join(addresses(node)) if node else machine.address
+        if kubelets.get(machine.name, common) != common:
+            host["kubelet"] = kubelets[machine.name]
+        if node:
+            groups["control_plane" if control_plane.API in survey.programs else "workers"][machine.name] = (
+                host
+            )
+        if "etcd" in survey.programs:
+            groups["etcd"][machine.name] = {} if node else host
+    if groups["etcd"].keys() == groups["control_plane"].keys():
+        del groups["etcd"]
+    children = {group: {"hosts": hosts} for group, hosts in groups.items() if hosts}
+    content = {"all": {"vars": {"kubeforge": settings, "kubelet": common}, "children": children}}
+    head = "# Written by `kubeforge adopt --plan`. See docs/adopt.md for what you can change, and when.\n"
+    return head + yaml.safe_dump(msgspec.to_builtins(content), sort_keys=False, width=110)
+
+
+def differences(given: model.Inventory, derived: model.Inventory, etcd_version: str) -> Iterator[str]:
+    """Yield where the user's inventory departs from the running cluster in a way that is unsafe."""
+    for setting in _FIXED:
+        values = [functools.reduce(getattr, setting.split("."), one.settings) for one in (given, derived)]
+        if values[0] != values[1]:
+            yield f"the setting {setting} must stay as `kubeforge adopt --plan` writes it until --finish"
+    for component, flag in (
+        (control_plane.API, "encryption-provider-config"),
+        (control_plane.API, "etcd-prefix"),
+    ):
+        if len({one.settings.component_flags.get(component, {}).get(flag) for one in (given, derived)}) > 1:
+            yield f"{component} --{flag} must stay as `kubeforge adopt --plan` writes it until --finish"
+    for group in model.GROUPS:
+        listed, actual = (
+            {f"{m.name} ({m.address})" for m in getattr(one, group)} for one in (given, derived)
+        )
+        if listed != actual:
+            yield f"the group {group} must have exactly: {', '.join(sorted(actual)) or 'no machines'}"
+    ours = given.settings.software.versions.etcd
+    if software.numbers(etcd_version) > software.numbers(ours):
+        yield (
+            f"the cluster's etcd {etcd_version} is newer than the {ours} that KubeForge would run; for a "
+            "newer patch release, set software.versions.etcd and software.checksums"
+        )
+    elif software.numbers(etcd_version)[:2] != software.numbers(ours)[:2]:
+        yield (
+            f"etcd {ours} would make --undo impossible; keep the minor version of "
+            f"{etcd_version or 'the cluster'}"
+        )

@@ -1,0 +1,229 @@
+"""Turns the flags of the control plane and etcd into settings. No I/O.
+
+Each flag is either listed here as one that the roles set, consumed by a setting, carried over in
+`component_flags`, or reported.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from kubeforge.config import component_flags, families, scheduler, software
+from kubeforge.operations.adoption import keys, machines
+from kubeforge.operations.adoption.findings import Findings
+from kubeforge.state import local as states
+
+API, CONTROLLERS, SCHEDULER = "kube-apiserver", "kube-controller-manager", "kube-scheduler"
+_AUDIT_LOG = "/var/log/kube-apiserver/audit.log"
+_KUBECONFIGS = "kubeconfig authentication-kubeconfig authorization-kubeconfig"
+_SET_BY_ROLES = {
+    API: (
+        "advertise-address client-ca-file etcd-cafile etcd-certfile etcd-keyfile etcd-servers "
+        "kubelet-client-certificate kubelet-client-key proxy-client-cert-file proxy-client-key-file "
+        "requestheader-client-ca-file service-account-key-file service-account-signing-key-file "
+        "tls-cert-file tls-private-key-file"
+    ),
+    CONTROLLERS: (
+        f"{_KUBECONFIGS} client-ca-file cluster-signing-cert-file cluster-signing-key-file "
+        "requestheader-client-ca-file root-ca-file service-account-private-key-file service-cluster-ip-range"
+    ),
+    SCHEDULER: _KUBECONFIGS,
+    "etcd": (
+        "name data-dir advertise-client-urls initial-advertise-peer-urls initial-cluster "
+        "initial-cluster-state "
+        "initial-cluster-token listen-client-urls listen-peer-urls cert-file key-file trusted-ca-file "
+        "peer-cert-file peer-key-file peer-trusted-ca-file experimental-initial-corrupt-check "
+        "unsupported-arch"
+    ),
+}
+_OUR_DEFAULTS = frozenset(
+    {
+        *(
+            "allow-privileged=true",
+            "authorization-mode=Node,RBAC",
+            "enable-admission-plugins=NodeRestriction",
+        ),
+        *(
+            "enable-bootstrap-token-auth=true",
+            "kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname",
+        ),
+        *(
+            "requestheader-allowed-names=front-proxy-client",
+            "requestheader-extra-headers-prefix=X-Remote-Extra-",
+        ),
+        *("requestheader-group-headers=X-Remote-Group", "requestheader-username-headers=X-Remote-User"),
+        *("secure-port=6443", "bind-address=127.0.0.1", "leader-elect=true", "allocate-node-cidrs=true"),
+        *("controllers=*,bootstrapsigner,tokencleaner", "use-service-account-credentials=true"),
+        *("client-cert-auth=true", "peer-client-cert-auth=true", "snapshot-count=10000", "proxy=off"),
+        *("listen-metrics-urls=http://127.0.0.1:2381", "feature-gates=InitialCorruptCheck=true"),
+    }
+)
+
+
+def single_values(name: str, program: machines.Program, findings: Findings) -> dict[str, str]:
+    """Return one value for each flag, as `component_flags` has them."""
+    known = component_flags.TABLES[name].flags if name in component_flags.TABLES else {}
+    result = {}
+    for flag, values in program.flags.items():
+        kind = known[flag].type if flag in known else "string"
+        if kind == "pairs" and len(values) > 1:
+            findings.blockers.add(
+                f"{name} --{flag} is given several times, which an inventory cannot express"
+            )
+        result[flag] = ",".join(values) if kind in ("strings", "map") else values[-1]
+    return result
+
+
+def check(name: str, flags: Mapping[str, str], findings: Findings) -> None:
+    """Report the flags that our service rejects, or accepts without effect."""
+    for flag, value in flags.items():
+        if problem := component_flags.problem(name, flag, value):
+            findings.blockers.add(f"{name}: {problem}")
+        elif name in component_flags.TABLES:
+            for note in component_flags.TABLES[name].parse([f"--{flag}={value}"]).notes:
+                findings.notes.add(f"{name} {note}")
+
+
+def _shared(
+    name: str, surveys: Sequence[machines.Survey], findings: Findings
+) -> tuple[dict[str, str], dict[str, bytes]]:
+    """Return the flags and files of a component, which must be the same on all machines."""
+    found = []
+    for one in surveys:
+        if not (program := one.programs.get(name)):
+            continue
+        flags = single_values(name, program, findings)
+        flags = {flag: value for flag, value in flags.items() if flag not in _SET_BY_ROLES[name].split()}
+        for flag in ("bind-address", "listen-metrics-urls"):
+            if one.machine.address in flags.get(flag, ""):
+                del flags[flag]
+                findings.notes.add(
+                    f"{name} --{flag} names the machine's address and gets our default instead"
+                )
+        for variable in program.environment:
+            findings.notes.add(f"the environment variable {variable} of {name} has no counterpart")
+        for sidecar in program.sidecars:
+            findings.blockers.add(f"the container {sidecar} would stop with {name}; move it to its own pod")
+        found.append((flags, program.files))
+    for flag in sorted({flag for flags, _ in found for flag in flags}):
+        if len({(flags.get(flag), files.get(flags.get(flag, ""))) for flags, files in found}) > 1:
+            findings.blockers.add(f"{name} --{flag} or its file differs between machines; make it the same")
+    return found[0] if found else ({}, {})
+
+
+def convert(
+    surveys: Sequence[machines.Survey], findings: Findings
+) -> tuple[dict[str, Any], dict[str, bytes]]:
+    """Return the settings, and the files for the state's `pki` directory."""
+    found = {name: _shared(name, surveys, findings) for name in _SET_BY_ROLES}
+    settings, files = _api_server(*found[API], findings)
+    settings |= _controllers(found[CONTROLLERS][0]) | _scheduler(*found[SCHEDULER], findings)
+    settings["software"] = {"source": "upstream"} | _etcd(surveys, findings)
+    settings["component_flags"] = {}
+    for name, (flags, named) in found.items():
+        kept = {flag: value for flag, value in flags.items() if f"{flag}={value}" not in _OUR_DEFAULTS}
+        check(name, kept, findings)
+        for flag in (flag for flag, value in kept.items() if value in named):
+            findings.notes.add(
+                f"{name} --{flag}: the file stays, and the user {name} must be able to read it"
+            )
+        settings["component_flags"] |= {name: kept} if kept else {}
+    return settings, files
+
+
+def _api_server(
+    flags: dict[str, str], named: Mapping[str, bytes], findings: Findings
+) -> tuple[dict[str, Any], dict[str, bytes]]:
+    settings = {
+        "service_cidr": flags.pop("service-cluster-ip-range", "10.0.0.0/24"),
+        "node_port_range": flags.pop("service-node-port-range", "30000-32767"),
+        "encryption_at_rest": "none",
+    }
+    files = {}
+    if flags.get("etcd-servers-overrides"):
+        findings.blockers.add("the API server uses a second etcd cluster (--etcd-servers-overrides)")
+    if content := named.get(flags.get("encryption-provider-config", "")):
+        if converted := keys.encryption_keys(content):
+            settings["encryption_at_rest"], files["encryption.key"] = converted[0], converted[1].encode()
+            del flags["encryption-provider-config"]
+        else:
+            findings.notes.add(
+                "the encryption configuration stays as it is: `kubeforge rotate` and backups do "
+                "not cover its "
+                "keys, and the user kube-apiserver needs access to any KMS socket"
+            )
+    if flags.get("audit-log-path", "-") not in ("", "-", _AUDIT_LOG):
+        findings.notes.add(f"the audit log moves from {flags['audit-log-path']} to {_AUDIT_LOG}")
+        flags["audit-log-path"] = _AUDIT_LOG
+    if named.get(flags.get("kubelet-certificate-authority", "")) == named.get(
+        "/etc/kubernetes/pki/ca.crt", b""
+    ):
+        flags["kubelet-certificate-authority"] = "/etc/kubernetes/pki/ca.crt"  # so that it follows a rotation
+    for flag, path in flags.items():
+        if path in named and path != "/etc/kubernetes/pki/ca.crt":
+            flags[flag] = _carry(path, named, files)
+            findings.notes.add(
+                f"{path} is copied to pki/{states.ADOPTED}{path} in the state directory; edit it there"
+            )
+    return settings, files
+
+
+def _carry(path: str, named: Mapping[str, bytes], files: dict[str, bytes]) -> str:
+    """Add a file and those that it names to `files`, and return its new path on the machines.
+
+    The API server does not run as root, and machines that join later need the file too.
+    """
+    name = f"{states.ADOPTED}/{posixpath.normpath(path).lstrip('/')}"
+    if name not in files:
+        files[name] = named[path]
+        for other in machines.references(path, named[path]) & named.keys():
+            moved = _carry(other, named, files).encode()
+            pattern = rb"(?<![\w/.-])" + re.escape(other.encode()) + rb"(?![\w/.-])"
+            files[name] = moved.join(re.split(pattern, files[name]))
+    return f"/etc/kubernetes/pki/{name}"
+
+
+def _controllers(flags: dict[str, str]) -> dict[str, Any]:
+    flags.setdefault("allocate-node-cidrs", "false")
+    cidr = flags.pop("cluster-cidr", "")
+    settings: dict[str, Any] = {"pod_cidr": cidr} if cidr else {}
+    for flag, setting in (
+        ("node-cidr-mask-size", "node_cidr_mask_size_ipv6" if ":" in cidr else "node_cidr_mask_size"),
+        ("node-cidr-mask-size-ipv4", "node_cidr_mask_size"),
+        ("node-cidr-mask-size-ipv6", "node_cidr_mask_size_ipv6"),
+    ):
+        if flag in flags:
+            settings[setting] = int(flags.pop(flag))
+    return settings
+
+
+def _scheduler(flags: dict[str, str], named: Mapping[str, bytes], findings: Findings) -> dict[str, Any]:
+    config = machines.document(named.get(flags.pop("config", ""), b""))
+    for (_, key), _ in list(scheduler.problems(scheduler.SchedulerSettings(config=config))):
+        del config[key]
+        if key not in ("apiVersion", "kind"):
+            findings.notes.add(f"{key} in the scheduler's configuration gets our defaults instead")
+    return {"scheduler": {"config": config}} if config else {}
+
+
+def _etcd(surveys: Sequence[machines.Survey], findings: Findings) -> dict[str, Any]:
+    """Check the members, and choose the release of their minor version so that `--undo` stays possible."""
+    members = [(one.machine, one.programs["etcd"]) for one in surveys if "etcd" in one.programs]
+    for machine, program in members:
+        peer = f"https://{families.in_url(machine.address)}:2380"
+        for flag, wanted in (
+            ("data-dir", "/var/lib/etcd"),
+            ("initial-advertise-peer-urls", peer),
+            ("wal-dir", ""),
+        ):
+            if program.flag(flag).rstrip("/") != wanted:
+                text = f"etcd runs with --{flag}={program.flag(flag)}, and KubeForge needs {wanted or 'none'}"
+                findings.blockers.add(text, machine.name)
+    minors = {software.numbers(program.version)[:2] for _, program in members}
+    if len(minors) != 1:
+        findings.blockers.add("etcd must run as a static pod or as etcd.service, with one minor version")
+    version = software.etcd_versions().get(min(minors, default=()), software.Versions().etcd)
+    return {} if version == software.Versions().etcd else {"versions": {"etcd": version}}

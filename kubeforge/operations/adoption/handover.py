@@ -1,0 +1,95 @@
+"""The changes of an adoption in the API: our RBAC objects, and the handover of kube-proxy.
+
+kubeadm runs kube-proxy as a DaemonSet, and KubeForge as a unit. The DaemonSet is changed to avoid nodes with
+a label, without replacing its pods, so that labelling a node stops the pod on that node only.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from typing import Any
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta
+from control_plane.api.resources import DAEMON_SETS, NODES, GroupVersionResource
+from control_plane.client import rest
+from kubeforge import resources
+from kubeforge.inventory import model
+from kubeforge.operations.adoption import objects
+from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import stage as addons
+
+LABEL = "kubeforge.io/adopted"
+_NEEDED = ("kubeforge-machines", "kubeforge:machines", "kubeforge:kubelet-api-admin")
+"""What our control plane needs. The other built-in objects replace kubeadm's, and wait for `--finish`."""
+
+
+def _needed(inventory: model.Inventory) -> list[meta.Object]:
+    rendered = manifests.render(resources.path("templates/addons"), manifests.values(inventory, b"", "", ""))
+    return [one for one in rendered if meta.name_of(one) in _NEEDED]
+
+
+async def read_proxy(api: rest.Client) -> dict[str, Any]:
+    """Return the fields of the DaemonSet that `begin` changes, or nothing if there is no DaemonSet."""
+    spec = (await objects.find(api, DAEMON_SETS, "kube-proxy")).get("spec")
+    return (
+        {"strategy": spec["updateStrategy"], "affinity": spec["template"]["spec"].get("affinity")}
+        if spec
+        else {}
+    )
+
+
+async def _set_proxy(api: rest.Client, strategy: Any, affinity: Any) -> None:
+    patch = [
+        {"op": "add", "path": "/spec/updateStrategy", "value": strategy},
+        {"op": "add", "path": "/spec/template/spec/affinity", "value": affinity},
+    ]
+    await api.patch(DAEMON_SETS, "kube-proxy", patch, "kube-system", patch_type="application/json-patch+json")
+
+
+async def begin(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
+    for one in _needed(inventory):
+        await addons.apply_object(api, one)
+    if proxy:
+        affinity = copy.deepcopy(proxy["affinity"] or {})
+        required = affinity.setdefault("nodeAffinity", {}).setdefault(
+            "requiredDuringSchedulingIgnoredDuringExecution", {}
+        )
+        for term in required.setdefault("nodeSelectorTerms", [{}]):
+            term.setdefault("matchExpressions", []).append({"key": LABEL, "operator": "DoesNotExist"})
+        await _set_proxy(api, {"type": "OnDelete"}, affinity)
+
+
+async def label(api: rest.Client, names: Sequence[str], value: str | None) -> None:
+    """Set the label on nodes, or remove it with None."""
+    await addons.wait_ready(api, addons.API_DEADLINE)
+    for name in names:
+        await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
+
+
+async def undo(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
+    await addons.wait_ready(api, addons.API_DEADLINE)
+    if proxy:
+        await _set_proxy(api, **proxy)
+    for one in _needed(inventory):
+        await _delete(
+            api,
+            manifests.RESOURCES[one["apiVersion"], one["kind"]],
+            meta.name_of(one),
+            meta.namespace_of(one),
+        )
+
+
+async def finish(api: rest.Client, inventory: model.Inventory) -> None:
+    if inventory.settings.kube_proxy:
+        await _delete(api, DAEMON_SETS, "kube-proxy", "kube-system")
+    await label(api, [machine.name for machine in inventory.cluster], None)
+
+
+async def _delete(api: rest.Client, resource: GroupVersionResource, name: str, namespace: str) -> None:
+    try:
+        await api.delete(resource, name, namespace)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise

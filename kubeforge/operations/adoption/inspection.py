@@ -1,0 +1,115 @@
+"""Finds a cluster's machines, reads them, and runs every check that must pass before an adoption."""
+
+from __future__ import annotations
+
+import tempfile
+import urllib.parse
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import meta
+from kubeforge import errors
+from kubeforge.inventory import load, model
+from kubeforge.operations.adoption import assessment, machines, objects
+from kubeforge.stages.preflight import checks, facts
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+_REPLACED = ("etcd", "kube-apiserver", "kube-controller", "kube-scheduler", "kube-proxy", "kubelet")
+"""Process names, which the kernel cuts at 15 characters."""
+
+
+def inspect(
+    source: model.Machine | model.Inventory,
+    progress: Progress,
+    known_hosts: Path | None = None,
+    *,
+    compare: bool = True,
+) -> assessment.Assessment:
+    """Assess the cluster of a control-plane machine, or of an inventory.
+
+    Without `compare`, an inventory only says how to reach the machines, and its settings are not checked.
+
+    Raises: errors.MachineError, errors.VerifyError if the cluster cannot be read.
+    """
+    given = source if isinstance(source, model.Inventory) else None
+    entry = source if isinstance(source, model.Machine) else source.control_plane[0]
+    with tempfile.TemporaryDirectory(prefix="kubeforge-adopt-") as directory:
+        scratch = states.ClusterState(Path(directory))
+        hosts = known_hosts or scratch.known_hosts
+
+        def survey(machine: model.Machine) -> machines.Survey:
+            progress(machine.name, "reading its configuration")
+            return machines.survey(machine, hosts)
+
+        first = survey(entry)
+        progress("", "reading the API")
+        cluster = objects.read(first, scratch)
+        listed = given.machines if given else tuple(_discover(first, cluster))
+        with futures.ThreadPoolExecutor(max_workers=32) as pool:
+            surveys = list(pool.map(survey, listed))
+        names = [meta.name_of(node) for node in cluster.nodes]
+        if not any(
+            {"kubelet", "kube-apiserver"} <= one.programs.keys() and one.machine.name in names
+            for one in surveys
+        ):
+            problem = "no control-plane machine has a running kubelet and the name of a node"
+            raise errors.MachineError([problem], hint=f"the nodes are: {', '.join(names[:20])}")
+        found = assessment.assess(surveys, cluster)
+        states.write_atomic(scratch.root / "inventory.yml", found.inventory)
+        try:
+            derived = load.load(scratch.root / "inventory.yml")
+        except errors.ConfigError as error:
+            blockers = [line.replace(f"{directory}/", "the derived ") for line in error.problems]
+        else:
+            inventory = given if given and compare else derived
+            blockers = list(assessment.differences(inventory, derived, found.etcd_version))
+            blockers += _preflight(inventory, read_facts(given or derived, hosts, progress))
+    return msgspec.structs.replace(found, blockers=found.blockers + blockers)
+
+
+def read_facts(inventory: model.Inventory, known_hosts: Path, progress: Progress) -> dict[str, facts.Facts]:
+    """Return the facts of all machines. Raises: errors.MachineError if one is unreachable."""
+    found, unreachable = preflight.ask_all(inventory, known_hosts, progress)
+    if unreachable:
+        raise errors.MachineError(list(map(str, unreachable)), hint=unreachable[0].hint)
+    return found
+
+
+def _discover(first: machines.Survey, cluster: objects.Objects) -> Iterator[model.Machine]:
+    """Yield the nodes and the external etcd machines, with the SSH settings of the first machine."""
+    server = first.programs["kube-apiserver"]
+    names = {one[0]: meta.name_of(node) for node in cluster.nodes if (one := assessment.addresses(node))}
+    for number, url in enumerate(server.flag("etcd-servers").split(","), 1):
+        host = urllib.parse.urlsplit(url).hostname
+        if host and host not in ("127.0.0.1", "::1", "localhost"):
+            try:
+                names.setdefault(load.resolve_name(host, 4), f"etcd-{number}")
+            except OSError as error:
+                problem = f"the etcd machine {host} does not resolve on this computer"
+                raise errors.MachineError(
+                    [problem], hint="list the machines in an inventory, and use -i"
+                ) from error
+    for address, name in names.items():
+        host = first.machine.ssh_host if address == server.flag("advertise-address") else address
+        variables = {**first.machine.variables, "ansible_host": host}
+        yield model.Machine(name=name, address=address, groups=(), variables=variables)
+
+
+def _preflight(inventory: model.Inventory, found: dict[str, facts.Facts]) -> list[str]:
+    """Run the checks of `up`, without objecting to the cluster that is adopted."""
+    filtered = {
+        name: msgspec.structs.replace(
+            fact,
+            authorities=frozenset(),
+            foreign=tuple(one for one in fact.foreign if one.what != "kubeadm"),
+            settings=(),
+            listeners=tuple(one for one in fact.listeners if one.process not in _REPLACED),
+        )
+        for name, fact in found.items()
+    }
+    return checks.problems(inventory, filtered)

@@ -1,0 +1,104 @@
+"""Takes the CAs, the service account key and the encryption keys from the surveyed machines. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from cryptography import x509
+
+from control_plane.lib.tls import certificates
+from kubeforge.operations.adoption import machines
+from kubeforge.operations.adoption.findings import Findings
+from kubeforge.stages.pki import encryption
+
+_AUTHORITIES = {
+    "ca": ("kube-apiserver", "client-ca-file"),
+    "front-proxy-ca": ("kube-apiserver", "requestheader-client-ca-file"),
+    "etcd/ca": ("etcd", "trusted-ca-file"),
+}
+_SAME_CA = (
+    ("etcd", "peer-trusted-ca-file", "etcd/ca"),
+    ("kube-controller-manager", "cluster-signing-cert-file", "ca"),
+    ("kube-controller-manager", "root-ca-file", "ca"),
+)
+
+
+def collect(surveys: Sequence[machines.Survey], findings: Findings) -> dict[str, bytes]:
+    """Return the files for the state's `pki` directory."""
+
+    def programs(name: str) -> list[machines.Program]:
+        return [one.programs[name] for one in surveys if name in one.programs]
+
+    def shared(name: str, flag: str) -> bytes:
+        contents = [one.file(flag) for one in programs(name)]
+        if len({one.strip() for one in contents}) > 1:
+            findings.blockers.add(f"the file of {name} --{flag} differs between machines; make it the same")
+        return next(iter(contents), b"")
+
+    files = {"sa.key": shared("kube-apiserver", "service-account-signing-key-file")}
+    for path, (name, flag) in _AUTHORITIES.items():
+        key = max(
+            (one.files.get(machines.key_path(one.flag(flag)), b"") for one in programs(name)), default=b""
+        )
+        files |= {f"{path}.crt": shared(name, flag), f"{path}.key": key}
+        try:
+            certificates.load_authority(certificates.Pair(files[f"{path}.crt"], key))
+        except (ValueError, TypeError):
+            findings.blockers.add(
+                f"no machine has a usable key for the CA of {name} --{flag}, and KubeForge issues "
+                "certificates itself; put the key next to the CA's certificate"
+            )
+            return files
+    for name, flag, path in _SAME_CA:
+        if shared(name, flag).strip() != files[f"{path}.crt"].strip():
+            findings.blockers.add(f"{name} --{flag} names a separate CA, which KubeForge does not support")
+    authorities = x509.load_pem_x509_certificates(files["ca.crt"])
+    for server in programs("kube-apiserver"):
+        trusted = b"".join(
+            server.files.get(one, b"") for one in server.flags.get("service-account-key-file", ())
+        )
+        if not files["sa.key"] or trusted.count(b"-----BEGIN") != 1:
+            findings.blockers.add("there is not exactly one service account key; finish its rotation first")
+        serving = _serving_certificate(server)
+        if not serving or not any(certificates.is_issued_by(serving, one) for one in authorities):
+            findings.blockers.add(
+                "the API server's certificate is not from the cluster's CA, which would reissue it"
+            )
+    return files
+
+
+def _serving_certificate(server: machines.Program) -> x509.Certificate | None:
+    try:
+        return x509.load_pem_x509_certificate(server.file("tls-cert-file"))
+    except ValueError:
+        return None
+
+
+def api_names(server: machines.Program) -> tuple[str, ...]:
+    """Return the SANs of the serving certificate, which existing kubeconfigs may use."""
+    serving = _serving_certificate(server)
+    return certificates.subject_of(serving).sans if serving else ()
+
+
+def encryption_keys(content: bytes) -> tuple[str, str] | None:
+    """Return the `encryption_at_rest` setting and our key file, if they can express this configuration."""
+    entries = machines.document(content).get("resources") or []
+    if len(entries) != 1 or entries[0].get("resources") != ["secrets"]:
+        return None
+    providers = [item for one in entries[0]["providers"] for item in one.items()]
+    keys = [
+        encryption.Key(key["secret"], str(key["name"]))
+        for _, provider in providers
+        for key in (provider or {}).get("keys", ())
+    ]
+    # A second key would be taken for an unfinished `kubeforge rotate`.
+    if len(keys) != 1 or not re.fullmatch(r"\S+", keys[0].name):
+        return None
+    if any(name not in (*encryption.PROVIDERS, "identity") for name, _ in providers):
+        return None
+    try:
+        encryption.read(encryption.write(keys))
+    except ValueError:
+        return None
+    return providers[0][0].replace("identity", "none"), encryption.write(keys)

@@ -1,0 +1,210 @@
+"""Reads how a machine runs its Kubernetes components and etcd. Nothing on the machine changes."""
+
+from __future__ import annotations
+
+import base64
+import posixpath
+import re
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import yaml
+
+from kubeforge import errors
+from kubeforge.config import upstream
+from kubeforge.inventory import model
+from kubeforge.ssh import client as ssh
+from kubeforge.state.remote import machines as remote
+
+Shell = Callable[[str], str]
+MANIFESTS = "/etc/kubernetes/manifests"
+ADMIN_KUBECONFIG = "/etc/kubernetes/admin.conf"
+_UNIT = """
+pid=$(systemctl show --property=MainPID --value {name})
+[ "$(cat /proc/$pid/comm 2>/dev/null)" = {name} ] || exit 0
+base64 -w0 /proc/$pid/cmdline; echo
+base64 -w0 /proc/$pid/environ; echo
+/proc/$pid/exe --version | head -n 1
+"""
+_READ = """
+for file in {paths}; do
+  [ -f "$file" ] && [ "$(stat -Lc %s "$file")" -lt 4194304 ] && echo "$(base64 -w0 "$file") $file"
+done
+true
+"""
+_REFERENCE_KEYS = frozenset(
+    {"path", "kubeConfigFile", "certificate-authority", "client-certificate", "client-key", "tokenFile"}
+)
+"""Keys in the API server's configuration files that name other files."""
+
+
+class Program(msgspec.Struct, frozen=True, kw_only=True):
+    """A component. `flags` has every value of each flag. `files` has what they name, by its own paths."""
+
+    version: str
+    flags: dict[str, list[str]]
+    files: dict[str, bytes] = {}
+    environment: tuple[str, ...] = ()
+    sidecars: tuple[str, ...] = ()
+
+    def flag(self, name: str, default: str = "") -> str:
+        return self.flags.get(name, [default])[-1]
+
+    def file(self, flag: str) -> bytes:
+        return self.files.get(self.flag(flag), b"")
+
+
+class Survey(msgspec.Struct, frozen=True, kw_only=True):
+    """What runs on one machine. `static_pods` are the manifests of anything else."""
+
+    machine: model.Machine
+    programs: dict[str, Program]
+    static_pods: tuple[str, ...] = ()
+    admin_kubeconfig: bytes = b""
+
+
+def survey(machine: model.Machine, known_hosts: Path) -> Survey:
+    """Read one machine over SSH.
+
+    Raises: errors.MachineError.
+    """
+    try:
+        with ssh.connect(machine, known_hosts) as client:
+            return read(machine, lambda script: remote.as_root(client, machine, script))
+    except ssh.Unreachable as error:
+        raise errors.MachineError([str(error)], hint=error.hint) from error
+
+
+def read(machine: model.Machine, shell: Shell) -> Survey:
+    """Read one machine through `shell`, which runs a script as root."""
+    files = _read(shell, [f"{MANIFESTS}/*", ADMIN_KUBECONFIG])
+    kubeconfig, programs = files.pop(ADMIN_KUBECONFIG, b""), {}
+    for name in ("etcd", *upstream.CONTROL_PLANE):
+        if manifest := files.pop(f"{MANIFESTS}/{name}.yaml", None):
+            try:
+                programs[name] = _static_pod(shell, document(manifest)["spec"])
+            except (LookupError, TypeError) as error:
+                problem = f"{machine.name}: {MANIFESTS}/{name}.yaml is not a valid pod"
+                raise errors.MachineError([problem], hint="repair the cluster first") from error
+    for name in ("etcd", "kubelet"):
+        if name not in programs and (output := shell(_UNIT.format(name=name))):
+            programs[name] = _unit(shell, output)
+    others = tuple(map(posixpath.basename, files))
+    return Survey(machine=machine, programs=programs, static_pods=others, admin_kubeconfig=kubeconfig)
+
+
+def document(content: bytes | str) -> dict[str, Any]:
+    """Return a YAML or JSON mapping. Other content, such as a certificate, gives an empty one."""
+    try:
+        found = yaml.safe_load(content)
+    except (yaml.YAMLError, ValueError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def parse_flags(arguments: Sequence[str]) -> dict[str, list[str]]:
+    """Parse `--name=value`, `--name value` and `--name`."""
+    flags: dict[str, list[str]] = {}
+    for argument, following in zip(arguments, [*arguments[1:], "-"], strict=False):
+        if argument.startswith("-"):
+            name, equals, value = argument.lstrip("-").partition("=")
+            if not equals:
+                value = "true" if following.startswith("-") else following
+            flags.setdefault(name.replace("_", "-"), []).append(value)
+    return flags
+
+
+def key_path(certificate: str) -> str:
+    """Return where kubeadm (`ca.key`) or kubespray (`ca-key.pem`) keeps the key of a CA."""
+    stem, extension = posixpath.splitext(certificate)
+    return f"{stem}-key.pem" if extension == ".pem" else f"{stem}.key"
+
+
+def references(path: str, content: bytes) -> set[str]:
+    """Return the absolute paths of the files that a configuration file names."""
+
+    def walk(value: Any) -> Iterator[str]:
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            if isinstance(item, dict | list):
+                yield from walk(item)
+            elif key in _REFERENCE_KEYS and item and isinstance(item, str):
+                yield posixpath.normpath(posixpath.join(posixpath.dirname(path), item))
+
+    return set(walk(document(content)))
+
+
+def _version(text: str) -> str:
+    match = re.search(r"[0-9]+\.[0-9]+\.[0-9]+", text)
+    return match[0] if match else ""
+
+
+def _etcd_flags(environment: Mapping[str, str]) -> dict[str, list[str]]:
+    return {
+        name.removeprefix("ETCD_").lower().replace("_", "-"): [value]
+        for name, value in environment.items()
+        if name.startswith("ETCD_")
+    }
+
+
+def _static_pod(shell: Shell, spec: Mapping[str, Any]) -> Program:
+    container, *sidecars = spec["containers"]
+    environment = {one["name"]: one.get("value", "") for one in container.get("env") or ()}
+    flags = _etcd_flags(environment) | parse_flags(
+        [*container.get("command", ()), *container.get("args", ())]
+    )
+    volumes = {one["name"]: one["hostPath"]["path"] for one in spec.get("volumes") or () if "hostPath" in one}
+    mounts = {
+        one["mountPath"].rstrip("/"): volumes[one["name"]].rstrip("/")
+        for one in container.get("volumeMounts") or ()
+        if one["name"] in volumes
+    }
+
+    def on_host(path: str) -> str:
+        mount = max((one for one in mounts if f"{path}/".startswith(f"{one}/")), key=len, default="")
+        return f"{mounts.get(mount, '')}{path.removeprefix(mount)}"
+
+    if "data-dir" in flags:
+        flags["data-dir"] = [on_host(flags["data-dir"][-1])]
+    return Program(
+        version=_version(container["image"].partition("@")[0].rpartition("/")[2]),
+        flags=flags,
+        files=_named_files(shell, flags, on_host),
+        environment=tuple(name for name in environment if not name.startswith("ETCD_")),
+        sidecars=tuple(one["name"] for one in sidecars),
+    )
+
+
+def _unit(shell: Shell, output: str) -> Program:
+    lines = output.splitlines()
+    arguments, variables = (base64.b64decode(line).decode().rstrip("\0").split("\0") for line in lines[:2])
+    flags = _etcd_flags(dict(one.partition("=")[::2] for one in variables)) | parse_flags(arguments)
+    wanted: dict[str, list[str]] = {
+        name: flags[name] for name in ("config", "trusted-ca-file", "peer-trusted-ca-file") if name in flags
+    }
+    files = _named_files(shell, wanted, str)
+    files |= _read(shell, [f"{shlex.quote(one)}/*.conf" for one in flags.get("config-dir", ()) if one])
+    return Program(version=_version(" ".join(lines[2:])), flags=flags, files=files)
+
+
+def _named_files(
+    shell: Shell, flags: Mapping[str, list[str]], on_host: Callable[[str], str]
+) -> dict[str, bytes]:
+    """Read the files that flags name, the keys of CAs, and the files that those files name."""
+    named = [(name, one) for name, values in flags.items() for one in values if one.startswith("/")]
+    pending = {path for name, path in named if name != "audit-log-path"}
+    pending |= {key_path(path) for name, path in named if name.endswith("ca-file")}
+    files: dict[str, bytes] = {}
+    while pending:
+        found = _read(shell, [shlex.quote(on_host(path)) for path in sorted(pending)])
+        new = {path: found[on_host(path)] for path in pending if on_host(path) in found}
+        files |= new
+        pending = {one for path, content in new.items() for one in references(path, content)} - files.keys()
+    return files
+
+
+def _read(shell: Shell, patterns: Iterable[str]) -> dict[str, bytes]:
+    lines = shell(_READ.format(paths=paths)).splitlines() if (paths := " ".join(patterns)) else []
+    return {path: base64.b64decode(text) for text, _, path in (line.partition(" ") for line in lines)}

@@ -1,0 +1,137 @@
+"""Turns the configuration of the kubelets and of kube-proxy into settings. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from control_plane.component_base import kubelet_configuration
+from control_plane.component_base.flag_tables import kubelet as command_line
+from control_plane.component_base.flags import UsageError
+from kubeforge.config import kubelets, runtimes
+from kubeforge.operations.adoption import control_plane, machines
+from kubeforge.operations.adoption.findings import Findings
+
+_SET_BY_ROLES = (
+    *("config", "config-dir", "kubeconfig", "bootstrap-kubeconfig", "hostname-override", "node-ip"),
+    # These only count when a node registers, or not at all.
+    *("node-labels", "register-with-taints", "pod-infra-container-image"),
+)
+_OURS: dict[str, tuple[Any, ...]] = {
+    "apiVersion": (kubelet_configuration.API_VERSION,),
+    "kind": ("KubeletConfiguration",),
+    "address": ("0.0.0.0", "::"),
+    "healthzBindAddress": ("127.0.0.1",),
+    "healthzPort": (10248,),
+    "port": (10250,),
+    "rotateCertificates": (True,),
+    "serverTLSBootstrap": (True,),
+    "staticPodPath": (machines.MANIFESTS,),
+    "resolvConf": ("/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"),
+    "authorization": ({"mode": "Webhook"},),
+    "authentication": tuple(
+        {"anonymous": {"enabled": False}, "webhook": {"enabled": True}, "x509": {"clientCAFile": path}}
+        for path in ("/etc/kubernetes/pki/ca.crt", "/etc/kubernetes/ssl/ca.crt")
+    ),
+}
+"""Values that mean the same as what the role writes."""
+_UNSET: tuple[Any, ...] = (None, "", "0s", {}, [])
+
+
+def _without(value: Mapping[str, Any], unset: tuple[Any, ...]) -> dict[str, Any]:
+    """Drop the zero values that kubeadm writes for fields that nobody has set."""
+    inner = {key: _without(one, unset) if isinstance(one, dict) else one for key, one in value.items()}
+    return {key: one for key, one in inner.items() if one not in unset}
+
+
+def _merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
+    nested = [key for key in over if isinstance(over[key], dict) and isinstance(base.get(key), dict)]
+    return {**base, **over, **{key: _merged(base[key], over[key]) for key in nested}}
+
+
+def _configuration(survey: machines.Survey, findings: Findings) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the effective KubeletConfiguration, and the flags that have no field in it."""
+    program = survey.programs["kubelet"]
+    config = machines.document(program.file("config"))
+    for path in sorted(program.files.keys() - {program.flag("config")}):
+        config = _merged(config, machines.document(program.files[path]))
+    flags = control_plane.single_values("kubelet", program, findings)
+    flags = {name: value for name, value in flags.items() if name not in _SET_BY_ROLES}
+    fields = [f"--{flag.name}={flags.pop(flag.name)}" for _, flag in command_line.KEYS if flag.name in flags]
+    try:
+        config = _merged(config, command_line.configuration(command_line.FLAG_SET.parse(fields)))
+        kubelet_configuration.read(config)
+    except (UsageError, ValueError) as error:
+        findings.blockers.add(f"the kubelet's configuration is not supported: {error}", survey.machine.name)
+    config["logging"] = _without(config.get("logging") or {}, (*_UNSET, 0, "0"))
+    return _without(config, _UNSET), flags
+
+
+def kubelet_settings(
+    surveys: Sequence[machines.Survey], findings: Findings
+) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
+    """Return the cluster's settings, and the `kubelet` variable of each node."""
+    shared, variables = [], {}
+    for survey in surveys:
+        config, flags = _configuration(survey, findings)
+        servers = config.pop("clusterDNS", [])
+        if len(servers) != 1:
+            findings.notes.add(f"clusterDNS has {len(servers)} addresses, and new pods get exactly one")
+        socket = config.pop("containerRuntimeEndpoint", runtimes.CONTAINERD).removeprefix("unix://")
+        shared.append(
+            {
+                "cgroup_driver": config.pop("cgroupDriver", "cgroupfs"),
+                "cluster_domain": config.pop("clusterDomain", "cluster.local"),
+                "dns": {"provider": "external"} | ({"address": servers[0]} if servers else {}),
+                "container_runtime": {"endpoint": f"unix://{socket}".replace("///var/run/", "///run/")},
+                "flags": flags,
+            }
+        )
+        variables[survey.machine.name] = _variable(survey, config, findings)
+        for key in (key for key in shared[0] if shared[0][key] != shared[-1][key]):
+            text = (
+                f"the kubelet differs from {surveys[0].machine.name}'s in {key}: {shared[-1][key]}; "
+                "make it the same"
+            )
+            findings.blockers.add(text, survey.machine.name)
+    control_plane.check("kubelet", shared[0]["flags"], findings)
+    return shared[0], variables
+
+
+def _variable(survey: machines.Survey, config: dict[str, Any], findings: Findings) -> dict[str, Any]:
+    if "evictionHard" in config and not config.get("mergeDefaultEvictionSettings"):
+        # Upstream drops the thresholds that are not given, while our setting would add them.
+        defaults = kubelet_configuration.KubeletConfiguration().eviction_hard
+        config["evictionHard"] = dict.fromkeys(defaults, "0%") | config["evictionHard"]
+    if control_plane.API in survey.programs:
+        # Our default reservation could leave too little for the pods that already run.
+        config["kubeReserved"] = {"memory": "0"} | config.get("kubeReserved", {})
+    if "reservedMemory" in config:
+        config["reservedMemory"] = {str(one["numaNode"]): one["limits"] for one in config["reservedMemory"]}
+    result: dict[str, Any] = {}
+    for key, value in config.items():
+        if (own := kubelet_configuration.FIELDS.get(key, "")) in kubelets.KubeletSettings.__struct_fields__:
+            result[own] = value
+        elif key not in kubelets.FIXED:
+            result.setdefault("config", {})[key] = value
+        elif value not in _OURS.get(key, ()):
+            lines = findings.blockers if key in ("staticPodPath", "port") else findings.notes
+            lines.add(
+                f"the kubelet's {key} has no counterpart, because KubeForge sets it", survey.machine.name
+            )
+    return result
+
+
+def proxy_settings(config: Mapping[str, Any] | None, pod_cidr: str | None) -> dict[str, Any]:
+    """Return the settings for a KubeProxyConfiguration, or for a cluster without kube-proxy."""
+    if config is None:
+        return {"kube_proxy": False}
+    kept = _without(config, (*_UNSET, 0, "0"))
+    for key in ("apiVersion", "kind", "clientConnection", "hostnameOverride", "mode", "clusterCIDR"):
+        kept.pop(key, None)
+    # In these two, a zero value is not the same as our default.
+    if (config.get("conntrack") or {}).get("maxPerCore") == 0:
+        kept.setdefault("conntrack", {})["maxPerCore"] = 0
+    if config.get("clusterCIDR", "") != pod_cidr:
+        kept["clusterCIDR"] = config.get("clusterCIDR", "")
+    return {"proxy_mode": config.get("mode") or "iptables", "proxy_config": kept}

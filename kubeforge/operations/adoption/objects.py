@@ -1,0 +1,133 @@
+"""Reads from the cluster's API what an adoption depends on. Nothing is written."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import urllib.parse
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta, resources, scheme
+from control_plane.client import rest
+from control_plane.lib.tls import certificate_files
+from kubeforge import errors
+from kubeforge.config import families
+from kubeforge.operations.adoption import machines
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.pki import kubeconfig
+from kubeforge.state import local as states
+
+Result = TypeVar("Result")
+_API_SERVICES = resources.GroupVersionResource(
+    "apiregistration.k8s.io", "v1", "apiservices", "APIService", False
+)
+_NOT_SOURCES = ("capacity", "claimRef", "nodeAffinity")
+
+
+class Objects(msgspec.Struct, frozen=True, kw_only=True):
+    """`volumes` names one user of each volume type. `proxy` is None without a kube-proxy DaemonSet."""
+
+    nodes: tuple[meta.Object, ...]
+    kubeadm: dict[str, Any] = {}
+    proxy: dict[str, Any] | None = None
+    unserved: tuple[str, ...] = ()
+    volumes: dict[str, str] = {}
+
+
+def call(state: states.ClusterState, work: Callable[[rest.Client], Awaitable[Result]]) -> Result:
+    """Run `work` with an administrator's client.
+
+    Raises: errors.VerifyError for any failure of the API.
+    """
+
+    async def run() -> Result:
+        async with addons.client(state) as api:
+            return await work(api)
+
+    try:
+        return asyncio.run(run())
+    except (rest.Unavailable, TimeoutError) as error:
+        raise errors.VerifyError(
+            f"the API is unavailable: {error}",
+            hint="make it reachable from this computer, and run this again",
+        ) from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(f"the API rejected a request: {error.message}") from error
+
+
+def read(first: machines.Survey, scratch: states.ClusterState) -> Objects:
+    """Read the API with the admin credentials of the control-plane machine `first`."""
+    server = first.programs.get("kube-apiserver")
+    pair = certificate_files.client_pair(first.admin_kubeconfig.decode()) if first.admin_kubeconfig else None
+    if server is None or pair is None:
+        problem = (
+            f"{first.machine.name} lacks {machines.MANIFESTS}/kube-apiserver.yaml or a usable admin.conf"
+        )
+        raise errors.MachineError(
+            [problem], hint="name a control-plane machine of a kubeadm or kubespray cluster"
+        )
+    url = machines.document(first.admin_kubeconfig)["clusters"][0]["cluster"]["server"]
+    if urllib.parse.urlsplit(url).hostname in ("localhost", "127.0.0.1", "::1"):
+        address = families.in_url(server.flag("advertise-address"))
+        url = f"https://{address}:{server.flag('secure-port', '6443')}"
+    # Only the address and the certificate are used: a kubeconfig can name local files and commands.
+    text = kubeconfig.render(
+        cluster="adopted", server=url, ca=server.file("client-ca-file"), user="admin", pair=pair
+    )
+    states.write_atomic(scratch.super_kubeconfig, text)
+    return call(scratch, _read)
+
+
+async def find(api: rest.Client, resource: resources.GroupVersionResource, name: str) -> meta.Object:
+    """Return an object in kube-system, or an empty one."""
+    found = await api.list(resource, "kube-system", field_selector=f"metadata.name={name}")
+    return found.items[0] if found.items else {}
+
+
+async def _items(api: rest.Client, resource: resources.GroupVersionResource) -> AsyncIterator[meta.Object]:
+    token = ""
+    while True:
+        page = await api.list(resource, limit=500, continue_token=token)
+        for item in page.items:
+            yield item
+        if not (token := page.continue_token):
+            return
+
+
+async def _read(api: rest.Client) -> Objects:
+    async def configuration(name: str, key: str) -> dict[str, Any]:
+        return machines.document(
+            ((await find(api, resources.CONFIG_MAPS, name)).get("data") or {}).get(key, "")
+        )
+
+    volumes: dict[str, str] = {}
+    async for pod in _items(api, resources.PODS):
+        kinds = [key for volume in pod["spec"].get("volumes") or () for key in volume if key != "name"]
+        volumes |= dict.fromkeys(kinds, f"pod {meta.namespace_of(pod)}/{meta.name_of(pod)}")
+    async for volume in _items(api, resources.PERSISTENT_VOLUMES):
+        kinds = [
+            key for key, one in volume["spec"].items() if isinstance(one, dict) and key not in _NOT_SOURCES
+        ]
+        volumes |= dict.fromkeys(kinds, f"PersistentVolume {meta.name_of(volume)}")
+    services = [one async for one in _items(api, _API_SERVICES)]
+    has_proxy = await find(api, resources.DAEMON_SETS, "kube-proxy")
+    return Objects(
+        nodes=tuple([node async for node in _items(api, resources.NODES)]),
+        kubeadm=await configuration("kubeadm-config", "ClusterConfiguration"),
+        proxy=await configuration("kube-proxy", "config.conf") if has_proxy else None,
+        unserved=tuple([name for service in services async for name in _unserved(api, service)]),
+        volumes=volumes,
+    )
+
+
+async def _unserved(api: rest.Client, service: meta.Object) -> AsyncIterator[str]:
+    """Yield the resources of a built-in API version that our server does not have."""
+    group, version = service["spec"].get("group", ""), service["spec"]["version"]
+    if group and meta.labels_of(service).get("kube-aggregator.kubernetes.io/automanaged") == "onstart":
+        for resource in json.loads(await api.raw("GET", f"/apis/{group}/{version}"))["resources"]:
+            if "/" not in resource["name"] and not scheme.lookup(group, version, resource["name"]):
+                yield f"{resource['name']}.{version}.{group}"

@@ -1,0 +1,42 @@
+"""Records how far an adoption has come, so that it can be resumed or undone after an interruption."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.state import local as states
+
+Direction = Literal["adopt", "undo", "finish"]
+
+
+class Record(msgspec.Struct, kw_only=True):
+    """`started` and `done` hold steps as "phase machine". A step is recorded before it is started.
+
+    `touched` is set before the first change to a machine. `proxy` has the fields of the kube-proxy
+    DaemonSet as they were.
+    """
+
+    direction: Direction = "adopt"
+    touched: bool = False
+    started: list[str] = []
+    done: list[str] = []
+    proxy: dict[str, Any] = {}
+
+
+def read(state: states.ClusterState) -> Record | None:
+    """Return the record of an open adoption, if there is one."""
+    try:
+        return msgspec.json.decode(state.adoption.read_bytes(), type=Record)
+    except FileNotFoundError:
+        return None
+    except msgspec.DecodeError as error:
+        raise errors.StateError(
+            f"{state.adoption} is damaged: {error}", hint="fetch it again with: kubeforge state pull --force"
+        ) from error
+
+
+def write(state: states.ClusterState, record: Record) -> None:
+    states.write_atomic(state.adoption, msgspec.json.encode(record))

@@ -1,0 +1,64 @@
+"""What a backup is, told without a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import yaml
+
+from control_plane.lib.datastore_files import archive, ciphers, entries
+from kubeforge.operations.backup import contents
+from kubeforge.state import encryption
+
+_CONFIGURATION = "/registry/configmaps/kube-system/kubeadm-config"
+_LEASES = "/registry/leases/"
+
+
+def describe(found: contents.Contents) -> Iterator[str]:
+    """Yield lines for people.
+
+    Raises: contents.NoBackup, errors.StateError: keys are in it, and do not open its Secrets.
+    """
+    try:
+        manifest = found.backup.manifest or _manifest(found)
+    except (entries.Damaged, KeyError, TypeError, yaml.YAMLError):
+        manifest = archive.Manifest()  # of a cluster that is not ours
+    by = f", by KubeForge {manifest.release}" if manifest.release else ""
+    name, time = manifest.cluster or "without a name", manifest.time or "undated"
+    yield f"{found.file} is intact: cluster {name}, {time}{by}"
+    count = sealed = 0
+    for _, value in found.found:
+        count += 1
+        sealed += value.startswith(ciphers.ENCRYPTED_PREFIX)
+    yield f"{count} objects from the datastore {entries.kind(found.backup.data)}"
+    yield _secrets(found, sealed)
+
+
+def _manifest(found: contents.Contents) -> archive.Manifest:
+    """Of a datastore's file alone: as far as its objects tell."""
+    plain = {key: value for key, value in found.found if key == _CONFIGURATION or key.startswith(_LEASES)}
+    name = ""
+    if configuration := plain.pop(_CONFIGURATION, b""):
+        name = yaml.safe_load(entries.decode(configuration)["data"]["ClusterConfiguration"])["clusterName"]
+    times = [(entries.decode(value).get("spec") or {}).get("renewTime") or "" for value in plain.values()]
+    return archive.Manifest(cluster=name, time=max(times, default="").partition(".")[0])
+
+
+def _secrets(found: contents.Contents, sealed: int) -> str:
+    if not sealed:
+        return "Nothing in it is encrypted"
+    if not found.backup.keys:
+        told = f"{sealed} objects are encrypted, and the backup does not contain their keys"
+        return f"{told}; keep the cluster's state directory too"
+    if not encryption.passphrase():
+        return (
+            f"{sealed} objects are encrypted, and the backup contains their keys, protected by a "
+            f"passphrase. To test the keys, {encryption.HINT}"
+        )
+    keys = found.keys()
+    closed = sum(keys.open(key, value) is None for key, value in found.found)
+    if closed:
+        raise contents.NoBackup(
+            f"{closed} of {sealed} encrypted objects cannot be decrypted with the backup's keys"
+        )
+    return f"{sealed} objects are encrypted, and can be decrypted with the keys in the backup"

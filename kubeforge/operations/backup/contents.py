@@ -1,0 +1,131 @@
+"""A backup as the operator has it: opened, checked without a cluster, and fitted to the one that takes it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api.meta import Object
+from control_plane.lib.datastore_files import archive, entries, keys
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.backup import foreign_backup
+from kubeforge.state import encryption
+from kubeforge.state import local as states
+
+NO_KEYS = keys.Keys("")
+
+
+class Contents(msgspec.Struct, frozen=True):
+    """An opened backup and what is in it; `file` for messages."""
+
+    file: str
+    backup: archive.Backup
+    found: entries.Entries
+
+    def keys(self) -> keys.Keys:
+        """Return the keys in it.
+
+        Raises: errors.StateError when the passphrase is missing or another one.
+        """
+        if not self.backup.keys:
+            return NO_KEYS
+        return keys.Keys(encryption.unseal(self.backup.keys, encryption.passphrase()).decode())
+
+
+class NoBackup(errors.ConvergeError):
+    """The file cannot be restored; nothing was touched."""
+
+
+@contextlib.contextmanager
+def opened(file: Path, name: str = "") -> Iterator[Contents]:
+    """Open a backup, for messages under the `name` that people gave it.
+
+    Raises: NoBackup.
+    """
+    name = name or str(file)
+    try:
+        with contextlib.ExitStack() as stack:
+            try:
+                backup = stack.enter_context(archive.opened(file))
+                found = stack.enter_context(entries.opened(backup.data))
+            except OSError as error:
+                raise NoBackup(
+                    f"{name} cannot be read: {error.strerror}",
+                    hint=f"it is unpacked in {archive.scratch()}; set TMPDIR to use another directory",
+                ) from error
+            yield Contents(name, backup, found)
+    except entries.Damaged as error:  # also found later, since it is read bit by bit
+        raise NoBackup(f"{name} is not an intact backup: {error}", hint="use another backup") from error
+
+
+def verify(file: Path, name: str) -> None:
+    """Check a backup's checksums and read every object in it.
+
+    Raises: NoBackup.
+    """
+    with opened(file, name) as backup:
+        if not sum(1 for _ in backup.found):
+            raise NoBackup(f"{name} contains no objects", hint="check the datastore with: kubeforge status")
+
+
+def fit(
+    contents: Contents,
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    *,
+    given: keys.Keys | None = None,
+    without_unreadable: bool = False,
+    live: Mapping[str, Object] | None = None,
+) -> foreign_backup.Adoption:
+    """Return what has to be changed in the data for the cluster of `inventory`; `given` are the old cluster's
+    keys, `live` this cluster's Nodes by name.
+
+    Raises: NoBackup, errors.StateError.
+    """
+    settings = inventory.settings
+    store = entries.kind(contents.backup.data)
+    if store != settings.datastore:
+        raise NoBackup(
+            (f"{contents.file} is a backup of {store}, but this cluster's datastore is {settings.datastore}"),
+            hint=f"restore it into a cluster with `datastore: {store}`",
+        )
+    here = foreign_backup.Cluster(
+        authority=(state.pki / "ca.crt").read_text(),
+        nodes=frozenset(machine.name for machine in inventory.cluster),
+        pod_cidr=settings.pod_cidr.first,
+        service_cidr=settings.service_cidr.first,
+        keys=keys.Keys(state.encryption.read_text()) if state.encryption.exists() else NO_KEYS,
+        live=live or {},
+        taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
+    )
+    try:
+        found = foreign_backup.adopt(contents.found, here, given or NO_KEYS)
+        if found.unreadable and not given and contents.backup.keys:
+            found = foreign_backup.adopt(contents.found, here, contents.keys())
+    except entries.Damaged as error:
+        raise NoBackup(f"{contents.file} is not a backup of a cluster: {error}") from error
+    if found.problems:
+        raise NoBackup(
+            f"{contents.file} cannot be restored into this cluster: {'; '.join(found.problems)}",
+            hint="create the new cluster with the old one's `service_cidr`",
+        )
+    own_keys = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
+    if not found.unreadable or own_keys:
+        return found
+    if without_unreadable:
+        left_out: dict[str, bytes | None] = dict.fromkeys(found.unreadable)
+        return msgspec.structs.replace(found, changes={**found.changes, **left_out})
+    raise NoBackup(
+        (
+            f"{len(found.unreadable)} encrypted objects in {contents.file} cannot be read, because the "
+            "backup lacks their keys"
+        ),
+        hint=(
+            "pass the old cluster's pki/encryption.yaml with --keys, or omit the objects with "
+            "--without-unreadable"
+        ),
+    )

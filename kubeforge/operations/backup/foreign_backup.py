@@ -1,0 +1,221 @@
+"""What of a backup belongs to the cluster it was made of, and is put right for the one that takes it; pure.
+
+Some is so in any backup: API servers and machines that are gone. The rest only where the authorities are
+others: then no machine, token or component's Lease of the old cluster means anything here.
+"""
+
+from __future__ import annotations
+
+import base64
+import ipaddress
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from control_plane.api.meta import Object
+from control_plane.lib.datastore_files import ciphers, entries, keys
+from kubeforge.config import families
+from kubeforge.operations.backup import nodes
+
+Entry = tuple[str, bytes]
+_ROOT_CA: Final = "kube-root-ca.crt"
+_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_KMS: Final = ciphers.ENCRYPTED_PREFIX + b"kms:"
+_API_SERVERS: Final = ("/registry/masterleases/", "/registry/leases/kube-system/apiserver-")
+_STRANGE: Final = (
+    "/registry/leases/kube-node-lease/",
+    "/registry/csinodes/",
+    "/registry/volumeattachments/",
+    # API servers add their authorities to those that it has.
+    "/registry/configmaps/kube-system/extension-apiserver-authentication",
+)
+"""Of another cluster, nothing of these is true here; whoever needs them makes them anew."""
+_OWN_LEASES: Final = frozenset(
+    f"/registry/leases/kube-system/{name}"
+    for name in ("kube-controller-manager", "kube-scheduler", "cloud-controller-manager")
+)
+"""Held by processes of the old cluster, which the new ones would wait for. Users' Leases stay."""
+_NODES: Final = "/registry/minions/"
+_CREDENTIAL: Final = "kubeforge.io/credential"
+"""Labels the records of people's tokens, which the old cluster has signed."""
+
+
+class Cluster(msgspec.Struct, frozen=True, kw_only=True):
+    """Where the data goes: its authority's certificates (PEM), its nodes' names, and its keys.
+
+    By node name, `live` has the Nodes before the restore, if the API could be asked, and `taints` those of
+    the inventory.
+    """
+
+    authority: str
+    nodes: frozenset[str]
+    pod_cidr: families.Network
+    service_cidr: families.Network
+    keys: keys.Keys
+    live: Mapping[str, Object] = {}
+    taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
+
+
+class Adoption(msgspec.Struct, frozen=True, kw_only=True):
+    """`changes`: new values by key, None to delete; `unreadable`: what no key opens; `problems`: why the
+    data cannot be used here at all; `notes`: what users will not find as it was."""
+
+    changes: dict[str, bytes | None]
+    unreadable: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    foreign: bool = False
+    notes: tuple[str, ...] = ()
+
+
+def certificates(text: str) -> tuple[str, ...]:
+    return tuple(_CERTIFICATE.findall(text))
+
+
+def authority(found: entries.Entries) -> tuple[str, ...]:
+    """Return the certificates of the authority that the data's cluster had."""
+    path = f"/registry/configmaps/kube-system/{_ROOT_CA}"
+    value = next((value for key, value in found if key == path), None)
+    return certificates(entries.decode(value)["data"]["ca.crt"]) if value else ()
+
+
+def adopt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adoption:
+    """Return what has to be changed in the data of a backup; `old` are the keys that came with it.
+
+    Raises: entries.Damaged.
+    """
+    before = authority(found)
+    work = _Adopting(here, before)
+    changes: dict[str, bytes | None] = {}
+    unreadable = []
+    for key, value in found:
+        plain = here.keys.open(key, value)
+        sealed_anew = plain is None
+        if plain is None:
+            plain = old.open(key, value)
+        if plain is None:
+            if not value.startswith(_KMS):
+                unreadable.append(key)
+            continue
+        new = work.value(key, plain)
+        if new is None:
+            changes[key] = None
+        elif new != plain or sealed_anew:
+            changes[key] = here.keys.seal(key, new)
+    # A node that had to register again could get a podCIDR other than the one that its machine uses.
+    for name in here.nodes & here.live.keys() - work.restored:
+        key = _NODES + name
+        changes[key] = here.keys.seal(key, entries.encode(nodes.stored(here.live[name]), b"\n"))
+    if work.gone:
+        work.notes.append(
+            f"omitted with their pods, because they are not in the inventory: {', '.join(work.gone)}"
+        )
+    return Adoption(
+        notes=tuple(work.notes),
+        changes=changes,
+        unreadable=tuple(unreadable),
+        problems=tuple(_problems(found, here)),
+        foreign=work.foreign,
+    )
+
+
+def _problems(found: entries.Entries, here: Cluster) -> Iterable[str]:
+    path = "/registry/services/specs/default/kubernetes"
+    value = next((value for key, value in found if key == path), None)
+    address = entries.decode(value)["spec"].get("clusterIP", "") if value else ""
+    if address and ipaddress.ip_address(address) not in here.service_cidr:
+        yield (
+            f"its Services have addresses like {address}, but this cluster's service_cidr is "
+            f"{here.service_cidr}"
+        )
+
+
+class _Adopting:
+    def __init__(self, here: Cluster, before: tuple[str, ...]) -> None:
+        self._here = here
+        self._before = before
+        self._now = certificates(here.authority)
+        self.foreign = bool(before) and not set(before) & set(self._now)
+        self.notes: list[str] = []
+        self.gone: list[str] = []
+        self.restored: set[str] = set()
+        self._rules: dict[str, Callable[[Object], Object | None]] = {
+            "/registry/pods/": self._pod,
+            _NODES: self._node,
+        }
+        if self.foreign:
+            self._rules |= {
+                "/registry/configmaps/": self._config_map,
+                "/registry/secrets/": self._secret,
+                "/registry/apiregistration.k8s.io/apiservices/": self._bundles,
+                "/registry/apiextensions.k8s.io/customresourcedefinitions/": self._bundles,
+                "/registry/validatingwebhookconfigurations/": self._bundles,
+                "/registry/mutatingwebhookconfigurations/": self._bundles,
+            }
+
+    def value(self, key: str, plain: bytes) -> bytes | None:
+        """Return the value that this cluster shall have, None for none."""
+        if key.startswith(_API_SERVERS) or (
+            self.foreign and (key.startswith(_STRANGE) or key in _OWN_LEASES)
+        ):
+            return None
+        rule = next((rule for prefix, rule in self._rules.items() if key.startswith(prefix)), None)
+        if rule is None:
+            return plain
+        obj = entries.decode(plain)
+        new = rule(obj)
+        if new is None:
+            return None
+        return plain if new is obj else entries.encode(new, plain)
+
+    def _pod(self, pod: Object) -> Object | None:
+        node = pod["spec"].get("nodeName")
+        return None if node and node not in self._here.nodes else pod
+
+    def _node(self, node: Object) -> Object | None:
+        name, here = node["metadata"]["name"], self._here
+        if name not in here.nodes:
+            self.gone.append(name)
+            return None
+        self.restored.add(name)
+        if not self.foreign:
+            return nodes.of_same_cluster(node, here.live.get(name))
+        new = nodes.of_other_cluster(node, here.live.get(name), here.taints.get(name), here.pod_cidr)
+        self.notes += nodes.dropped(node, new)
+        return new
+
+    def _config_map(self, config_map: Object) -> Object | None:
+        if _CREDENTIAL in (config_map["metadata"].get("labels") or {}):
+            return None
+        if config_map["metadata"]["name"] != _ROOT_CA:
+            return config_map
+        return {**config_map, "data": {"ca.crt": self._here.authority}}
+
+    def _secret(self, secret: Object) -> Object | None:
+        if secret.get("type") == "bootstrap.kubernetes.io/token":
+            return None
+        if secret.get("type") != "kubernetes.io/service-account-token":
+            return secret
+        # The controller fills in what is missing, signed with this cluster's key.
+        data = secret.get("data") or {}
+        return {**secret, "data": {name: data[name] for name in data if name not in ("token", "ca.crt")}}
+
+    def _bundles(self, obj: Object) -> Object:
+        new = self._with_bundles(obj)
+        return obj if new == obj else dict(new)
+
+    def _with_bundles(self, value: Any) -> Any:
+        if isinstance(value, dict):
+            return {
+                name: self._bundle(item) if name == "caBundle" and item else self._with_bundles(item)
+                for name, item in value.items()
+            }
+        return [self._with_bundles(item) for item in value] if isinstance(value, list) else value
+
+    def _bundle(self, bundle: str) -> str:
+        """Certificates in Secrets were signed by the old authority, which therefore stays beside the new."""
+        has = certificates(base64.b64decode(bundle).decode(errors="replace"))
+        if not set(has) & set(self._before):
+            return bundle
+        return base64.b64encode("\n".join((*self._now, *has, "")).encode()).decode()

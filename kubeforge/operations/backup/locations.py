@@ -1,0 +1,201 @@
+"""Finds backups where the cluster's machines put them: on themselves or in a store; brings them here."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import shutil
+import tempfile
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+
+import msgspec
+import paramiko
+
+from control_plane.lib.datastore_files import archive, record
+from control_plane.lib.files import atomic_write
+from control_plane.lib.s3 import bucket, credentials, signature
+from kubeforge import errors
+from kubeforge.config import backups
+from kubeforge.inventory import connection, model
+from kubeforge.operations.backup import contents
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import framing
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import local as states
+
+TIMEOUT = 60.0
+"""Seconds without any data from a machine."""
+
+
+def folder(inventory: model.Inventory) -> Path | None:
+    """Return the folder for backups on the operator's side, None where `backup.target` is none."""
+    own = inventory.settings.backup.on_operator
+    return inventory.path.parent / Path(own).expanduser() if own else None
+
+
+def missing(
+    cluster: str, here: Collection[str], there: Mapping[str, Collection[str]], keep: int
+) -> dict[str, str]:
+    """Return which files are fetched, with the machine that has each: of the newest `keep` those that are not
+    `here`."""
+    machines = {name: machine for machine, names in there.items() for name in names}
+    newest = record.own(cluster, {*here, *machines})[-keep:]
+    return {name: machines[name] for name in newest if name not in here}
+
+
+def fetch(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
+    """Bring new backups of the machines into the folder here, where the newest `backup.keep` stay.
+
+    Returns their names, and what is wrong with machines that could not be asked.
+    Raises: errors.ConfigError when there is no such folder in the settings, or it cannot be written.
+    """
+    target, settings = folder(inventory), inventory.settings
+    if target is None:
+        raise errors.ConfigError(
+            ["backup.target is not a directory on this computer"],
+            hint=f"write `target: {backups.OPERATOR}backups` into the inventory, then run: kubeforge up",
+        )
+    there, problems = _on_machines(inventory, state)
+    try:
+        target.mkdir(parents=True, exist_ok=True, mode=0o700)
+        here = {path.name for path in target.iterdir()}
+        wanted = missing(settings.name, here, there, settings.backup.keep)
+        for name, machine in wanted.items():
+            path = f"{settings.backup.on_machines}/{name}"
+            _download(inventory, state, machine, path, target / name, verify=True)
+        for name in record.outdated(settings.name, {*here, *wanted}, settings.backup.keep):
+            (target / name).unlink()
+    except OSError as error:
+        raise errors.ConfigError([f"{error.filename or target}: {error.strerror}"]) from error
+    return list(wanted), problems
+
+
+def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
+    """Return all backups that the cluster's machines made, the newest last, under names that `found` takes;
+    and what could not be asked."""
+    settings, name = inventory.settings.backup, inventory.settings.name
+    if store := _store(settings):
+        with _told():
+            return [store.url(one) for one in record.own(name, store.names())], []
+    there, problems = _on_machines(inventory, state)
+    paths = {
+        one: f"{machine}:{settings.on_machines}/{one}" for machine, names in there.items() for one in names
+    }
+    if (target := folder(inventory)) and target.is_dir():
+        paths |= {path.name: str(path) for path in target.iterdir()}
+    return [paths[one] for one in record.own(name, paths)], problems
+
+
+@contextlib.contextmanager
+def found(name: str, inventory: model.Inventory, state: states.ClusterState) -> Iterator[Path]:
+    """Have a backup as a file: one here, in the store, or on a machine as `MACHINE:/path`.
+
+    Raises: errors.ConfigError, contents.NoBackup.
+    """
+    here = folder(inventory)
+    for path in (Path(name), *([here / name] if here else [])):
+        if path.is_file():
+            yield path
+            return
+    settings = inventory.settings.backup
+    with tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch()) as scratch:
+        target = Path(scratch, "backup.tar")
+        machine, _, path_there = name.partition(":")
+        store = _store(settings)
+        if store and "/" not in (short := name.removeprefix(store.url(""))):
+            with _told():
+                store.get(short, target)
+        elif path_there.startswith("/") and inventory.machine(machine):
+            _download(inventory, state, machine, path_there, target)
+        else:
+            raise errors.ConfigError([f"the file {name} does not exist"], hint="see: kubeforge backup --list")
+        yield target
+
+
+def _store(settings: backups.BackupSettings) -> bucket.Bucket | None:
+    """Raises: errors.ConfigError without credentials."""
+    place = backups.store(settings)
+    if place is None:
+        return None
+    if place.credentials == signature.Credentials():
+        place = msgspec.structs.replace(place, credentials=credentials.of_environment())
+    if place.credentials == signature.Credentials():
+        raise errors.ConfigError(
+            [f"{place.url}: the machines use their IAM role, and this computer has no credentials"],
+            hint="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        )
+    return bucket.Bucket(place)
+
+
+@contextlib.contextmanager
+def _told() -> Iterator[None]:
+    """Raises: contents.NoBackup for what the store refuses."""
+    try:
+        yield
+    except bucket.StoreError as error:
+        raise contents.NoBackup(
+            str(error), hint="see backup.target and backup.s3 in the inventory"
+        ) from error
+
+
+def _on_machines(
+    inventory: model.Inventory, state: states.ClusterState
+) -> tuple[dict[str, list[str]], list[str]]:
+    """Return the files in each control-plane machine's folder, and what is wrong with the others."""
+    there: dict[str, list[str]] = {}
+    problems = []
+    place = shlex.quote(inventory.settings.backup.on_machines)
+    for machine in provisioning.reached(inventory, state).control_plane:
+        command, password = connection.as_root(
+            machine, f"sh -c {shlex.quote(f'ls {place} 2>/dev/null || true')}"
+        )
+        try:
+            with ssh.connect(machine, state.known_hosts) as client:
+                there[machine.name] = ssh.run(client, command, password).stdout.splitlines()
+        except ssh.Unreachable as error:
+            problems.append(str(error))
+        except (OSError, EOFError, paramiko.SSHException) as error:
+            problems.append(f"{machine.name}: the connection broke: {str(error) or type(error).__name__}")
+    return there, problems
+
+
+def _download(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    name: str,
+    path: str,
+    target: Path,
+    *,
+    verify: bool = False,
+) -> None:
+    """Copy a machine's file, readable only by its owner. It gets its name once it is complete and verified.
+
+    Raises: contents.NoBackup.
+    """
+    machine = provisioning.reached(inventory, state).machine(name)
+    assert machine is not None
+    command, password = connection.as_root(machine, f"cat -- {shlex.quote(path)}")
+    with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.parent) as folder:
+        part = Path(folder, "part")
+        try:
+            with ssh.connect(machine, state.known_hosts) as client, part.open("xb") as out:
+                running = framing.Command(client, command, TIMEOUT)
+                running.send(password, last=True)
+                shutil.copyfileobj(running.stdout, out, 1 << 20)
+                code, said = running.finish()
+        except ssh.Unreachable as error:
+            raise contents.NoBackup(str(error), hint=error.hint) from error
+        except (OSError, EOFError, paramiko.SSHException) as error:
+            raise contents.NoBackup(
+                f"{name}: {path} could not be downloaded: {str(error) or type(error).__name__}",
+                hint="try again",
+            ) from error
+        if code:
+            raise contents.NoBackup(
+                f"{name}: {said.strip() or f'exit code {code}'}", hint="see: kubeforge backup --list"
+            )
+        part.chmod(0o600)
+        if verify:
+            contents.verify(part, f"{name}:{path}")
+        atomic_write.replace(part, target)

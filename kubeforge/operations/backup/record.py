@@ -1,0 +1,46 @@
+"""Notes in the cluster that an operator made a backup, and reads which was the last."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import resources as api_resources
+from control_plane.client import rest
+from control_plane.lib.datastore_files import record
+from kubeforge.stages.builtin_objects import manifests, stage
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+
+async def last(api: rest.Client) -> record.Record | None:
+    try:
+        found = await api.get(api_resources.CONFIG_MAPS, record.NAME, record.NAMESPACE)
+        return record.read(found.get("data"))
+    except api_errors.StatusError as error:
+        if api_errors.is_not_found(error):
+            return None
+        raise
+
+
+def note(state: states.ClusterState, file: str, now: datetime.datetime) -> None:
+    """Note a backup that was made just now; where the API does not answer, it stays the operator's secret."""
+    made = record.Record(time=record.show(now), operator=identity.operator(), file=file)
+    config_map = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": record.NAME, "namespace": record.NAMESPACE, "labels": manifests.MANAGED_BY},
+        "data": msgspec.to_builtins(made),
+    }
+
+    async def write() -> None:
+        async with stage.client(state) as api:
+            await stage.apply_object(api, config_map)
+
+    try:
+        asyncio.run(write())
+    except (rest.Unavailable, api_errors.StatusError):
+        return

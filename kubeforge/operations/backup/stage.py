@@ -1,0 +1,140 @@
+"""Saves the cluster's data to a file and puts such a file back, by the playbooks `backup` and `restore`."""
+
+from __future__ import annotations
+
+import datetime
+import json
+import tempfile
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+import kubeforge
+from control_plane.lib.datastore_files import archive, entries
+from control_plane.lib.files import atomic_write
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.backup import contents
+from kubeforge.stages.converge import stage as converge
+from kubeforge.state import encryption
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+BACKUP = "playbooks/backup.yml"
+RESTORE = "playbooks/restore.yml"
+RECOVER = "playbooks/recover.yml"
+PLACES = {
+    "etcd": ("/var/lib/etcd", "etcd"),
+    "sqlite": ("/var/lib/kube-apiserver/state.db", "kube-apiserver"),
+}
+"""Where each store's data is on a machine, and whose."""
+
+
+def holders(inventory: model.Inventory) -> tuple[model.Machine, ...]:
+    """Return the machines that hold the cluster's data."""
+    return inventory.etcd if inventory.settings.datastore == "etcd" else inventory.control_plane
+
+
+def _arguments(inventory: model.Inventory, **more: Any) -> tuple[str, str]:
+    data, owner = PLACES[inventory.settings.datastore]
+    variables = {"kubeforge_data": data, "kubeforge_data_owner": owner, **more}
+    return "--extra-vars", json.dumps(variables)
+
+
+def save(inventory: model.Inventory, state: states.ClusterState, file: Path, progress: Progress) -> str:
+    """Write a backup to `file` and return the machine its data came from: the first that can give it.
+
+    The file gets its name only after it was read back.
+
+    Raises: errors.ConvergeError when none can.
+    """
+    problem: errors.ConvergeError | None = None
+    with tempfile.TemporaryDirectory(prefix=f".{file.name}.", dir=file.absolute().parent) as folder:
+        data, made = Path(folder, "data"), Path(folder, "backup.tar")
+        for machine in holders(inventory):
+            arguments = _arguments(inventory, kubeforge_data_file=str(data), kubeforge_holder=machine.name)
+            try:
+                converge.play(
+                    inventory, state, progress, playbook=BACKUP, log_name="backup", arguments=arguments
+                )
+                progress(machine.name, "verifying the backup")
+                _pack(inventory, state, data, made, f"the backup from {machine.name}")
+            except errors.ConvergeError as error:
+                problem = problem or error
+                continue
+            atomic_write.replace(made, file)
+            return machine.name
+    assert problem is not None
+    raise problem
+
+
+def _pack(
+    inventory: model.Inventory, state: states.ClusterState, data: Path, target: Path, name: str
+) -> None:
+    """Raises: contents.NoBackup when `data` cannot be restored."""
+    try:
+        archive.write(target, manifest(inventory, datetime.datetime.now(datetime.UTC)), data, _keys(state))
+    except entries.Damaged as error:
+        raise contents.NoBackup(f"{name} is damaged: {error}", hint="run the command again") from error
+    contents.verify(target, name)
+
+
+def manifest(inventory: model.Inventory, now: datetime.datetime) -> archive.Manifest:
+    """Return what a backup says of itself."""
+    return archive.Manifest(
+        cluster=inventory.settings.name, time=f"{now:%Y-%m-%dT%H:%M:%SZ}", release=kubeforge.__version__
+    )
+
+
+def lacks_keys(state: states.ClusterState) -> bool:
+    """Tell whether backups lack the keys of Secrets, because there is no passphrase to seal them with."""
+    return state.encryption.exists() and not encryption.passphrase()
+
+
+def _keys(state: states.ClusterState) -> bytes:
+    passphrase = encryption.passphrase()
+    if not passphrase or not state.encryption.exists():
+        return b""
+    return encryption.seal(state.encryption.read_bytes(), passphrase)
+
+
+def restore(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    data: Path,
+    changes: Mapping[str, bytes | None],
+    progress: Progress,
+) -> None:
+    """Put the file `data` with `changes` into the cluster, and restart what knows the state before.
+
+    Raises: errors.ConvergeError; run again, it starts over.
+    """
+    names = [machine.name for machine in holders(inventory)]
+    with tempfile.TemporaryDirectory(prefix="restore.", dir=state.root) as folder:
+        changed = Path(folder, "changes")
+        states.write_atomic(changed, msgspec.json.encode(changes))
+        arguments = _arguments(
+            inventory,
+            kubeforge_data_file=str(data.resolve()),
+            kubeforge_data_changes=str(changed),
+            kubeforge_holders=names,
+        )
+        converge.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)
+
+
+def recover(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    survivor: str,
+    running: Collection[str],
+    progress: Progress,
+) -> None:
+    """Make `survivor` the only etcd member, and restart the services of the `running` machines.
+
+    Raises: errors.ConvergeError; run again, it continues.
+    """
+    limit = ("--limit", ",".join({survivor, *running}))
+    arguments = (*_arguments(inventory, kubeforge_survivor=survivor), *limit)
+    converge.play(inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments)

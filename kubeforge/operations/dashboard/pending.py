@@ -1,0 +1,57 @@
+"""Why pods wait, asked of the scheduler's own filters: a process of its own, as they are not for the
+operator's side to load."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from pathlib import Path
+
+import msgspec
+
+from control_plane.services.cluster_autoscaler import messages
+
+_SECONDS = 30.0
+_LINE = 64 << 20
+
+
+class Reasons:
+    """Starts when it is asked first."""
+
+    def __init__(self, kubeconfig: Path) -> None:
+        self._kubeconfig = kubeconfig
+        self._process: asyncio.subprocess.Process | None = None
+
+    async def ask(self) -> messages.Reasons:
+        """Nothing where it does not answer: the scheduler's own message is there all the same."""
+        try:
+            async with asyncio.timeout(_SECONDS):
+                process = self._process = self._process or await self._start()
+                assert process.stdin is not None and process.stdout is not None
+                process.stdin.write(b"\n")
+                await process.stdin.drain()
+                if line := await process.stdout.readline():
+                    return msgspec.json.decode(line, type=messages.Reasons)
+        except (OSError, TimeoutError, msgspec.DecodeError):
+            pass
+        await self.close()
+        return messages.Reasons()
+
+    async def _start(self) -> asyncio.subprocess.Process:
+        module = "control_plane.services.cluster_autoscaler.reasons"
+        return await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", module, str(self._kubeconfig)),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.DEVNULL,
+            limit=_LINE,
+            start_new_session=True,  # Ctrl-C is for us
+        )
+
+    async def close(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()

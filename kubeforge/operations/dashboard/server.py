@@ -1,0 +1,92 @@
+"""Serves the page to this computer alone, below a path that nobody can guess.
+
+Other programs' pages cannot read it: they know neither the path nor a name under which it is served. Whatever
+comes from the cluster goes out as JSON and becomes text on the page.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from importlib import resources
+
+from control_plane.lib.http import server as http
+from kubeforge.operations.dashboard import cluster
+
+HOST = "127.0.0.1"
+_TYPES = {
+    "index.html": "text/html; charset=utf-8",
+    "page.css": "text/css; charset=utf-8",
+    "page.js": "text/javascript; charset=utf-8",
+    "plots.js": "text/javascript; charset=utf-8",
+    "icon.svg": "image/svg+xml",
+}
+_HEADERS = (
+    ("Cache-Control", "no-store"),
+    (
+        "Content-Security-Policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Referrer-Policy", "no-referrer"),
+    ("X-Content-Type-Options", "nosniff"),
+)
+
+
+class Dashboard:
+    """`token` stands in the URL."""
+
+    def __init__(self, shown: cluster.Cluster, token: str = "") -> None:
+        self.token = token or secrets.token_urlsafe(24)
+        self._shown = shown
+        self._server = http.Server(self.answer)
+        self._names: tuple[str, ...] = ()
+        self._files = {
+            name: resources.files("kubeforge.operations.dashboard").joinpath("page", name).read_bytes()
+            for name in _TYPES
+        }
+
+    async def start(self, port: int) -> str:
+        """Listen and return the URL. Raises: OSError."""
+        port = await self._server.start(HOST, port, None)
+        self._names = (f"{HOST}:{port}", f"localhost:{port}")
+        return f"http://{HOST}:{port}/{self.token}/"
+
+    async def stop(self) -> None:
+        await self._server.stop()
+
+    async def answer(self, request: http.Request) -> http.Response:
+        """A name of others that leads here is theirs, not ours: their page would be asking."""
+        _, token, name = (*request.path.split("/", 2), "", "")[:3]
+        known = hmac.compare_digest(token.encode(), self.token.encode())
+        if request.headers.get("Host") not in self._names or not known:
+            return http.Response(b"There is nothing here.\n", 404, headers=_HEADERS)
+        if request.method == "POST" and name == "compare":
+            self._shown.compare()
+            return http.Response(b"", 202, headers=_HEADERS)
+        if request.method != "GET":
+            return http.Response(b"The page only reads.\n", 405, headers=(*_HEADERS, ("Allow", "GET")))
+        if name == "data":
+            return self._data(request)
+        if name == "load":
+            return http.Response(self._shown.load(_number(request, "after")), 200, _JSON, _HEADERS)
+        name = name or "index.html"
+        if name not in _TYPES:
+            return http.Response(b"There is nothing here.\n", 404, headers=_HEADERS)
+        return http.Response(self._files[name], 200, _TYPES[name], _HEADERS)
+
+    def _data(self, request: http.Request) -> http.Response:
+        if _number(request, "have") == self._shown.revision:
+            return http.Response(b"", 204, headers=_HEADERS)
+        return http.Response(self._shown.snapshot(), 200, _JSON, _HEADERS)
+
+
+_JSON = "application/json"
+
+
+def _number(request: http.Request, name: str) -> float:
+    try:
+        return float(request.query.get(name, ["0"])[0])
+    except ValueError:
+        return 0.0

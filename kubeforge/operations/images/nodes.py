@@ -1,0 +1,167 @@
+"""What a node's containerd has, and files in and out of it, by its own `ctr` over SSH."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent import futures
+from typing import TypeVar
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import connection, model
+from kubeforge.ssh import client as ssh
+from kubeforge.ssh import framing
+from kubeforge.stages.bundle import oci
+from kubeforge.state import local as states
+
+CTR = "ctr --namespace k8s.io"
+PINNED = "io.cri-containerd.pinned"
+PATIENCE = 900.0
+"""Seconds for which a node may say nothing: it unpacks what it was sent."""
+Result = TypeVar("Result")
+_CUT = "--- kubeforge ---"
+_UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
+_LOOK = f"""set -e
+if ! command -v ctr >/dev/null; then echo 'there is no ctr: images are for containerd alone' >&2; exit 1; fi
+uname -m
+grep -qs {PINNED} "$(command -v containerd)" && echo pins || echo pins not
+for what in 'images list' 'content list --quiet' 'containers list'; do echo '{_CUT}'; {CTR} $what; done
+"""
+
+
+class Held(msgspec.Struct, frozen=True, kw_only=True):
+    """An image on a node, by one of its names; `config` is the ID that the runtime gives it."""
+
+    digest: str
+    size: int
+    config: str = ""
+    pinned: bool = False
+
+
+class Contents(msgspec.Struct, frozen=True, kw_only=True):
+    """`used` has the digest of each container's image; `pins`: does its containerd know pinned images?"""
+
+    architecture: str
+    pins: bool
+    images: Mapping[str, Held]
+    blobs: frozenset[str]
+    used: tuple[str, ...]
+
+
+def parse(text: str) -> Contents:
+    """Read what the script prints.
+
+    Source: containerd's `ctr images list`; its CRI names each image by its ID too.
+    """
+    about, images, blobs, containers = text.split(f"{_CUT}\n")
+    architecture, pins = about.splitlines()
+    rows = [row for line in images.splitlines()[1:] if len(row := line.split()) > 4]
+    configs = {row[2]: row[0] for row in rows if row[0].startswith("sha256:")}
+    found = {
+        row[0]: Held(
+            digest=row[2],
+            size=_size(row[3], row[4]),
+            config=configs.get(row[2], ""),
+            pinned=PINNED in row[-1],
+        )
+        for row in rows
+    }
+    ran = [row[1] for line in containers.splitlines()[1:] if len(row := line.split()) > 2]
+    return Contents(
+        architecture=oci.ARCHITECTURES.get(architecture, architecture),
+        pins=pins == "pins",
+        images={name: held for name, held in found.items() if not name.startswith("sha256:")},
+        blobs=frozenset(blobs.split()),
+        used=tuple(found[name].digest for name in ran if name in found),
+    )
+
+
+def _size(number: str, unit: str) -> int:
+    return int(float(number) * _UNITS[unit]) if unit in _UNITS and re.fullmatch(r"[\d.]+", number) else 0
+
+
+def look(client: paramiko.SSHClient, machine: model.Machine) -> Contents:
+    """Raises: ssh.Unreachable."""
+    return parse(b"".join(read(client, machine, _LOOK)).decode(errors="replace"))
+
+
+def each(
+    machines: Sequence[model.Machine],
+    state: states.ClusterState,
+    work: Callable[[paramiko.SSHClient, model.Machine], Result],
+    *,
+    at_once: int = 32,
+) -> dict[str, Result]:
+    """Do the same on all machines and return the results by name.
+
+    Raises: errors.MachineError naming those where it failed, once the others are done.
+    """
+
+    def connected(machine: model.Machine) -> Result:
+        with ssh.connect(machine, state.known_hosts) as client:
+            return work(client, machine)
+
+    found: dict[str, Result] = {}
+    problems: list[ssh.Unreachable] = []
+    with futures.ThreadPoolExecutor(max_workers=min(at_once, len(machines))) as pool:
+        for name, begun in {one.name: pool.submit(connected, one) for one in machines}.items():
+            try:
+                found[name] = begun.result()
+            except ssh.Unreachable as error:
+                problems.append(error)
+    if problems:
+        raise errors.MachineError([str(error) for error in problems], hint=problems[0].hint)
+    return found
+
+
+def read(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Iterator[bytes]:
+    """Yield what a script prints as root.
+
+    Raises: ssh.Unreachable with the last line of what went wrong.
+    """
+    yield from _run(client, machine, script, lambda channel: channel.shutdown_write())
+
+
+def write(client: paramiko.SSHClient, machine: model.Machine, script: str, chunks: Iterable[bytes]) -> str:
+    """Give a script what it reads, as root, and return what it prints.
+
+    Raises: ssh.Unreachable.
+    """
+
+    def send(channel: paramiko.Channel) -> None:
+        try:
+            for chunk in chunks:
+                channel.sendall(chunk)
+            channel.shutdown_write()
+        except OSError:
+            if not channel.exit_status_ready():  # it gave up, and says why
+                raise
+
+    return b"".join(_run(client, machine, script, send)).decode(errors="replace")
+
+
+def _run(
+    client: paramiko.SSHClient,
+    machine: model.Machine,
+    script: str,
+    feed: Callable[[paramiko.Channel], None],
+) -> Iterator[bytes]:
+    command, password = connection.as_root(machine, f"sh -c {shlex.quote(script)}")
+    try:
+        running = framing.Command(client, command, PATIENCE)
+        running.send(password)
+        feed(running.channel)
+        while chunk := running.stdout.read1(1 << 18):
+            yield chunk
+        code, problem = running.finish()
+    except (OSError, EOFError, paramiko.SSHException) as error:
+        raise ssh.Unreachable(
+            machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
+        ) from error
+    if code:
+        said = (problem.strip().splitlines() or [f"exit code {code}"])[-1]
+        raise ssh.Unreachable(machine.name, said, "check its containerd with: kubeforge logs -u containerd")

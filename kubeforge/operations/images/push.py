@@ -1,0 +1,181 @@
+"""Images of archives into the nodes' containerd: only those that a node lacks, and of these only the layers
+that it has not got with others."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.images import archives, layout, nodes, references
+from kubeforge.ssh import client as ssh
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+AT_ONCE = 8
+"""Machines that are sent images at the same time: they share the way out of this computer."""
+Source = tuple[archives.Archive, archives.Image]
+
+
+class Sent(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node got: names of images, and bytes. One that `ignores_pins` has too old a containerd."""
+
+    machine: str
+    images: tuple[str, ...] = ()
+    size: int = 0
+    ignores_pins: bool = False
+
+
+class Parcel(msgspec.Struct, frozen=True, kw_only=True):
+    """What one node is sent: the archive's index, and its blobs with where they come from."""
+
+    names: tuple[str, ...] = ()
+    index: tuple[layout.Descriptor, ...] = ()
+    blobs: Mapping[archives.Blob, archives.Archive] = {}
+
+    @property
+    def size(self) -> int:
+        return sum(blob.size for blob in self.blobs)
+
+
+def unfit(sources: Sequence[Source], architectures: Mapping[str, str]) -> Iterator[str]:
+    """Yield a line for each image that has nothing for the architecture of some machines."""
+    offered: dict[str, set[str]] = {}
+    for _, image in sources:
+        offered.setdefault(image.name, set()).update(image.variants)
+    for name, variants in offered.items():
+        for architecture in sorted(set(architectures.values()) - variants):
+            machines = [one for one, its in architectures.items() if its == architecture]
+            has = f"is for {' and '.join(sorted(variants))}" if variants else "is incomplete"
+            yield f"{name} {has}, and {_several(machines)} {architecture}"
+
+
+def _several(machines: Sequence[str]) -> str:
+    shown = ", ".join(machines[:5]) + (f" and {len(machines) - 5} more" if len(machines) > 5 else "")
+    return f"{shown} {'is' if len(machines) == 1 else 'are'}"
+
+
+def parcel(sources: Sequence[Source], contents: nodes.Contents) -> Parcel:
+    """Decide what a node is sent; the last of several images with the same name counts."""
+    own = contents.architecture
+    chosen = {image.name: (archive, image) for archive, image in sources if own in image.variants}
+    names: list[str] = []
+    index: list[layout.Descriptor] = []
+    blobs: dict[archives.Blob, archives.Archive] = {}
+    for name, (archive, image) in chosen.items():
+        variant, digest = image.variants[own], str(image.descriptor["digest"])
+        held = contents.images.get(name)
+        if held and (held.digest == digest or held.config == variant.config):
+            continue
+        names.append(name)
+        # Pods may name it by its digest too.
+        also = dict.fromkeys((name, references.by_digest(name, digest)))
+        index += [layout.named(image.descriptor, one) for one in also]
+        blobs |= {blob: archive for blob in variant.blobs if blob.digest not in contents.blobs}
+    return Parcel(names=tuple(names), index=tuple(index), blobs=blobs)
+
+
+def stream(sent: Parcel, tell: Callable[[int], None]) -> Iterator[bytes]:
+    """Yield the archive; `tell` hears how many bytes of blobs are done."""
+    done = 0
+
+    def told(chunks: Iterable[bytes]) -> Iterator[bytes]:
+        nonlocal done
+        for chunk in chunks:
+            yield chunk
+            done += len(chunk)
+            tell(done)
+
+    yield from layout.head(sent.index)
+    for blob, archive in sent.blobs.items():
+        yield from layout.blob(blob.digest, blob.size, told(archive.chunks(blob.digest)))
+    yield layout.END
+
+
+def run(
+    sources: Sequence[Source],
+    machines: Sequence[model.Machine],
+    state: states.ClusterState,
+    progress: Progress,
+    *,
+    pin: bool = False,
+) -> tuple[Sent, ...]:
+    """Bring the images to all machines.
+
+    Raises: errors.BundleError before anything is sent when an image is for other architectures;
+    errors.MachineError naming the machines that did not get them, once the others have.
+    """
+    looked = nodes.each(machines, state, nodes.look)
+    if problems := tuple(unfit(sources, {name: one.architecture for name, one in looked.items()})):
+        raise errors.BundleError(
+            "\n".join(problems),
+            hint=(
+                "nothing was sent; select the matching machines with -m, or build the image for all "
+                "architectures"
+            ),
+        )
+
+    def send(client: paramiko.SSHClient, machine: model.Machine) -> Sent:
+        contents = looked[machine.name]
+        sent = parcel(sources, contents)
+        try:
+            _import(client, machine, sent, progress)
+        except ssh.Unreachable:
+            # Layers that it had may have gone meanwhile, with an image that was deleted.
+            whole = parcel(sources, msgspec.structs.replace(contents, blobs=frozenset()))
+            if whole.blobs == sent.blobs:
+                raise
+            sent = whole
+            _import(client, machine, sent, progress)
+        pinned = {references.full(name) for name in contents.images if contents.images[name].pinned}
+        if pin and (unpinned := [image.name for _, image in sources if image.name not in pinned]):
+            _pin(client, machine, unpinned)
+        return Sent(
+            machine=machine.name, images=sent.names, size=sent.size, ignores_pins=pin and not contents.pins
+        )
+
+    return tuple(nodes.each(machines, state, send, at_once=AT_ONCE).values())
+
+
+def _import(client: paramiko.SSHClient, machine: model.Machine, sent: Parcel, progress: Progress) -> None:
+    if not sent.names:
+        progress(machine.name, "up to date")
+        return
+    what = sent.names[0] if len(sent.names) == 1 else f"{len(sent.names)} images"
+    shown = -1
+
+    def tell(done: int) -> None:
+        nonlocal shown
+        percent = done * 100 // max(sent.size, 1)
+        if percent // 10 != shown // 10:  # plain output has a line for each
+            shown = percent
+            step = (
+                f"receiving {what}, {percent} % of {size(sent.size)}"
+                if percent < 100
+                else f"unpacking {what}"
+            )
+            progress(machine.name, step)
+
+    nodes.write(client, machine, f"{nodes.CTR} images import -", stream(sent, tell))
+    progress(machine.name, f"imported {what}")
+
+
+def _pin(client: paramiko.SSHClient, machine: model.Machine, names: Sequence[str]) -> None:
+    """Source: containerd's pkg/cri/labels: what the kubelet does not collect."""
+    script = "set -e\n" + "\n".join(
+        f"{nodes.CTR} images label {shlex.quote(name)} {nodes.PINNED}=pinned" for name in dict.fromkeys(names)
+    )
+    b"".join(nodes.read(client, machine, script))
+
+
+def size(number: float) -> str:
+    """Return bytes as people read them."""
+    for unit in ("B", "KiB", "MiB"):
+        if number < 1000:
+            return f"{number:.0f} {unit}" if number >= 10 or unit == "B" else f"{number:.1f} {unit}"
+        number /= 1024
+    return f"{number:.1f} GiB"

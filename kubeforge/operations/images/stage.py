@@ -1,0 +1,51 @@
+"""The stage: archives that the settings list, on every node that lacks what is in them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.images import archives, nodes, push
+from kubeforge.state import local as states
+
+
+def paths(inventory: model.Inventory) -> tuple[Path, ...]:
+    """Return where the archives are; the settings name them from the inventory's folder.
+
+    Raises: errors.ConfigError for those that are not there.
+    """
+    found = [inventory.path.parent / Path(one).expanduser() for one in inventory.settings.images.archives]
+    if missing := [path for path in found if not path.is_file()]:
+        raise errors.ConfigError(
+            [f"{inventory.path}: images.archives: the file {path} does not exist" for path in missing],
+            hint="create it with: kubeforge images save FILE",
+        )
+    return tuple(found)
+
+
+@contextlib.contextmanager
+def _sources(inventory: model.Inventory) -> Iterator[list[push.Source]]:
+    with contextlib.ExitStack() as stack:
+        opened = [stack.enter_context(archives.opened(path)) for path in paths(inventory)]
+        yield [(archive, image) for archive in opened for image in archive.images]
+
+
+def run(
+    inventory: model.Inventory, state: states.ClusterState, progress: push.Progress
+) -> tuple[push.Sent, ...]:
+    """Raises: errors.ConfigError, errors.BundleError, errors.MachineError."""
+    with _sources(inventory) as sources:
+        return push.run(sources, inventory.cluster, state, progress)
+
+
+def plan(inventory: model.Inventory, state: states.ClusterState) -> Mapping[str, tuple[str, ...]]:
+    """Return the images that each node lacks.
+
+    Raises: as `run`.
+    """
+    with _sources(inventory) as sources:
+        looked = nodes.each(inventory.cluster, state, nodes.look)
+        return {name: push.parcel(sources, contents).names for name, contents in looked.items()}

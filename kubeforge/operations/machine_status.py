@@ -1,0 +1,93 @@
+"""What runs on each machine: its services, its release, and when its certificates end."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from kubeforge.config import bgp, network_plugins, node_storage
+from kubeforge.inventory import model
+from kubeforge.operations.backup import quorum
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.pki import expiry
+from kubeforge.stages.preflight import checks
+from kubeforge.stages.software import end_of_life, installed
+from kubeforge.state import identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import machines
+
+_SERVICES = {
+    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
+    "etcd": ("etcd",),
+    "workers": (),
+    "load_balancer": ("haproxy",),
+}
+_GATEWAY = ("gateway", "gateway-haproxy")
+_RELEASE = "cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
+
+_SESSIONS = (
+    "birdc -s /run/kube-network/bird.ctl show protocols 2>/dev/null | "
+    """awk '$2 == "BGP" && $6 != "Established" {sub("peer-", "", $1); print "bgp=" $1}'"""
+)
+"""Prints the BGP peers that a node has no session with."""
+
+
+class Services(msgspec.Struct, frozen=True):
+    """What a machine says of itself; a `problem` is why it says nothing."""
+
+    problem: str = ""
+    down: tuple[str, ...] = ()
+    count: int = 0
+    release: str = ""
+    endings: tuple[expiry.Ending, ...] = ()
+    etcd: quorum.Report | None = None
+    versions: dict[str, str] = {}
+    upstream: dict[str, str] = {}
+
+
+def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Services:
+    """Ask a machine over SSH."""
+    roles = checks.roles_of(inventory, machine)
+    units = [unit for role in roles for unit in _SERVICES[role]]
+    if machine in inventory.cluster:
+        units += [] if inventory.settings.container_runtime.endpoint else ["containerd"]
+        units += ("kubelet", *network_plugins.units(inventory.settings))
+        on = node_storage.is_on(inventory.settings.node_storage, inventory.settings.provider)
+        units += ["node-storage"] if on else []
+        if inventory.settings.gateway.enabled:
+            units += _GATEWAY
+        units += ["log-shipper"] if inventory.settings.logs.store else []
+        units += ["metrics-relay"] if inventory.settings.monitoring.enabled else []
+        units += [bgp.UNIT] if inventory.settings.network.bgp.peers_of(machine.labels) else []
+    if machine in inventory.control_plane:
+        units += ["cluster-dns"] if inventory.settings.dns.provider == "kubeforge" else []
+        units += ["metrics-server"] if inventory.settings.metrics_server else []
+        units += ["cloud-controller-manager"] if inventory.cloud_provider else []
+    script = f"{shlex.join(['systemctl', 'is-active', *units])}\n{_RELEASE}\n{_SESSIONS}"
+    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry.SCRIPT}"
+    is_member = machine in inventory.etcd
+    if is_member:
+        script += f"\n{quorum.SCRIPT}"
+    try:
+        with ssh.connect(machine, state.known_hosts) as client:
+            lines = machines.as_root(client, machine, script).splitlines()
+    except ssh.Unreachable as error:
+        return Services(problem=error.cause)
+    down = tuple(unit for unit, one in zip(units, lines, strict=False) if one != "active")
+    told = lines[len(units)] if len(lines) > len(units) else ""
+    return Services(
+        down=(*down, *(f"BGP to {peer}" for peer in sessions_down(lines))),
+        count=len(units) - len(down),
+        release=identity.release(told),
+        endings=tuple(expiry.read(machine.name, lines)),
+        etcd=quorum.parse(lines) if is_member else None,
+        versions=end_of_life.parse(lines),
+        upstream=installed.upstream_versions(installed.parse(lines)),
+    )
+
+
+def sessions_down(lines: Iterable[str]) -> Iterator[str]:
+    """Read the peers' addresses."""
+    return (line.removeprefix("bgp=") for line in lines if line.startswith("bgp="))

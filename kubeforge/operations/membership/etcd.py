@@ -1,0 +1,83 @@
+"""Takes a member out of etcd, asked on a machine that stays.
+
+Source: https://etcd.io/docs/v3.5/op-guide/runtime-configuration/
+"""
+
+from __future__ import annotations
+
+import json
+
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.membership import changes
+from kubeforge.ssh import client as ssh
+from kubeforge.state.remote import machines
+
+_TRIES = 3
+"""A request to remove a member while the others elect a leader, since that was it, gets no answer."""
+_PKI = "/etc/kubernetes/pki/etcd"
+_CTL = (
+    f"ETCDCTL_API=3 etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt "
+    f"--cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"
+)
+# The exit code tells of unhealthy members only; which they are is in the output.
+_LOOK = f"{_CTL} member list -w json; {_CTL} endpoint health --cluster -w json 2>/dev/null || true"
+
+
+def members(client: paramiko.SSHClient, machine: model.Machine) -> list[changes.EtcdMember]:
+    """Raises: errors.VerifyError: the machine, or etcd there, does not answer."""
+    try:
+        listed, health, *_ = [*machines.as_root(client, machine, _LOOK).splitlines(), "[]"]
+    except ssh.Unreachable as error:
+        raise errors.VerifyError(
+            f"etcd on {machine.name} is unavailable: {error.cause}",
+            hint=(
+                "no member can be removed without quorum; bring machines back, or run: kubeforge recover-etcd"
+            ),
+        ) from error
+    healthy = {one["endpoint"] for one in json.loads(health) if one["health"]}
+    return [
+        changes.EtcdMember(
+            id=f"{one['ID']:x}",
+            name=one.get("name", ""),
+            healthy=bool(healthy & set(one.get("clientURLs", ()))),
+        )
+        for one in json.loads(listed)["members"]
+    ]
+
+
+def check(client: paramiko.SSHClient, machine: model.Machine, name: str) -> str:
+    """Return the id of the member `name`, "" when there is none any more.
+
+    Raises: errors.VerifyError when the cluster cannot bear to lose it.
+    """
+    found = members(client, machine)
+    leaving = next((member for member in found if member.name == name), None)
+    if leaving is None:
+        return ""
+    if problem := changes.quorum_problem(found, name):
+        raise errors.VerifyError(
+            f"{name} cannot be removed: {problem}",
+            hint="bring the other members back first; see: kubeforge status",
+        )
+    return leaving.id
+
+
+def remove(client: paramiko.SSHClient, machine: model.Machine, name: str) -> None:
+    """Take the member `name` out; one that is not there is fine.
+
+    Raises: errors.VerifyError.
+    """
+    for left in reversed(range(_TRIES)):
+        member = check(client, machine, name)
+        if not member:
+            return
+        try:
+            machines.as_root(client, machine, f"{_CTL} --command-timeout=20s member remove {member}")
+        except ssh.Unreachable as error:
+            if not left:
+                raise errors.VerifyError(
+                    f"etcd refuses to remove {name}: {error.cause}", hint="run the same command again"
+                ) from error

@@ -1,0 +1,145 @@
+"""What a support bundle contains. Each source yields file names with their text, and never raises for a part
+of the cluster that is unavailable: that is when a bundle is needed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib.metadata
+import platform
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+import yaml
+
+import kubeforge
+from control_plane.api import errors as api_errors
+from control_plane.api import resources
+from control_plane.api.meta import Object
+from control_plane.client import rest
+from kubeforge.inventory import model
+from kubeforge.operations.support import redaction
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.bundle import release
+from kubeforge.stages.pki import encryption
+from kubeforge.state import encryption as state_encryption
+from kubeforge.state import local as states
+from kubeforge.state import run_logs
+from kubeforge.state.remote import machines
+
+File = tuple[str, str]
+_API_SECONDS = 60.0
+_EARLIER_LOGS = 20
+_PACKAGES = "etcd-server containerd containerd.io runc haproxy keepalived nftables systemd"
+_COMMANDS = {
+    "system.txt": (
+        "uname -a; cat /etc/os-release /etc/kubeforge/machine.json; echo; uptime; free -m; df -h; df -i; "
+        f"stat -fc %T /sys/fs/cgroup; dpkg-query -W {_PACKAGES}; systemctl --no-pager --failed"
+    ),
+    "network.txt": "ip address; ip route; ip -6 route; cat /etc/resolv.conf; ss -ltnp; nft list tables",
+    "kernel.log": "journalctl --no-pager -q -k -n 500",
+}
+#: Files without credentials. containerd's configuration has registry passwords, and is left out.
+_CONFIGURATION = (
+    "/var/lib/kubelet/config.yaml /etc/kubernetes/kube-proxy.yaml /etc/kubernetes/kube-scheduler.yaml "
+    "/etc/haproxy/haproxy.cfg /etc/containerd/certs.d/*/hosts.toml /etc/sysctl.d/90-kubeforge.conf"
+)
+
+
+def secrets(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
+    """Yield every secret value that we know, so that it can be removed wherever it appears."""
+    yield from redaction.secret_values(_settings(inventory))
+    yield from redaction.secret_values([machine.variables for machine in inventory.machines])
+    yield state_encryption.passphrase()
+    for path in (state.bootstrap_token, state.pki / encryption.KEY_PATH):
+        with contextlib.suppress(FileNotFoundError):
+            yield from (line.split()[0] for line in path.read_text().splitlines() if line.strip())
+
+
+def _settings(inventory: model.Inventory) -> Any:
+    return msgspec.to_builtins(inventory.settings, enc_hook=str)
+
+
+def admin_host(inventory: model.Inventory, state: states.ClusterState) -> Iterator[File]:
+    """Versions, the effective settings, and the logs of recent runs."""
+    versions = {"kubeforge": kubeforge.__version__, "release": release.name()}
+    versions |= {"python": platform.python_version(), "system": platform.platform()}
+    versions |= {"ansible-core": importlib.metadata.version("ansible-core")}
+    yield "versions.yaml", yaml.safe_dump(versions, sort_keys=False)
+    # Other variables of a machine are the user's own, and may hold anything.
+    hosts = {
+        one.name: {"address": one.address, "groups": one.groups, "user": one.ssh_user, "kubelet": one.kubelet}
+        for one in inventory.machines
+    }
+    content = {"settings": _settings(inventory), "machines": msgspec.to_builtins(hosts, enc_hook=str)}
+    yield "inventory.yaml", yaml.safe_dump(redaction.masked(content), sort_keys=False)
+    earlier = sorted((state.logs / run_logs.HISTORY).glob("*.log"))[-_EARLIER_LOGS:]
+    for path in (*sorted(state.logs.glob("*.log")), *earlier):
+        yield f"runs/{path.name}", path.read_text(errors="replace")
+
+
+def machine(one: model.Machine, state: states.ClusterState, units: Sequence[str], lines: int) -> list[File]:
+    """A machine's system information, configuration, and the last `lines` of each unit's journal."""
+    listed = shlex.join(units)
+    commands = _COMMANDS | {
+        "units.txt": f"systemctl --no-pager --full --lines=0 status {listed}; systemctl cat {listed}",
+        "configuration.txt": f"tail -v -n +1 {_CONFIGURATION}",
+    }
+    for unit in units:
+        commands[f"{unit}.log"] = (
+            f"journalctl --no-pager -q -o short-iso-precise -n {lines} -u {shlex.quote(unit)}"
+        )
+    files = []
+    try:
+        with ssh.connect(one, state.known_hosts) as client:
+            for name, command in commands.items():
+                if text := machines.as_root(client, one, f"exec 2>&1; {command}; true"):
+                    files.append((f"machines/{one.name}/{name}", text))
+    except ssh.Unreachable as error:
+        files.append((f"machines/{one.name}/unavailable.txt", f"{error}\n"))
+    return files
+
+
+def cluster(state: states.ClusterState) -> list[File]:
+    """The API server's health checks, Nodes, the status of pods that are not running, and warning Events."""
+    files: list[File] = []
+
+    async def ask() -> None:
+        async with asyncio.timeout(_API_SECONDS), addons.client(state) as api:
+            try:
+                checks = (await api.raw("GET", "/readyz?verbose")).decode(errors="replace")
+            except api_errors.StatusError as error:
+                checks = error.message
+            files.append(("cluster/readyz.txt", checks))
+            nodes = (await api.list(resources.NODES)).items
+            files.append(("cluster/nodes.yaml", _dump(nodes, ("spec", "status"))))
+            pods = (await api.list(resources.PODS, field_selector="status.phase!=Succeeded")).items
+            troubled = [pod for pod in pods if not _is_ready(pod)]
+            files.append(("cluster/pods-not-ready.yaml", _dump(troubled, ("status",))))
+            events = (await api.list(resources.EVENTS, field_selector="type=Warning")).items
+            fields = ("involvedObject", "reason", "message", "count", "lastTimestamp")
+            files.append(("cluster/warning-events.yaml", _dump(events, fields)))
+
+    try:
+        asyncio.run(ask())
+    except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
+        files.append(("cluster/unavailable.txt", f"{addons.reason(error) or 'no response in time'}\n"))
+    return files
+
+
+def _is_ready(pod: Object) -> bool:
+    conditions = (pod.get("status") or {}).get("conditions") or ()
+    return any(one["type"] == "Ready" and one["status"] == "True" for one in conditions)
+
+
+def _dump(objects: Sequence[Object], fields: Sequence[str]) -> str:
+    """Annotations are left out: kubectl copies whole objects into them."""
+    shown = [
+        {key: one["metadata"][key] for key in ("namespace", "name", "labels") if key in one["metadata"]}
+        | {field: one[field] for field in fields if field in one}
+        for one in objects
+    ]
+    return yaml.dump(shown, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False)

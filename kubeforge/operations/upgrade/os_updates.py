@@ -1,0 +1,75 @@
+"""The distribution's updates, and reboots where these need one, for one wave of machines after another."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade.waves import Wave, order
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.converge import stage as converge
+from kubeforge.state import local as states
+
+PLAYBOOK = "playbooks/updates.yml"
+NEEDS_REBOOT = """
+systemd-detect-virt --quiet --container && exit 1
+[ -e /run/reboot-required ] && exit 0
+command -v linux-version >/dev/null || exit 1
+[ "$(linux-version list | linux-version sort | tail -n 1)" != "$(uname -r)" ]
+"""
+"""Succeeds where the distribution asks for it, or has a newer kernel than the one that runs."""
+
+
+def run(inventory: model.Inventory, state: states.ClusterState, progress: rollout.Progress) -> dict[str, int]:
+    """Update all machines; returns the number of changed steps for each.
+
+    Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
+    """
+    settings = inventory.settings.upgrade
+    changed: dict[str, int] = {}
+
+    def play(names: Sequence[str], tag: str) -> None:
+        done = converge.play(
+            inventory,
+            state,
+            progress,
+            playbook=PLAYBOOK,
+            log_name=f"updates-{names[0]}",
+            arguments=("--limit", ",".join(names), "--tags", tag),
+        )
+        for name, count in done.changed.items():
+            changed[name] = changed.get(name, 0) + count
+
+    def change(wave: Wave) -> None:
+        with emptied(wave.machines, settings.drain == "always"):
+            play(wave.machines, "packages")
+        rebooting = [name for name in wave.machines if _needs_reboot(inventory, state, name)]
+        if rebooting:
+            with emptied(rebooting, settings.drain != "never"):
+                play(rebooting, "reboot")
+
+    def emptied(names: Sequence[str], wanted: bool) -> contextlib.AbstractContextManager[None]:
+        return nodes.drained(inventory, state, names, progress) if wanted else contextlib.nullcontext()
+
+    names = [machine.name for machine in inventory.machines]
+    rollout.run(
+        state, order(inventory.machines, names, settings.batch), change, progress, "updating packages"
+    )
+    return changed
+
+
+def _needs_reboot(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
+    machine = inventory.machine(name)
+    assert machine is not None
+    try:
+        with ssh.connect(machine, state.known_hosts) as client:
+            return ssh.run(client, NEEDS_REBOOT).code == 0
+    except (ssh.Unreachable, OSError, paramiko.SSHException) as error:
+        raise errors.ConvergeError(
+            f"{name}: cannot determine whether it needs a reboot: {error}", machine=name, hint="run again"
+        ) from error

@@ -1,0 +1,46 @@
+"""Finds the changes of third-party software for `up` and `plan`, with every download verified."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.upgrade import etcd, upgrade
+from kubeforge.stages.preflight import facts
+from kubeforge.stages.software import downloads, stage, switching
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+
+class Changes(msgspec.Struct, frozen=True):
+    """The changes that need a particular order, or the user's confirmation."""
+
+    etcd_steps: tuple[etcd.Step, ...] = ()
+    switch: switching.Switch = switching.Switch()
+
+
+def prepare(
+    inventory: model.Inventory,
+    found: Mapping[str, facts.Facts],
+    state: states.ClusterState,
+    progress: downloads.Progress,
+) -> Changes:
+    """Provide the packages and return the changes. No machine is touched.
+
+    Raises: errors.BundleError, errors.ConfigError.
+    """
+    programs = {name: fact.programs for name, fact in found.items()}
+    switch = switching.find(inventory, programs, portable_containers=identity.has_portable_containers(state))
+    if switch.problems:
+        raise errors.ConfigError(switch.problems, hint="nothing was installed")
+    if switch.changes and upgrade.find(inventory, found, identity.own(state)):
+        # An upgrade neither goes one machine at a time nor reverts a machine that fails.
+        raise errors.ConfigError(
+            ["KubeForge cannot be upgraded in the same run that changes the upstream setting"],
+            hint="run kubeforge up with the previous value first",
+        )
+    stage.run(inventory, {name: fact.arch for name, fact in found.items()}, state, progress)
+    return Changes(etcd.find(inventory, found, progress), switch)

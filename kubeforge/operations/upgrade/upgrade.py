@@ -1,0 +1,140 @@
+"""Another release for a cluster that works: its data is saved, then one wave of machines follows the
+other."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from kubeforge import errors, progress
+from kubeforge.inventory import model
+from kubeforge.operations.backup import stage as datastore
+from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade.waves import Wave, order
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.bundle import release
+from kubeforge.stages.bundle import stage as bundles
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.preflight import facts, immutable_settings, ownership
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+FIRST = "0.1.0"
+"""The release whose machines do not tell which they run."""
+
+
+class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
+    """`releases` has what each machine runs that is in the cluster, `to` what all shall run."""
+
+    releases: Mapping[str, str]
+    to: str
+    waves: tuple[Wave, ...]
+
+    @property
+    def origins(self) -> str:
+        """The releases that machines leave."""
+        return ", ".join(sorted({old for old in self.releases.values() if old != self.to}))
+
+    def complete(self, inventory: model.Inventory) -> bool:
+        """Are all machines of the inventory in it?"""
+        waves = {name for wave in self.waves for name in wave.machines}
+        return waves == {machine.name for machine in inventory.machines}
+
+
+def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own) -> Upgrade | None:
+    """Return what is to be upgraded.
+
+    It is nothing where all machines run this release, and where no order would help: no API server runs, or
+    the only one's data moves to another store.
+    """
+    running, to = releases(found, own), release.name()
+    changed = [name for name, old in running.items() if old != to]
+    moves = any(immutable_settings.moves(inventory, fact) for fact in found.values())
+    if not changed or moves or not any(_serves(fact) for fact in found.values()):
+        return None
+    waves = order(inventory.machines, changed, inventory.settings.upgrade.batch)
+    return Upgrade(releases=running, to=to, waves=waves)
+
+
+def releases(found: Mapping[str, facts.Facts], own: identity.Own) -> dict[str, str]:
+    """Return what each machine of this cluster runs."""
+    return {name: old for name, fact in found.items() if (old := _release(fact, own))}
+
+
+def _release(fact: facts.Facts, own: identity.Own) -> str:
+    """Nothing for a machine that no release was ever whole on."""
+    if not ownership.is_ours(fact, own):
+        return ""
+    return fact.identity.release if fact.identity else FIRST
+
+
+def _serves(fact: facts.Facts) -> bool:
+    return any(listener.unit == "kube-apiserver.service" for listener in fact.listeners)
+
+
+def run(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    bundle_of: Mapping[str, bundles.Bundle],
+    upgrade: Upgrade,
+    reporter: progress.Reporter,
+    now: datetime.datetime,
+) -> dict[str, int]:
+    """Bring the new release to the machines that run another one; those that are new join later.
+
+    Returns the number of changed steps for each machine.
+
+    Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
+    """
+    there = tuple(machine for machine in inventory.machines if machine.name in upgrade.releases)
+    present = msgspec.structs.replace(inventory, machines=there)
+    converge.prepare(present, state, bundle_of)
+    reporter.note(f"Upgrade from {upgrade.origins} to {upgrade.to}")
+    reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now)}")
+    try:
+        # Machines of the new release show themselves to the API as the new rules know them.
+        addons.apply(present, state, reporter.step)
+    except errors.VerifyError as error:
+        reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")
+    changed: dict[str, int] = {}
+
+    def change(wave: Wave) -> None:
+        drains = inventory.settings.upgrade.drain == "always"
+        with (
+            nodes.drained(present, state, wave.machines, reporter.step)
+            if drains
+            else contextlib.nullcontext()
+        ):
+            done = converge.play(
+                present,
+                state,
+                reporter.step,
+                playbook=converge.SITE,
+                log_name=f"upgrade-{wave.machines[0]}",
+                arguments=limit(wave),
+            )
+        changed.update(done.changed)
+
+    rollout.run(state, upgrade.waves, change, reporter.step, f"the upgrade to {upgrade.to}")
+    return changed
+
+
+def limit(wave: Wave) -> tuple[str, str]:
+    """Ansible's arguments for these machines alone."""
+    return "--limit", ",".join(wave.machines)
+
+
+def save(
+    inventory: model.Inventory, state: states.ClusterState, step: rollout.Progress, now: datetime.datetime
+) -> Path:
+    """Save the datastore's data in the state folder, in the place of what the upgrade before had saved."""
+    folder = states.make_dir(state.backups)
+    target = folder / f"before-upgrade-{now:%Y%m%d-%H%M%S}.db"
+    datastore.save(inventory, state, target, step)
+    for old in set(folder.glob("before-upgrade-*.db")) - {target}:
+        old.unlink()
+    return target

@@ -1,0 +1,176 @@
+"""What `kubeforge watch` sees of the cluster; changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+from collections.abc import Iterable, Iterator
+from concurrent import futures
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta
+from control_plane.api.resources import NODES
+from control_plane.client import rest
+from control_plane.lib.tls import certificate_files
+from kubeforge import errors
+from kubeforge.config import schema
+from kubeforge.inventory import clouds, hybrid, members, model
+from kubeforge.operations.membership import changes
+from kubeforge.operations.upgrade import nodes as emptied
+from kubeforge.operations.watch import health
+from kubeforge.progress import Silent
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.pki import expiry
+from kubeforge.stages.plan import stage as plans
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.verify import external_cni
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
+from kubeforge.state.remote import machines
+
+_SECONDS = 10.0
+AUTHORITY = datetime.timedelta(days=180)
+"""People need time to replace an authority."""
+_MARGIN = datetime.timedelta(days=2)
+"""Machines renew by themselves: what is due for longer has not been."""
+
+
+def works(settings: schema.ClusterSettings, node: meta.Object) -> bool:
+    """Whether nothing is wrong with a node that we could mend; pure."""
+    found = verify.node_info(node)
+    return found.ready or external_cni.lack_network(settings, {found.name: found.reason}, [found.name])
+
+
+def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, bool]:
+    """Return which nodes there are, and whether they work.
+
+    Raises: errors.VerifyError when the API does not answer.
+    """
+
+    async def ask() -> dict[str, bool]:
+        async with addons.client(state) as api, asyncio.timeout(_SECONDS):
+            nodes = (await api.list(NODES)).items
+            return {meta.name_of(node): works(settings, node) for node in nodes}
+
+    try:
+        return asyncio.run(ask())
+    except TimeoutError as error:
+        raise errors.VerifyError(f"the API did not respond within {_SECONDS:.0f} s") from error
+    except rest.Unavailable as error:
+        raise errors.VerifyError(f"the API is unavailable: {addons.reason(error)}") from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(f"the API returns an error: {error.message}") from error
+
+
+def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
+    """Let nodes take pods again that were to leave and stay; tell whether they do."""
+
+    async def change() -> None:
+        async with asyncio.timeout(_SECONDS):
+            await emptied.uncordon(state, names)
+
+    try:
+        asyncio.run(change())
+    except (TimeoutError, rest.Unavailable, api_errors.StatusError):
+        return False
+    return True
+
+
+def machines_now(
+    inventory: model.Inventory, state: states.ClusterState, nodes: dict[str, bool] | None
+) -> tuple[health.Seen, ...]:
+    """Return the cluster's machines as their provider and the API see them; `nodes` None: it is away.
+
+    Raises: errors.ProvisionFailed.
+    """
+    provider = provisioning.provider(inventory, state)
+    known: dict[str, bool | None] | None = None
+    if clouds.is_cloud(inventory.settings):
+        # Its controller deletes the nodes of machines that are gone; the rest is known only when making them.
+        if nodes is not None:
+            others = (*inventory.load_balancer, *filter(hybrid.is_own, inventory.machines))
+            known = dict.fromkeys((*(one.name for one in others), *nodes))
+    elif provider is not None:
+        known = {one.name: one.running for one in provider.describe()}
+    present = members.read(state)
+    joined = [one for one in inventory.machines if one.name in present]
+    return tuple(
+        health.Seen(
+            name=one.name,
+            control_plane=one in inventory.control_plane,
+            exists=known is None or one.name in known,
+            runs=None if known is None else known.get(one.name, False),
+            ready=None if nodes is None or one not in inventory.cluster else nodes.get(one.name, False),
+        )
+        for one in joined
+    )
+
+
+def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
+    """Whether a machine lets us in."""
+    machine = provisioning.reached(inventory, state).machine(name)
+    if machine is None:
+        return False
+    try:
+        with ssh.connect(machine, state.known_hosts):
+            return True
+    except ssh.Unreachable:
+        return False
+
+
+def unlike(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
+    """Return which machines the inventory has and the cluster has not, or the other way round."""
+    present = members.read(state)
+    lines = [
+        f"{one.name} {changes.why(one, inventory)}" for one in changes.departures(inventory, present).all
+    ]
+    lines += [f"{one.name} is new" for one in inventory.machines if one.name not in present]
+    return lines
+
+
+def drift(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> list[str]:
+    """Return what `up` would change.
+
+    Raises: errors.KubeforgeError when it cannot be found out.
+    """
+    found = plans.run(inventory, state, now, Silent().step)
+    lines = [f"{machine.name}: {item.text}" for machine in found.machines for item in machine.items]
+    return lines + [item.text for item in found.cluster]
+
+
+def ending(
+    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
+) -> tuple[list[str], list[str]]:
+    """Return which certificates have to be renewed, and which authorities end."""
+    before = inventory.settings.pki.renew_before
+    due = [one.path for one in certificate_files.held(state.root) if one.is_due(now, before)]
+    reached = provisioning.reached(inventory, state)
+    with futures.ThreadPoolExecutor(max_workers=min(64, len(reached.machines))) as pool:
+        found = [one for some in pool.map(lambda one: _endings(one, state), reached.machines) for one in some]
+    late, authorities = overdue(found, now, before)
+    return due + late, authorities
+
+
+def overdue(
+    found: Iterable[expiry.Ending], now: datetime.datetime, renew_before: datetime.timedelta
+) -> tuple[list[str], list[str]]:
+    """Return what machines should have renewed by now, and authorities that end; pure."""
+    late = now + renew_before - min(_MARGIN, renew_before / 4)
+    every = sorted(found)
+    due = [one.what for one in every if not one.authority and not one.renewed and one.when < late]
+    authorities = [
+        f"{one.what} expires on {one.when:%Y-%m-%d}"
+        for one in every
+        if one.authority and one.when < now + AUTHORITY
+    ]
+    return due, authorities
+
+
+def _endings(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry.Ending]:
+    try:
+        with ssh.connect(machine, state.known_hosts) as client:
+            lines = machines.as_root(client, machine, expiry.SCRIPT).splitlines()
+    except ssh.Unreachable:
+        return iter(())  # whether it works is another question
+    return expiry.read(machine.name, lines)

@@ -1,0 +1,64 @@
+"""The systemd unit of `kubeforge watch`. What people write stays text in it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from kubeforge import errors
+from kubeforge.state import local as states
+
+FOLDER = Path("/etc/systemd/system")
+
+_UNIT = """\
+# Written by `kubeforge watch --install`.
+[Unit]
+Description=KubeForge keeps cluster {name}
+Wants=network-online.target
+After=network-online.target
+
+[Service]
+ExecStart={command}
+{environment}# Credentials of a cloud, or KUBEFORGE_PASSPHRASE_FILE: NAME=value, one a line.
+EnvironmentFile=-/etc/kubeforge/watch-{name}.env
+KillMode=mixed
+TimeoutStopSec=120
+Restart=on-failure
+RestartSec=30
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def quoted(text: str, *, variables: bool = True) -> str:
+    """One word as systemd reads it, whatever stands in it; `variables`: where it would put in `$NAME`.
+
+    Raises: errors.ConfigError for a line break, which no unit can hold.
+    Source: systemd.syntax(7), systemd.service(5).
+    """
+    if not text.isprintable():
+        raise errors.ConfigError([f"{text!r} cannot be used in a systemd unit"], hint="give it another name")
+    text = text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return f'"{text.replace("$", "$$") if variables else text}"'
+
+
+def write(name: str, command: Sequence[str], environment: Mapping[str, str], folder: Path = FOLDER) -> Path:
+    """Write the unit of the cluster `name` and return its path.
+
+    Raises: errors.ConfigError.
+    """
+    path = folder / f"kubeforge-watch-{name}.service"
+    lines = (
+        f"Environment={quoted(f'{key}={value}', variables=False)}\n" for key, value in environment.items()
+    )
+    # By env, as systemd does not take every path for a program's.
+    words = ["/usr/bin/env", *(quoted(word) for word in command)]
+    text = _UNIT.format(name=name, command=" ".join(words), environment="".join(lines))
+    try:
+        states.write_atomic(path, text, mode=0o644)
+    except OSError as error:
+        raise errors.ConfigError(
+            [f"cannot write {path}: {error.strerror}"], hint="writing systemd units requires root"
+        ) from error
+    return path

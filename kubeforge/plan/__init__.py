@@ -1,1 +1,0 @@
-"""What `up` would do, found out without doing it; see `kubeforge.plan.stage`."""

@@ -1,0 +1,1 @@
+"""SSH connections to machines, for everything that does not go through Ansible."""

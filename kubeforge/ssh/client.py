@@ -1,0 +1,179 @@
+"""SSH by paramiko: connects as the inventory says, with the operator's agent, keys and ~/.ssh/config.
+
+A machine's host key is noted on first contact in the cluster's own known_hosts file, which Ansible and
+`kubeforge ssh` use too; a changed key is refused.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import socket
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import paramiko
+from paramiko import ssh_exception
+
+from kubeforge.config import families
+from kubeforge.inventory import connection, model
+from kubeforge.ssh import framing
+from kubeforge.ssh import keys as private_keys
+
+# Its threads print tracebacks of what we tell in a line of our own.
+logging.getLogger("paramiko").addHandler(logging.NullHandler())
+logging.getLogger("paramiko").propagate = False
+
+TIMEOUT = 10.0
+"""Seconds for the TCP connection. A machine that has accepted it gets longer, because it may be slow."""
+_saving = threading.Lock()
+
+
+class Unreachable(Exception):
+    """A machine cannot be reached or does not let us in; `hint` says what to do."""
+
+    def __init__(self, machine: str, cause: str, hint: str) -> None:
+        super().__init__(f"{machine}: {cause}")
+        self.machine = machine
+        self.cause = cause
+        self.hint = hint
+
+
+class Output(msgspec.Struct, frozen=True):
+    """What a command left."""
+
+    code: int
+    stdout: str
+    stderr: str
+
+
+class _NoteKey(paramiko.MissingHostKeyPolicy):
+    """Trust on first use, kept in one file that several threads write."""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+
+    def missing_host_key(self, client: paramiko.SSHClient, hostname: str, key: paramiko.PKey) -> None:
+        with _saving:
+            self.file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            with self.file.open("a") as file:
+                file.write(f"{hostname} {key.get_name()} {key.get_base64()}\n")
+            self.file.chmod(0o600)
+
+
+@contextlib.contextmanager
+def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHClient]:
+    """Open a connection to `machine`.
+
+    Raises: Unreachable.
+    """
+    if machine.ssh_key and (unfit := private_keys.problem(machine.ssh_key)):
+        raise Unreachable(machine.name, *unfit)
+    client = paramiko.SSHClient()
+    with _saving:
+        if known_hosts.exists():
+            client.load_host_keys(str(known_hosts))
+    client.set_missing_host_key_policy(_NoteKey(known_hosts))
+    try:
+        host, port, user, keys, channel = _route(machine)
+    except (OSError, UnicodeDecodeError, ValueError, paramiko.SSHException) as error:
+        raise Unreachable(
+            machine.name,
+            f"its SSH settings cannot be read: {str(error) or type(error).__name__}",
+            "check ~/.ssh/config and the machine's ansible_ssh variables",
+        ) from error
+    password = machine.variables.get("ansible_password")
+    passphrase = machine.variables.get("ansible_ssh_private_key_passphrase")
+    try:
+        client.connect(
+            host,
+            port=port,
+            username=user,
+            key_filename=keys or None,  # type: ignore[arg-type]  # the stubs know one file only
+            password=str(password) if password else None,
+            passphrase=str(passphrase) if passphrase else None,
+            sock=channel,
+            timeout=TIMEOUT,
+            banner_timeout=3 * TIMEOUT,
+            auth_timeout=6 * TIMEOUT,
+        )
+        yield client
+    except paramiko.BadHostKeyException as error:
+        raise Unreachable(
+            machine.name,
+            f"its SSH host key has changed ({error.key.get_name()})",
+            f"if the machine was reinstalled, remove its line from {known_hosts}",
+        ) from error
+    except paramiko.PasswordRequiredException as error:
+        raise Unreachable(
+            machine.name,
+            "the private key has a passphrase",
+            "load the key into the SSH agent: ssh-add",
+        ) from error
+    except paramiko.AuthenticationException as error:
+        raise Unreachable(
+            machine.name,
+            f"SSH authentication as {user}@{host} failed: no key or password was accepted",
+            "set ansible_user and ansible_ssh_private_key_file, or load the key into the SSH agent",
+        ) from error
+    except (OSError, paramiko.SSHException, EOFError) as error:
+        reason = str(error) or type(error).__name__
+        if isinstance(error, ssh_exception.NoValidConnectionsError):
+            # Its own text names neither cause; each address tried has one.
+            reason = ", ".join({str(getattr(one, "strerror", None) or one) for one in error.errors.values()})
+        if isinstance(error, (socket.timeout, TimeoutError)):
+            reason = f"no response within {TIMEOUT:.0f} s"
+        raise Unreachable(
+            machine.name,
+            f"cannot be reached by SSH at {families.in_url(host)}:{port}: {reason}",
+            (
+                "check that the machine is running, that ansible_host and ansible_port are correct, "
+                "and that no firewall blocks it"
+            ),
+        ) from error
+    finally:
+        client.close()
+
+
+def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: float = 120.0) -> Output:
+    """Run one command; `timeout` limits each wait for output.
+
+    What the login shell prints is not part of the output.
+
+    Raises: OSError, EOFError, paramiko.SSHException.
+    """
+    running = framing.Command(client, command, timeout)
+    running.send(stdin, last=True)
+    output = running.stdout.read().decode(errors="replace")
+    code, problems = running.finish()
+    return Output(code, output, problems)
+
+
+def _route(machine: model.Machine) -> tuple[str, int, str, list[str], paramiko.ProxyCommand | None]:
+    """Return host, port, user, key files and the proxy, the inventory before ~/.ssh/config."""
+    config = paramiko.SSHConfig()
+    file = Path("~/.ssh/config").expanduser()
+    if file.exists():
+        with file.open() as lines:
+            config.parse(lines)
+    found = config.lookup(machine.ssh_host)
+    host = found.get("hostname", machine.ssh_host)
+    user = str(machine.variables.get("ansible_user") or found.get("user") or "root")
+    port = int(machine.variables.get("ansible_port") or found.get("port") or 22)
+    keys = [str(machine.ssh_key)] if machine.ssh_key else list(found.get("identityfile", []))
+    if machine.ssh_key and private_keys.is_public(machine.ssh_key.read_bytes()):
+        keys = []
+    command = connection.proxy_command(machine) or found.get("proxycommand")
+    if command is None and (hops := found.get("proxyjump")):
+        command = connection.jump(hops, f"{families.in_url(host)}:{port}") if hops != "none" else None
+    try:
+        channel = paramiko.ProxyCommand(command) if command and command != "none" else None
+    except FileNotFoundError as error:
+        raise Unreachable(
+            machine.name,
+            f"its SSH proxy command needs {error.filename}, which is not installed on this computer",
+            f"install {error.filename}",
+        ) from error
+    return host, port, user, keys, channel

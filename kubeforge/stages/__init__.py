@@ -1,0 +1,1 @@
+"""The steps of `kubeforge up`. `pipeline` puts them in order."""

@@ -1,0 +1,78 @@
+"""What has been applied, noted in the cluster, so that any operator's computer can go on.
+
+Each add-on has a Secret of kube-system for it, because of the checksum of a chart's values: a short password
+could be guessed by it.
+"""
+
+from __future__ import annotations
+
+import base64
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object
+from control_plane.api.resources import SECRETS
+from control_plane.client import rest
+from kubeforge.stages.addons import objects
+
+_TYPE = "kubeforge.io/addon"
+NAMESPACE = "kube-system"
+_PREFIX = "kubeforge-addon-"
+
+
+class Note(msgspec.Struct, frozen=True, kw_only=True):
+    """`place` is the add-on's number in the list, `objects` are those that it may have made. A chart has its
+    release in `namespace`, last touched at `revision`. `unfinished`: a run was at work, and has not come to
+    its end; else the add-on with that `digest` was applied. `jobs` are checksums of those that remove
+    themselves when done."""
+
+    name: str
+    source: str
+    place: int = 0
+    namespace: str = ""
+    objects: tuple[objects.Key, ...] = ()
+    digest: str = ""
+    chart: str = ""
+    revision: int = 0
+    unfinished: bool = False
+    jobs: dict[str, str] = {}
+
+    def settles(self, digest: str) -> bool:
+        """Whether an add-on with that digest was applied to its end."""
+        return not self.unfinished and self.digest == digest
+
+
+async def read(api: rest.Client) -> dict[str, Note]:
+    """Return the notes by their add-ons' names, in the order of the list."""
+    found = (await api.list(SECRETS, NAMESPACE, field_selector=f"type={_TYPE}")).items
+    notes = [msgspec.json.decode(base64.b64decode(one["data"]["note"]), type=Note) for one in found]
+    return {note.name: note for note in sorted(notes, key=lambda note: note.place)}
+
+
+async def write(api: rest.Client, note: Note) -> None:
+    secret: Object = {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "type": _TYPE,
+        "metadata": {
+            "name": _PREFIX + note.name,
+            "namespace": NAMESPACE,
+            "labels": {objects.LABEL: note.name},
+        },
+        "data": {"note": base64.b64encode(msgspec.json.encode(note)).decode()},
+    }
+    try:
+        await api.update(SECRETS, secret)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise
+        await api.create(SECRETS, secret)
+
+
+async def forget(api: rest.Client, name: str) -> None:
+    try:
+        await api.delete(SECRETS, _PREFIX + name, NAMESPACE)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise

@@ -1,0 +1,168 @@
+"""Puts one object into the API by server-side apply.
+
+What people changed by hand is brought back. What a controller wrote into an object stays: an autoscaler's
+number of replicas, a webhook's certificate. Who that was, the API says when fields are in conflict.
+
+Source: kubernetes.io/docs/reference/using-api/server-side-apply.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client import rest
+from kubeforge.stages.addons import kinds, objects
+from kubeforge.stages.builtin_objects import manifests
+
+MANAGER = "kubeforge"
+POLL = 0.25
+_PEOPLE = re.compile(
+    r'^conflict with "(kubectl|kubeforge|helm|before-first-apply|k9s|lens|headlamp|dashboard)', re.IGNORECASE
+)
+_SOON = (429, 502, 503, 504)
+"""Answers that may be other ones once more is there, such as an aggregated server."""
+_AT_ONCE = (404, 409, 500)
+"""Answers that are other ones in a moment or never: a namespace was just made, or nobody makes it."""
+_PASSING = ("being terminated", "failed calling webhook")
+_UNFIT = re.compile(r"^failed to create typed patch object \(.*?\): (?:(\.\S+): )?(.*)$", re.DOTALL)
+"""An answer with 500 to an object that is not as its kind has it."""
+MOMENT = 10.0
+_TOGETHER = 8
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """What was, or would be, done with an object; `diff` are the lines that would differ."""
+
+    action: str
+    key: objects.Key
+    diff: str = ""
+
+
+async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
+    """The results in order; some items at a time. Raises: the first error."""
+    slots = asyncio.Semaphore(_TOGETHER)
+
+    async def one(item: T) -> R:
+        async with slots:
+            return await work(item)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(one(item)) for item in items]
+    except BaseExceptionGroup as failed:
+        raise failed.exceptions[0] from None
+    return [task.result() for task in tasks]
+
+
+async def current(api: rest.Client, resource: GroupVersionResource, key: objects.Key) -> Object | None:
+    try:
+        return await api.get(resource, key.name, key.namespace)
+    except api_errors.StatusError as error:
+        if api_errors.is_not_found(error):
+            return None
+        raise
+
+
+async def apply(
+    api: rest.Client,
+    resource: GroupVersionResource,
+    obj: Object,
+    *,
+    settled: bool = False,
+    dry_run: bool = False,
+) -> Change | None:
+    """Make the object what it should be; None when it was. `settled`: this very object was applied before, so
+    that one look tells: large definitions cost the API a third of a second each.
+
+    Raises: api_errors.StatusError, rest.Unavailable.
+    """
+    key = objects.key(obj)
+    before = await current(api, resource, key)
+    if settled and before is not None and manifests.merge_patch(obj, before) is None:
+        return None
+    try:
+        after = await _patch(api, resource, obj, force=False, dry_run=dry_run)
+    except api_errors.StatusError as error:
+        causes = [
+            one for one in error.details.get("causes") or () if one.get("reason") == "FieldManagerConflict"
+        ]
+        if not causes:
+            raise
+        left = [one["field"] for one in causes if not _PEOPLE.match(one["message"])]
+        after = await _patch(api, resource, objects.without(obj, left), force=True, dry_run=dry_run)
+    if before is None:
+        return Change(action="create", key=key)
+    if objects.plain(before) == objects.plain(after):
+        return None
+    return Change(action="update", key=key, diff=objects.difference(before, after) if dry_run else "")
+
+
+async def _patch(
+    api: rest.Client, resource: GroupVersionResource, obj: Object, *, force: bool, dry_run: bool
+) -> Object:
+    params = {"fieldManager": MANAGER, "fieldValidation": "Strict", "force": str(force).lower()}
+    answer = await api.raw(
+        "PATCH",
+        resource.path(obj["metadata"].get("namespace", ""), obj["metadata"]["name"]),
+        params=params | ({"dryRun": "All"} if dry_run else {}),
+        body=msgspec.json.encode(obj),
+        content_type="application/apply-patch+yaml",
+    )
+    found: Object = msgspec.json.decode(answer)
+    return found
+
+
+def _patience(error: Exception) -> float:
+    """Seconds for which it may still go well."""
+    if isinstance(error, api_errors.StatusError):
+        if _UNFIT.match(error.message):
+            return 0
+        if error.code in _SOON or any(text in error.message for text in _PASSING):
+            return math.inf
+        return MOMENT if error.code in _AT_ONCE else 0
+    return math.inf
+
+
+async def persist(work: Callable[[], Awaitable[T]], deadline: float, tell: Callable[[str], None]) -> T:
+    """Return what `work` returns, tried until `deadline` (monotonic seconds) while its errors may pass.
+
+    Raises: its last error.
+    """
+    began = time.monotonic()
+    while True:
+        try:
+            return await work()
+        except (api_errors.StatusError, rest.Unavailable, kinds.UnknownKind) as error:
+            if time.monotonic() >= min(deadline, began + _patience(error)):
+                raise
+            tell(told(error))
+        await asyncio.sleep(POLL)
+
+
+def field(error: Exception) -> str:
+    """The first field that the API complains about, such as `spec.ports[0].port`."""
+    if not isinstance(error, api_errors.StatusError):
+        return ""
+    if unfit := _UNFIT.match(error.message):
+        return (unfit[1] or "").removeprefix(".")
+    return str(((error.details.get("causes") or [{}])[0]).get("field") or "")
+
+
+def told(error: Exception) -> str:
+    """An error in one line."""
+    text = str(getattr(error, "message", None) or error)
+    if unfit := _UNFIT.match(text):
+        text = f"{unfit[1].removeprefix('.')}: {unfit[2]}" if unfit[1] else unfit[2]
+    return " ".join(text.split())

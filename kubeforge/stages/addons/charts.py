@@ -1,0 +1,135 @@
+"""Drives helm: releases are Helm's own, so that `helm list`, hooks, `helm rollback` and `helm test` work as
+people know them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from control_plane import KUBERNETES_VERSION
+from control_plane.api.meta import Object
+from kubeforge import child_processes, errors
+from kubeforge.stages.addons import releases, sources
+
+_ENDING = 20.0
+"""Seconds that helm has to note that it was interrupted."""
+_OURS = ("HELM_KUBE", "HELM_NAMESPACE", "HELM_DRIVER", "HELM_DEBUG")
+
+
+class HelmError(Exception):
+    """Helm has said no; the message is its last word."""
+
+
+class Helm:
+    """Helm with a cluster's kubeconfig, and otherwise as the operator has set it up: with known repositories
+    and logins."""
+
+    def __init__(self, kubeconfig: Path) -> None:
+        self._environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith(_OURS)},
+            "KUBECONFIG": str(kubeconfig),
+            "HELM_DRIVER": "secret",
+        }
+        self._version = (0, 0)
+
+    async def install(self, addon: sources.Addon, namespace: str) -> None:
+        """Install or upgrade. Raises: HelmError."""
+        settings = addon.settings
+        wait = ["--wait", "--wait-for-jobs"] if settings.wait else []
+        seconds = f"--timeout={settings.timeout.total_seconds():.0f}s"
+        await self._upgrade(addon, namespace, [seconds, *wait, *await self._force()])
+
+    async def preview(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
+        """What the chart would be rendered to. Raises: HelmError."""
+        if new:
+            # The API may lack definitions that come with the chart, which an upgrade's rehearsal needs.
+            version = f"--kube-version={KUBERNETES_VERSION}"
+            arguments = ["template", addon.name, *_chart(addon, namespace), "--include-crds", "--no-hooks"]
+            return releases.parse((await self._run([*arguments, version], addon.values)).decode())
+        rehearsal = "--dry-run=server" if await self._at_least(3, 13) else "--dry-run"
+        output = await self._upgrade(addon, namespace, [rehearsal, "--output=json"])
+        return releases.parse(str(msgspec.json.decode(output)["manifest"]))
+
+    async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
+        """Raises: HelmError."""
+        await self._run(
+            ["uninstall", name, f"--namespace={namespace}", "--wait", f"--timeout={seconds:.0f}s"]
+        )
+
+    async def _upgrade(self, addon: sources.Addon, namespace: str, more: Sequence[str]) -> bytes:
+        arguments = ["upgrade", "--install", addon.name, *_chart(addon, namespace), *more]
+        return await self._run(arguments, addon.values)
+
+    async def _force(self) -> list[str]:
+        """Helm 4 stops where somebody else has changed a field, Helm 3 never did."""
+        return ["--server-side=true", "--force-conflicts"] if await self._at_least(4, 0) else []
+
+    async def _at_least(self, major: int, minor: int) -> bool:
+        if not self._version[0]:
+            told = (await self._run(["version", "--template={{.Version}}"])).decode()
+            found = told.strip().removeprefix("v").split(".")
+            self._version = (int(found[0]), int(found[1]))
+        return self._version >= (major, minor)
+
+    async def _run(self, arguments: Sequence[str], given: bytes = b"") -> bytes:
+        process = await asyncio.create_subprocess_exec(
+            "helm",
+            *arguments,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            env=self._environment,
+            start_new_session=True,  # Ctrl-C is for us, who end it once
+        )
+        try:
+            with child_processes.attached(process.pid):
+                output, complaints = await process.communicate(given)
+        finally:
+            if process.returncode is None:
+                await _end(process)
+        if process.returncode:
+            raise HelmError(_last_word(complaints.decode(errors="replace")))
+        return output
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        process.terminate()
+    try:
+        async with asyncio.timeout(_ENDING):
+            await process.communicate()
+    except TimeoutError:
+        process.kill()
+        await process.wait()
+
+
+def _chart(addon: sources.Addon, namespace: str) -> list[str]:
+    chart = addon.settings.chart
+    return [
+        addon.chart,
+        f"--namespace={namespace}",
+        *([f"--repo={chart.repository}"] if chart.repository else []),
+        *([f"--version={chart.version}"] if chart.version else []),
+        *(f"--values={file}" for file in addon.value_files),
+        "--values=-",  # never in a file, nor among the arguments that every user of this computer sees
+    ]
+
+
+def _last_word(complaints: str) -> str:
+    lines = [line.strip() for line in complaints.splitlines() if line.strip()]
+    begins = [number for number, line in enumerate(lines) if line.startswith("Error: ")]
+    text = " ".join(lines[begins[-1] :] if begins else lines[-1:])
+    return text.removeprefix("Error: ") or "it gave no reason"
+
+
+def failure(addon: sources.Addon, error: HelmError, more: str = "") -> errors.VerifyError:
+    namespace = addon.settings.namespace or "default"
+    hint = f"see: helm history {addon.name} -n {namespace}; then: kubeforge up"
+    if "missing in charts/" in str(error):
+        hint = f"run: helm dependency build {addon.chart}"
+    return errors.VerifyError(f"add-on {addon.name}: helm: {error}{more}", hint=hint)

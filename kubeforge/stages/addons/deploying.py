@@ -1,0 +1,178 @@
+"""Applies the manifests of one add-on: what others need first, then the rest, and last what only then is
+served."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.dev.check import documents
+from kubeforge.stages.addons import applied_records, applying, health, kinds, objects, sources, waiting
+
+Tell = Callable[[str], None]
+
+
+class Part(msgspec.Struct, frozen=True):
+    """An object with where it belongs and where it was read."""
+
+    resource: GroupVersionResource
+    object: Object
+    manifest: documents.Manifest
+
+    @property
+    def key(self) -> objects.Key:
+        return objects.key(self.object)
+
+
+class Deployment:
+    """One add-on on its way into the cluster. `changes` is what was done."""
+
+    def __init__(
+        self,
+        api: rest.Client,
+        served: kinds.Kinds,
+        addon: sources.Addon,
+        note: applied_records.Note,
+        tell: Tell,
+    ) -> None:
+        self._api = api
+        self._served = served
+        self._addon = addon
+        self._tell = tell
+        self.note = note
+        self._settled = note.settles(addon.digest)
+        self._deadline = time.monotonic() + addon.settings.timeout.total_seconds()
+        self.changes: list[applying.Change] = []
+        self.made: list[objects.Key] = []
+        self._jobs: dict[str, str] = {}
+
+    async def run(self) -> applied_records.Note:
+        """Apply everything and wait for it; return what there is to note then.
+
+        Raises: errors.VerifyError naming the object and the reason.
+        """
+        ordered = sorted(self._addon.manifests, key=lambda one: objects.rank(one.kind))
+        first = [one for one in ordered if objects.is_first(one.kind)]
+        late: list[documents.Manifest] = []
+        parts = await self._wave(first, late)
+        definitions = [part for part in parts if part.object["kind"] == objects.DEFINITION[1]]
+        await self._ready(definitions)
+        if definitions:
+            self._served.forget()
+        parts += await self._wave([one for one in ordered if one not in first], late)
+        # Their kinds come from operators that have only now been started.
+        for manifest in late:
+            parts += await self._apply_all([await self._part(manifest)])
+        if self._addon.settings.wait:
+            await self._ready(parts)
+        return msgspec.structs.replace(
+            self.note, digest=self._addon.digest, objects=tuple(self.made), unfinished=False, jobs=self._jobs
+        )
+
+    async def _wave(
+        self, manifests: Sequence[documents.Manifest], late: list[documents.Manifest]
+    ) -> list[Part]:
+        parts = []
+        for manifest in manifests:
+            try:
+                parts.append(await resolve(self._served, self._addon, manifest))
+            except kinds.UnknownKind:
+                late.append(manifest)
+        return await self._apply_all(parts)
+
+    async def _part(self, manifest: documents.Manifest) -> Part:
+        """Wait for a kind that an operator of this add-on defines when it starts."""
+        operators = any(health.is_workload(one.object) for one in self._addon.manifests)
+        seconds = applying.MOMENT if _may_come(manifest.object) else 0
+        deadline = (
+            self._deadline if seconds and operators else min(self._deadline, time.monotonic() + seconds)
+        )
+        try:
+            return await applying.persist(
+                lambda: resolve(self._served, self._addon, manifest),
+                deadline,
+                lambda text: self._tell(f"{manifest.shown}: {text}"),
+            )
+        except (kinds.UnknownKind, rest.Unavailable) as error:
+            raise self._failure(manifest, error) from error
+
+    async def _apply_all(self, parts: list[Part]) -> list[Part]:
+        """Those of one rank together."""
+        self.made += [part.key for part in parts]
+        known = {*self.note.objects}
+        if not known.issuperset(self.made) or not (self._settled or self.note.unfinished):
+            # Before they are there: whatever becomes of this run, the next one knows of them.
+            self.note = msgspec.structs.replace(
+                self.note,
+                objects=tuple(dict.fromkeys((*self.note.objects, *self.made))),
+                unfinished=True,
+            )
+            await applied_records.write(self._api, self.note)
+        for _, same in itertools.groupby(parts, key=lambda part: objects.rank(part.object["kind"])):
+            await applying.each(same, self._apply)
+        return parts
+
+    async def _apply(self, part: Part) -> None:
+        if await self._is_done(part):
+            return
+        try:
+            change = await applying.persist(
+                lambda: applying.apply(self._api, part.resource, part.object, settled=self._settled),
+                self._deadline,
+                lambda text: self._tell(f"{part.key}: {text}"),
+            )
+        except (api_errors.StatusError, rest.Unavailable) as error:
+            raise self._failure(part.manifest, error) from error
+        if change is not None:
+            self.changes.append(change)
+            self._tell(f"{change.action} {change.key}")
+
+    async def _is_done(self, part: Part) -> bool:
+        """Jobs may delete themselves once they are done: they are not run again until they change."""
+        if not removes_itself(part.object):
+            return False
+        name, now = str(part.key), objects.digest(part.object)
+        self._jobs[name] = now
+        return (
+            self.note.jobs.get(name) == now
+            and await applying.current(self._api, part.resource, part.key) is None
+        )
+
+    async def _ready(self, parts: Sequence[Part]) -> None:
+        watched = [(part.resource, part.key) for part in parts if health.is_watched(part.object)]
+        await waiting.until_ready(self._api, self._addon.name, watched, self._deadline, self._tell)
+
+    def _failure(self, manifest: documents.Manifest, error: Exception) -> errors.VerifyError:
+        hint = "correct it, then run: kubeforge up"
+        if "immutable" in str(getattr(error, "message", "")):
+            where = f" -n {manifest.namespace}" if manifest.namespace else ""
+            delete = f"kubectl delete {manifest.kind.lower()} {manifest.name}{where}"
+            hint = f"to recreate it, run `{delete}` and then: kubeforge up"
+        place = f"{manifest.path}:{manifest.line(applying.field(error))}"
+        return errors.VerifyError(
+            f"add-on {self._addon.name}: {manifest.shown} ({place}): {applying.told(error)}", hint=hint
+        )
+
+
+async def resolve(served: kinds.Kinds, addon: sources.Addon, manifest: documents.Manifest) -> Part:
+    """Raises: kinds.UnknownKind."""
+    resource = await served.of(manifest.object)
+    made = objects.complete(manifest.object, resource, addon.settings.namespace)
+    return Part(resource, objects.labelled(made, addon.name), manifest)
+
+
+def _may_come(obj: Object) -> bool:
+    """Groups without a dot are Kubernetes' own: there will be no other kinds."""
+    return "." in str(obj["apiVersion"]).rpartition("/")[0]
+
+
+def removes_itself(obj: Object) -> bool:
+    return obj["kind"] == "Job" and "ttlSecondsAfterFinished" in (obj.get("spec") or {})

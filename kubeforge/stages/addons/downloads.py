@@ -1,0 +1,66 @@
+"""Fetches manifests over https and keeps them by their checksum, so that another run asks nobody.
+
+Certificates, proxies and redirects are the computer's usual business; no login is ever sent, and no redirect
+leads away from https.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from control_plane.lib.tls import trust as tls_trust
+from kubeforge import errors
+from kubeforge.config import addons
+from kubeforge.stages.bundle import cache
+
+LIMIT = 64 * 2**20
+"""Bytes; the definitions of large operators have three million."""
+_SECONDS = 60.0
+
+
+class _OnlyTls(urllib.request.HTTPRedirectHandler):
+    """Ten redirects at most, as the class above has it."""
+
+    def redirect_request(self, req: Any, fp: Any, code: int, msg: str, headers: Any, newurl: str) -> Any:
+        if not newurl.startswith("https://"):
+            fp.close()
+            raise urllib.error.URLError(f"it redirects to {newurl}, which is not https")
+        return super().redirect_request(req, fp, code, msg, headers, newurl)
+
+
+def fetch(wanted: addons.Download, root: Path | None = None) -> bytes:
+    """Return what is behind the URL.
+
+    Raises: errors.ConfigError when it cannot be had, or is not what the checksum says.
+    """
+    store = cache.Cache(root or cache.default_root())
+
+    def fill(folder: Path) -> None:
+        data = _ask(wanted.url)
+        found = hashlib.sha256(data).hexdigest()
+        if found != wanted.sha256:
+            raise errors.ConfigError([f"{wanted.url}: its sha256 is {found}, not {wanted.sha256}"])
+        (folder / "manifests").write_bytes(data)
+
+    return (store.entry("manifests", wanted.sha256, fill) / "manifests").read_bytes()
+
+
+def _ask(url: str) -> bytes:
+    opener = urllib.request.build_opener(_OnlyTls, urllib.request.HTTPSHandler(context=tls_trust.context()))
+    request = urllib.request.Request(url, headers={"User-Agent": "kubeforge"})
+    try:
+        with opener.open(request, timeout=_SECONDS) as answer:
+            data: bytes = answer.read(LIMIT + 1)
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise errors.ConfigError([f"{url}: the server responds with {error.code} {error.reason}"]) from error
+    except (OSError, http.client.HTTPException) as error:
+        raise errors.ConfigError([f"{url}: {getattr(error, 'reason', None) or error}"]) from error
+    if len(data) > LIMIT:
+        raise errors.ConfigError([f"{url}: larger than {LIMIT // 2**20} MiB"])
+    return data

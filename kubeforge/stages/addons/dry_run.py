@@ -1,0 +1,202 @@
+"""What `up` would do with add-ons, asked of the API by rehearsals (dry runs), which change nothing."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object
+from control_plane.api.resources import NAMESPACES
+from control_plane.client import rest
+from kubeforge.dev.check import documents
+from kubeforge.stages.addons import (
+    applied_records,
+    applying,
+    charts,
+    deploying,
+    health,
+    kinds,
+    objects,
+    pruning,
+    releases,
+    sources,
+    waiting,
+)
+
+
+def is_another(addon: sources.Addon, note: applied_records.Note) -> bool:
+    """Whether what was there has to go first: Helm takes over no objects, and a release cannot move."""
+    if bool(addon.chart) != bool(note.chart):
+        return True
+    return bool(addon.chart) and note.namespace != addon.settings.namespace
+
+
+async def of_release(
+    api: rest.Client,
+    served: kinds.Kinds,
+    addon: sources.Addon,
+    note: applied_records.Note,
+    found: Sequence[releases.Release],
+) -> str:
+    """Why helm has to install or upgrade; empty when the release is as it was left."""
+    if not found:
+        return "the release is new"
+    now = releases.deployed(found)
+    if now is None:
+        return f"revision {found[0].revision} is {found[0].status}"
+    if note.unfinished:
+        return "the last run did not finish"
+    if note.digest != addon.digest:
+        return "the chart or its values changed"
+    if note.revision != now.revision:
+        return f"revision {now.revision} was not installed by KubeForge"
+    drift = await rehearse(api, served, now.manifests, note.namespace, settled=True)
+    return f"{drift[0].key} was {'deleted' if drift[0].action == 'create' else 'changed'}" if drift else ""
+
+
+async def rehearse(
+    api: rest.Client,
+    served: kinds.Kinds,
+    wanted: Sequence[Object],
+    namespace: str,
+    *,
+    settled: bool = False,
+) -> list[applying.Change]:
+    """What applying a release's objects would change. What the API does not let itself be asked counts as
+    unchanged: some webhooks refuse dry runs, and Helm is less strict than server-side apply."""
+
+    async def one(obj: Object) -> applying.Change | None:
+        try:
+            resource = await served.of(obj)
+        except kinds.UnknownKind:
+            return applying.Change(action="create", key=objects.key(obj))
+        part = objects.complete(obj, resource, namespace)
+        try:
+            change = await applying.apply(api, resource, part, settled=settled, dry_run=True)
+        except api_errors.StatusError as error:
+            missing = api_errors.is_not_found(error)  # its namespace
+            return applying.Change(action="create", key=objects.key(part)) if missing else None
+        gone = change is not None and change.action == "create" and deploying.removes_itself(obj)
+        return None if gone else change
+
+    return [change for change in await applying.each(wanted, one) if change]
+
+
+async def watched(served: kinds.Kinds, release: releases.Release, namespace: str) -> list[waiting.Watched]:
+    """The objects of a release that have a health."""
+    found = []
+    for obj in release.manifests:
+        if health.is_watched(obj):
+            resource = await served.of(obj)
+            found.append((resource, objects.key(objects.complete(obj, resource, namespace))))
+    return found
+
+
+async def changes(
+    api: rest.Client, helm: charts.Helm, addons: Sequence[sources.Addon]
+) -> list[tuple[str, applying.Change]]:
+    """What `up` would do, by add-on."""
+    served = kinds.Kinds(api)
+    noted = await applied_records.read(api)
+    found: list[tuple[str, applying.Change]] = []
+    kept: list[objects.Key] = []
+    for addon in addons:
+        note = noted.get(addon.name)
+        if addon.settings.namespace:
+            key = objects.Key(*objects.NAMESPACE, "", addon.settings.namespace)
+            if await applying.current(api, NAMESPACES, key) is None:
+                found.append((addon.name, applying.Change(action="create", key=key)))
+            kept.append(key)
+        if note is not None and is_another(addon, note):
+            found += [(addon.name, one) for one in await _removal(api, served, note, kept)]
+            note = None
+        if addon.chart:
+            found += [(addon.name, one) for one in await _chart(api, served, helm, addon, note)]
+            continue
+        parts, told = await _manifests(api, served, addon, note)
+        kept += parts
+        found += [(addon.name, one) for one in told]
+    for addon in addons:
+        note = noted.get(addon.name)
+        if note is not None and not is_another(addon, note):
+            gone = [key for key in note.objects if key not in kept]
+            found += [(addon.name, _removed(one)) for one in await pruning.find(api, served, gone)]
+    listed = {addon.name for addon in addons}
+    for name in reversed([name for name in noted if name not in listed]):
+        found += [(name, one) for one in await _removal(api, served, noted[name], kept)]
+    return found
+
+
+async def _manifests(
+    api: rest.Client, served: kinds.Kinds, addon: sources.Addon, note: applied_records.Note | None
+) -> tuple[list[objects.Key], list[applying.Change]]:
+    jobs = note.jobs if note else {}
+    settled = note is not None and note.settles(addon.digest)
+
+    async def one(manifest: documents.Manifest) -> tuple[objects.Key, applying.Change | None]:
+        try:
+            part = await deploying.resolve(served, addon, manifest)
+        except kinds.UnknownKind:
+            key = objects.key(manifest.object)
+            return key, applying.Change(action="create", key=key)
+        try:
+            change = await applying.apply(api, part.resource, part.object, settled=settled, dry_run=True)
+        except api_errors.StatusError as error:
+            if api_errors.is_not_found(error):
+                return part.key, applying.Change(action="create", key=part.key)
+            if "does not support dry run" in error.message:  # a webhook: nobody can tell then
+                return part.key, None
+            told = f"! {applying.told(error)}"
+            return part.key, applying.Change(action="cannot be compared:", key=part.key, diff=told)
+        done = deploying.removes_itself(part.object) and jobs.get(str(part.key)) == objects.digest(
+            part.object
+        )
+        return part.key, None if done and change and change.action == "create" else change
+
+    told = await applying.each(addon.manifests, one)
+    return [key for key, _ in told], [change for _, change in told if change]
+
+
+async def _chart(
+    api: rest.Client,
+    served: kinds.Kinds,
+    helm: charts.Helm,
+    addon: sources.Addon,
+    note: applied_records.Note | None,
+) -> list[applying.Change]:
+    namespace = addon.settings.namespace or "default"
+    found = await releases.history(api, addon.name, namespace)
+    before = note or applied_records.Note(name=addon.name, source="chart")
+    why = await of_release(api, served, addon, before, found)
+    if not why:
+        return []
+    release = objects.Key("helm.sh", "Release", namespace, addon.name)
+    action = "upgrade" if found else "install"
+    try:
+        wanted = await helm.preview(addon, namespace, new=not found)
+    except charts.HelmError as error:
+        return [applying.Change(action=action, key=release, diff=f"! {error}")]
+    inner = await rehearse(api, served, wanted, namespace)
+    return [applying.Change(action=action, key=release, diff=f"@ {why}"), *inner]
+
+
+async def _removal(
+    api: rest.Client, served: kinds.Kinds, note: applied_records.Note, kept: Sequence[objects.Key]
+) -> list[applying.Change]:
+    found, going = [], []
+    namespace = note.namespace or "default"
+    if note.chart and (history := await releases.history(api, note.name, namespace)):
+        key = objects.Key("helm.sh", "Release", namespace, note.name)
+        found.append(applying.Change(action="uninstall", key=key))
+        for obj in history[0].manifests:
+            with contextlib.suppress(kinds.UnknownKind):  # its definition is gone, and it with that
+                going.append(objects.key(objects.complete(obj, await served.of(obj), namespace)))
+    gone = [key for key in note.objects if key not in kept]
+    return found + [_removed(one) for one in await pruning.find(api, served, gone, going)]
+
+
+def _removed(one: pruning.Removal) -> applying.Change:
+    if one.why:
+        return applying.Change(action="leave alone", key=one.key, diff=f"@ {one.why}")
+    return applying.Change(action="delete", key=one.key)

@@ -1,0 +1,213 @@
+"""Objects of add-ons as the API wants them, and how they are told to the operator; pure."""
+
+from __future__ import annotations
+
+import base64
+import difflib
+import hashlib
+import re
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+import yaml
+
+from control_plane.api.meta import Object
+from control_plane.api.resources import GroupVersionResource
+from kubeforge.stages.builtin_objects import manifests
+
+LABEL = manifests.ADDON_LABEL
+DEFINITION = ("apiextensions.k8s.io", "CustomResourceDefinition")
+NAMESPACE = ("", "Namespace")
+_FIRST = (
+    "Namespace",
+    "CustomResourceDefinition",
+    "PriorityClass",
+    "RuntimeClass",
+    "StorageClass",
+    "VolumeSnapshotClass",
+    "VolumeGroupSnapshotClass",
+    "IngressClass",
+    "GatewayClass",
+)
+"""What others need to be there; definitions are waited for."""
+_THEN = (
+    "ResourceQuota",
+    "LimitRange",
+    "NetworkPolicy",
+    "ServiceAccount",
+    "Secret",
+    "ConfigMap",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "ClusterRole",
+    "ClusterRoleBinding",
+    "Role",
+    "RoleBinding",
+    "Service",
+    "DaemonSet",
+    "Pod",
+    "ReplicaSet",
+    "Deployment",
+    "HorizontalPodAutoscaler",
+    "PodDisruptionBudget",
+    "StatefulSet",
+    "Job",
+    "CronJob",
+    "Ingress",
+    "APIService",
+)
+_LAST = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+"""Webhooks that nobody answers yet would refuse the rest."""
+_CUSTOM = len(_FIRST) + len(_THEN)
+_RANKS = {kind: rank for rank, kind in enumerate((*_FIRST, *_THEN))}
+_NEVER_SHOWN = ("managedFields", "resourceVersion", "generation", "uid", "creationTimestamp", "selfLink")
+_LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+_ITEM = re.compile(r"""\[(=?)((?:"(?:[^"\\]|\\.)*"|[^"\]])*)\]""")
+_KEYS = re.compile(r"""([^,=]+)=("(?:[^"\\]|\\.)*"|[^,]+)""")
+_DIFF_LINES = 60
+
+
+class Key(msgspec.Struct, frozen=True, order=True):
+    """Which object: the same one in all versions of its group."""
+
+    group: str
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        """`Deployment shop/web`."""
+        return f"{self.kind} {f'{self.namespace}/' if self.namespace else ''}{self.name}"
+
+
+def key(obj: Object) -> Key:
+    """Of an object that `complete` has made."""
+    metadata = obj["metadata"]
+    group = str(obj["apiVersion"]).rpartition("/")[0]
+    return Key(group, str(obj["kind"]), str(metadata.get("namespace") or ""), str(metadata["name"]))
+
+
+def rank(kind: str) -> int:
+    """The place of a kind in the order in which things are made: what others need comes first."""
+    return len(_RANKS) + 1 + _LAST.index(kind) if kind in _LAST else _RANKS.get(kind, _CUSTOM)
+
+
+def is_custom(kind: str) -> bool:
+    """Whether an operator may have to clean up behind objects of this kind."""
+    return kind not in _RANKS and kind not in _LAST
+
+
+def is_first(kind: str) -> bool:
+    """Whether the rest waits until these are there."""
+    return kind in _FIRST
+
+
+def labelled(obj: Object, addon: str) -> Object:
+    """People find an add-on's objects by it, and we tell those that somebody made anew."""
+    metadata = obj["metadata"]
+    return {**obj, "metadata": {**metadata, "labels": {**(metadata.get("labels") or {}), LABEL: addon}}}
+
+
+def complete(obj: Object, resource: GroupVersionResource, namespace: str) -> Object:
+    """The object in its namespace, without what only servers write, a Secret's texts encoded: fields of
+    `stringData` are nobody's, and would stay once they were left out."""
+    metadata = {name: value for name, value in obj["metadata"].items() if name not in _NEVER_SHOWN}
+    metadata.pop("namespace", None)
+    if resource.namespaced:
+        metadata["namespace"] = str(obj["metadata"].get("namespace") or namespace or "default")
+    made = {name: value for name, value in obj.items() if name != "status"} | {"metadata": metadata}
+    if obj["kind"] == "Secret" and obj["apiVersion"] == "v1" and isinstance(obj.get("stringData"), dict):
+        texts = {
+            name: base64.b64encode(str(text).encode()).decode()
+            for name, text in made.pop("stringData").items()
+        }
+        made["data"] = {**(made.get("data") or {}), **texts}
+    return made
+
+
+def plain(obj: Object | None) -> Object:
+    """What a comparison is about: the object without what changes by itself."""
+    if obj is None:
+        return {}
+    metadata = {name: value for name, value in obj["metadata"].items() if name not in _NEVER_SHOWN}
+    return {name: value for name, value in obj.items() if name != "status"} | {"metadata": metadata}
+
+
+def difference(before: Object | None, after: Object | None) -> str:
+    """The lines that differ, without a word of a Secret."""
+    old, new = (
+        yaml.dump(_shown(obj, other, mark), Dumper=yaml.CSafeDumper, width=100).splitlines() if obj else []
+        for obj, other, mark in ((before, after, "old"), (after, before, "new"))
+    )
+    lines = list(difflib.unified_diff(old, new, lineterm="", n=2))[2:]
+    if len(lines) > _DIFF_LINES:
+        lines = [*lines[:_DIFF_LINES], f"... {len(lines) - _DIFF_LINES} lines more"]
+    return "\n".join(lines)
+
+
+def _shown(obj: Object, other: Object | None, mark: str) -> Object:
+    shown = plain(obj)
+    annotations = shown["metadata"].get("annotations") or {}
+    if _LAST_APPLIED in annotations:  # the whole object once more
+        kept = {name: text for name, text in annotations.items() if name != _LAST_APPLIED}
+        shown["metadata"] = {**shown["metadata"], "annotations": kept}
+    if obj["kind"] == "Secret":
+        for field in ("data", "stringData"):
+            beside = (other or obj).get(field) or {}
+            values = shown.get(field) or {}
+            shown[field] = {
+                name: "(hidden)" if beside.get(name, text) == text else f"(hidden, {mark})"
+                for name, text in values.items()
+            }
+    return shown
+
+
+def digest(value: Any) -> str:
+    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()
+
+
+def without(obj: Object, fields: Iterable[str]) -> Object:
+    """A copy without those fields, named as conflicts of server-side apply name them:
+    `.spec.template.spec.containers[name="web"].image`. Source: structured-merge-diff, fieldpath.PathElement.
+    """
+    copy: Object = msgspec.json.decode(msgspec.json.encode(obj))
+    for field in fields:
+        _remove(copy, field)
+    return copy
+
+
+def _remove(value: Any, field: str) -> None:
+    place, rest = _step(value, field)
+    if place is None:
+        return
+    if rest:
+        _remove(value[place], rest)
+    else:
+        del value[place]
+
+
+def _step(value: Any, field: str) -> tuple[Any, str]:
+    """Where in a value the path goes on, and the rest of it; None: nowhere."""
+    if isinstance(value, dict):
+        # Keys may hold dots: the longest one that fits is taken.
+        fitting = [name for name in value if re.match(rf"\.{re.escape(name)}(?=[.\[]|$)", field)]
+        name = max(fitting, key=len, default=None)
+        return name, field[len(name) + 1 :] if name is not None else ""
+    found = _ITEM.match(field)
+    if not isinstance(value, list) or found is None:
+        return None, ""
+    equals, inner = found.groups()
+    if equals:
+        wanted = msgspec.json.decode(inner)
+        fits = [one == wanted for one in value]
+    elif inner.isdigit():
+        fits = [index == int(inner) for index in range(len(value))]
+    else:
+        keys = {name: msgspec.json.decode(text) for name, text in _KEYS.findall(inner)}
+        fits = [isinstance(one, dict) and keys.items() <= one.items() for one in value]
+    return (fits.index(True) if True in fits else None), field[found.end() :]
+
+
+def title(obj: Object) -> str:
+    return manifests.title(obj)

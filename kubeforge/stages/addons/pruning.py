@@ -1,0 +1,140 @@
+"""Takes objects out of the API that an add-on no longer has, in the reverse order of their making.
+
+Only what KubeForge applied and nobody took over. Namespaces and definitions stay while they hold what is
+others'.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of
+from control_plane.api.resources import GroupVersionResource
+from control_plane.client import rest
+from kubeforge.stages.addons import applying, kinds, objects
+
+_GONE_SECONDS = 60.0
+"""How long finalizers may take; what is left then goes by itself."""
+_POLL = 0.25
+_MADE_BY_ITSELF = {
+    ("ServiceAccount", "default"),
+    ("ConfigMap", "kube-root-ca.crt"),
+}
+_PASSING = ("Event", "Lease", "Endpoints", "EndpointSlice", "PodMetrics")
+"""What controllers write about others."""
+_SHOWN = 3
+
+
+class Removal(msgspec.Struct, frozen=True):
+    """An object that goes; with `why` it stays."""
+
+    key: objects.Key
+    resource: GroupVersionResource
+    why: str = ""
+
+
+async def find(
+    api: rest.Client, served: kinds.Kinds, keys: Iterable[objects.Key], going: Iterable[objects.Key] = ()
+) -> list[Removal]:
+    """Tell what becomes of objects that were noted; `going` are further ones that leave with them."""
+    ordered = sorted(keys, key=lambda key: -objects.rank(key.kind))
+    leaving = {*ordered, *going}
+    found = []
+    for key in ordered:
+        resource = await served.of_group(key.group, key.kind)
+        obj = await applying.current(api, resource, key) if resource else None
+        if resource is None or obj is None or is_deleting(obj):
+            continue
+        if objects.LABEL not in labels_of(obj):
+            found.append(Removal(key, resource, "somebody else recreated it"))
+            continue
+        others: list[objects.Key] = []
+        if (key.group, key.kind) == objects.NAMESPACE:
+            others = await _in_namespace(api, served, key.name)
+        elif (key.group, key.kind) == objects.DEFINITION:
+            others = await _of_definition(api, served, obj)
+        found.append(Removal(key, resource, _holding([one for one in others if one not in leaving])))
+    return found
+
+
+def _holding(others: list[objects.Key]) -> str:
+    if not others:
+        return ""
+    names = ", ".join(map(str, others[:_SHOWN]))
+    more = f" and {len(others) - _SHOWN} more" if len(others) > _SHOWN else ""
+    return f"it contains objects that do not belong to this add-on: {names}{more}"
+
+
+async def _in_namespace(api: rest.Client, served: kinds.Kinds, name: str) -> list[objects.Key]:
+    """What somebody has put there; what has an owner goes with that one."""
+    return [
+        key
+        for resource in await served.namespaced()
+        if resource.kind not in _PASSING
+        for key in await _list(api, resource, name)
+        if (key.kind, key.name) not in _MADE_BY_ITSELF
+    ]
+
+
+async def _of_definition(api: rest.Client, served: kinds.Kinds, definition: Object) -> list[objects.Key]:
+    resource = await served.of_group(definition["spec"]["group"], definition["spec"]["names"]["kind"])
+    return await _list(api, resource) if resource else []
+
+
+async def _list(api: rest.Client, resource: GroupVersionResource, namespace: str = "") -> list[objects.Key]:
+    try:
+        found = (await api.list(resource, namespace)).items
+    except api_errors.StatusError as error:
+        if error.code in (404, 405, 503):  # served no more, cannot be listed, its server is away
+            return []
+        raise
+    return [
+        objects.Key(
+            resource.group, resource.kind, one["metadata"].get("namespace", ""), one["metadata"]["name"]
+        )
+        for one in found
+        if not is_deleting(one) and not one["metadata"].get("ownerReferences") and not _is_left_by_helm(one)
+    ]
+
+
+def _is_left_by_helm(obj: Object) -> bool:
+    """The history of a release, and what its hooks made, which Helm leaves behind."""
+    return obj.get("type") == "helm.sh/release.v1" or "helm.sh/hook" in annotations_of(obj)
+
+
+async def remove(
+    api: rest.Client, removals: Iterable[Removal], tell: Callable[[str], None]
+) -> list[applying.Change]:
+    """Delete them. Custom objects are gone before the rest goes: their operators clean up behind them."""
+    going = [one for one in removals if not one.why]
+    custom = [one for one in going if objects.is_custom(one.key.kind)]
+    rest_of = [one for one in going if one not in custom]
+    for part in (custom, rest_of):
+        for one in part:
+            tell(f"delete {one.key}")
+            await _delete(api, one)
+        await _until_gone(api, part, tell)
+    return [applying.Change(action="delete", key=one.key) for one in going]
+
+
+async def _delete(api: rest.Client, one: Removal) -> None:
+    try:
+        await api.delete(one.resource, one.key.name, one.key.namespace, propagation_policy="Background")
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise
+
+
+async def _until_gone(api: rest.Client, removed: list[Removal], tell: Callable[[str], None]) -> None:
+    deadline = time.monotonic() + _GONE_SECONDS
+    left = removed
+    while left and time.monotonic() < deadline:
+        left = [one for one in left if await applying.current(api, one.resource, one.key)]
+        if left:
+            tell(f"waiting until {left[0].key} is gone")
+            await asyncio.sleep(_POLL)

@@ -1,0 +1,268 @@
+"""The stage: brings the cluster's add-ons to what the settings list, one after another.
+
+What it has applied it notes in the cluster (`notes`), before and after: a run that stopped anywhere is
+finished by the next one, from any operator's computer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api.meta import is_deleting
+from control_plane.api.resources import NAMESPACES
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.stages.addons import applied_records as notes
+from kubeforge.stages.addons import (
+    applying,
+    charts,
+    deploying,
+    dry_run,
+    kinds,
+    objects,
+    pruning,
+    releases,
+    sources,
+    waiting,
+)
+from kubeforge.stages.builtin_objects import stage as own
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+_POLL = 1.0
+_UNINSTALL_SECONDS = 300.0
+_NAMESPACE_SECONDS = 60.0
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True):
+    """What was done; `notes` are for people: what stays that they might not expect."""
+
+    changes: tuple[applying.Change, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+def is_noted(state: states.ClusterState) -> bool:
+    """Whether the cluster has add-ons that were once listed. Raises: errors.VerifyError."""
+
+    async def look() -> bool:
+        async with own.client(state) as api:
+            return bool(await notes.read(api))
+
+    with explained():
+        return asyncio.run(look())
+
+
+def plan(addons: Sequence[sources.Addon], state: states.ClusterState) -> list[tuple[str, applying.Change]]:
+    """Tell what `run` would do, by add-on; changes nothing.
+
+    Raises: errors.VerifyError when the API cannot be asked.
+    """
+
+    async def work() -> list[tuple[str, applying.Change]]:
+        async with own.client(state) as api:
+            return await dry_run.changes(api, charts.Helm(state.super_kubeconfig), addons)
+
+    with explained():
+        return asyncio.run(work())
+
+
+def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: Progress) -> Result:
+    """Apply what is listed and remove what no longer is.
+
+    Raises: errors.VerifyError naming the add-on, the object and the reason.
+    """
+
+    async def work() -> Result:
+        async with own.client(state) as api:
+            return await _Run(api, charts.Helm(state.super_kubeconfig), addons, progress).all()
+
+    with explained():
+        return asyncio.run(work())
+
+
+@contextlib.contextmanager
+def explained() -> Iterator[None]:
+    """Turn errors of the API into errors.VerifyError."""
+    try:
+        yield
+    except rest.Unavailable as error:
+        raise errors.VerifyError(
+            f"add-ons: the API is unavailable: {own.reason(error)}", hint="see: kubeforge status"
+        ) from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(
+            f"add-ons: the API rejected a request: {applying.told(error)}",
+            hint="see: kubeforge logs -u kube-apiserver",
+        ) from error
+
+
+class _Run:
+    def __init__(
+        self, api: rest.Client, helm: charts.Helm, addons: Sequence[sources.Addon], progress: Progress
+    ) -> None:
+        self._api = api
+        self._helm = helm
+        self._addons = addons
+        self._progress = progress
+        self._served = kinds.Kinds(api)
+        self._changes: list[applying.Change] = []
+        self._said: list[str] = []
+        #: Objects that any add-on has made: several may share a namespace, and the last one takes it along.
+        self._ours: set[objects.Key] = set()
+
+    async def all(self) -> Result:
+        noted = await notes.read(self._api)
+        self._ours = {key for note in noted.values() for key in note.objects}
+        listed = {addon.name for addon in self._addons}
+        done: list[tuple[notes.Note, notes.Note]] = []
+        for place, addon in enumerate(self._addons):
+            done.append(await self._apply(addon, place, noted.get(addon.name)))
+        # Objects may have moved from one add-on to another: so only now.
+        kept = [key for _, after in done for key in after.objects]
+        for stored, after in done:
+            await self._drop(after.name, [key for key in stored.objects if key not in kept])
+            if after != stored:
+                await notes.write(self._api, after)
+        for name in reversed([name for name in noted if name not in listed]):
+            await self._remove(noted[name], kept)
+            await notes.forget(self._api, name)
+        return Result(changes=tuple(self._changes), notes=tuple(self._said))
+
+    async def _apply(
+        self, addon: sources.Addon, place: int, before: notes.Note | None
+    ) -> tuple[notes.Note, notes.Note]:
+        """Return what is noted now, which still has objects that are to go, and what is to be noted then."""
+
+        def tell(text: str) -> None:
+            self._progress(addon.name, text)
+
+        namespace = addon.settings.namespace
+        space = objects.Key(*objects.NAMESPACE, "", namespace)
+        note = before or notes.Note(name=addon.name, source=addon.settings.source)
+        if dry_run.is_another(addon, note) and before is not None:
+            await self._remove(note, [space])
+            stays = tuple(key for key in note.objects if key == space)
+            note = notes.Note(name=addon.name, source=addon.settings.source, objects=stays)
+        note = msgspec.structs.replace(note, place=place, namespace=namespace, source=addon.settings.source)
+        made = (space,) if namespace and await self._make(space, note) else ()
+        if addon.chart:
+            note = msgspec.structs.replace(note, objects=tuple(dict.fromkeys((*note.objects, *made))))
+            after = msgspec.structs.replace(await self._release(addon, note, tell), objects=made)
+        else:
+            deployment = deploying.Deployment(self._api, self._served, addon, note, tell)
+            try:
+                after = await deployment.run()
+            finally:
+                self._changes += deployment.changes
+            after = msgspec.structs.replace(after, objects=tuple(dict.fromkeys((*made, *after.objects))))
+        every = tuple(dict.fromkeys((*note.objects, *after.objects)))
+        stored = after if set(every) == set(after.objects) else msgspec.structs.replace(after, objects=every)
+        if stored != before:
+            await notes.write(self._api, stored)
+        tell("as listed")
+        return stored, after
+
+    async def _make(self, namespace: objects.Key, note: notes.Note) -> bool:
+        """Make it when it is missing; tell whether it is the add-on's."""
+        deadline = time.monotonic() + _NAMESPACE_SECONDS
+        while found := await applying.current(self._api, NAMESPACES, namespace):
+            if not is_deleting(found) or time.monotonic() > deadline:
+                return namespace in self._ours
+            self._progress(note.name, f"waiting until the old {namespace} is gone")
+            await asyncio.sleep(_POLL)
+        wanted = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace.name}}
+        if change := await applying.apply(self._api, NAMESPACES, objects.labelled(wanted, note.name)):
+            self._changes.append(change)
+        self._ours.add(namespace)
+        return True
+
+    async def _release(
+        self, addon: sources.Addon, note: notes.Note, tell: Callable[[str], None]
+    ) -> notes.Note:
+        namespace = addon.settings.namespace or "default"
+        found = await releases.history(self._api, addon.name, namespace)
+        if found and found[0].pending:
+            if not note.unfinished:
+                way = "rollback" if any(one.status == "deployed" for one in found) else "uninstall"
+                raise errors.VerifyError(
+                    (
+                        f"add-on {addon.name}: another Helm operation is in progress on its release "
+                        f"({found[0].status})"
+                    ),
+                    hint=(f"wait for it; if it was interrupted, run: helm {way} {addon.name} -n {namespace}"),
+                )
+            await releases.unlock(self._api, found[0])
+        why = await dry_run.of_release(self._api, self._served, addon, note, found)
+        if not why:
+            return note
+        tell(f"helm {'upgrade' if found else 'install'}: {why}")
+        note = msgspec.structs.replace(note, unfinished=True, chart=addon.settings.chart.name)
+        await notes.write(self._api, note)
+        async with asyncio.TaskGroup() as group:
+            watching = group.create_task(self._watch(addon, namespace, tell), name=f"watch {addon.name}")
+            try:
+                await self._helm.install(addon, namespace)
+                problem = None
+            except charts.HelmError as error:
+                problem = error
+            finally:
+                watching.cancel()
+        if problem is not None:
+            late = await waiting.unready(self._api, await self._watched(addon.name, namespace))
+            more = f"; {waiting.summary(late)}" if late else ""
+            raise charts.failure(addon, problem, more) from problem
+        self._served.forget()
+        now = (await releases.history(self._api, addon.name, namespace))[0]
+        release = objects.Key("helm.sh", "Release", namespace, addon.name)
+        self._changes.append(applying.Change(action="update" if now.revision > 1 else "create", key=release))
+        return msgspec.structs.replace(note, unfinished=False, digest=addon.digest, revision=now.revision)
+
+    async def _watch(self, addon: sources.Addon, namespace: str, tell: Callable[[str], None]) -> None:
+        """Tell what helm waits for: it says nothing itself."""
+        watched: list[waiting.Watched] = []
+        while True:
+            await asyncio.sleep(_POLL)
+            with contextlib.suppress(api_errors.StatusError, rest.Unavailable):
+                watched = watched or await self._watched(addon.name, namespace)
+                if found := await waiting.unready(self._api, watched):
+                    tell(waiting.summary(found))
+
+    async def _watched(self, name: str, namespace: str) -> list[waiting.Watched]:
+        """Of a revision that helm is at, or was."""
+        found = await releases.history(self._api, name, namespace)
+        if not found or found[0].status == "deployed":
+            return []
+        return await dry_run.watched(self._served, found[0], namespace)
+
+    async def _remove(self, note: notes.Note, kept: Sequence[objects.Key]) -> None:
+        """An add-on that left the list, or became another one."""
+        if note.chart:
+            namespace = note.namespace or "default"
+            if await releases.history(self._api, note.name, namespace):
+                self._progress(note.name, "helm uninstall")
+                try:
+                    await self._helm.uninstall(note.name, namespace, _UNINSTALL_SECONDS)
+                except (charts.HelmError, FileNotFoundError) as error:
+                    raise errors.VerifyError(
+                        (
+                            f"add-on {note.name} was removed from the inventory, but its release cannot "
+                            f"be uninstalled: {error}"
+                        ),
+                        hint="put helm on the PATH, then run: kubeforge up",
+                    ) from error
+                release = objects.Key("helm.sh", "Release", namespace, note.name)
+                self._changes.append(applying.Change(action="delete", key=release))
+        await self._drop(note.name, [key for key in note.objects if key not in kept])
+
+    async def _drop(self, name: str, keys: Sequence[objects.Key]) -> None:
+        if not keys:
+            return
+        found = await pruning.find(self._api, self._served, keys)
+        self._changes += await pruning.remove(self._api, found, lambda text: self._progress(name, text))
+        self._said += [f"add-on {name}: {one.key} is kept: {one.why}" for one in found if one.why]

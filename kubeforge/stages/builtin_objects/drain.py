@@ -1,0 +1,234 @@
+"""Nodes leave the cluster before their machines are deleted: cordoned, emptied by evictions, then forgotten.
+
+Disruption budgets are kept: a pod that may not be evicted yet is asked for again until the deadline. Pods of
+DaemonSets and static pods stay; they end with the machine, as all do on one that is silent.
+Source: kubectl drain's rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta
+from control_plane.api.meta import Object
+from control_plane.api.resources import NODES, PODS
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.inventory import hybrid, members, model
+from kubeforge.stages.builtin_objects import stage
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+DEADLINE = 600.0
+"""Seconds that all nodes together may take to become empty."""
+POLL = 1.0
+_TOO_MANY_REQUESTS, _NOT_FOUND = 429, 404
+_CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+_MIRROR = "kubernetes.io/config.mirror"
+
+
+def drain_all(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    names: Sequence[str],
+    progress: Progress,
+    *,
+    timeout: float = DEADLINE,
+    control_plane: bool = False,
+) -> None:
+    """Empty the nodes `names`, whose machines will leave, within `timeout` seconds.
+
+    Raises: errors.VerifyError: pods do not leave in time, or there is one of the control plane among the
+        nodes and `control_plane` does not allow it.
+    """
+    if not names or not state.super_kubeconfig.exists():
+        return
+    work = Drain(progress, control_plane=control_plane)
+    asyncio.run(_guarded(inventory, state, names, work, timeout))
+
+
+def forget(state: states.ClusterState, names: Sequence[str]) -> None:
+    """Delete the Node objects of machines that are gone."""
+    if names and state.super_kubeconfig.exists():
+        asyncio.run(_forget(state, names))
+
+
+async def _guarded(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    names: Sequence[str],
+    work: Drain,
+    timeout: float,
+) -> None:
+    try:
+        async with stage.client(state) as api, asyncio.timeout(timeout):
+            await work.drain(api, names)
+    except TimeoutError as error:
+        blocked = [f"{pod}: {why}" for pods in work.blocked.values() for pod, why in sorted(pods.items())]
+        raise errors.VerifyError(
+            "\n".join(
+                [
+                    (
+                        f"some pods on {', '.join(names)} were not evicted within {timeout:.0f} s and "
+                        "keep running there"
+                    ),
+                    *blocked,
+                ]
+            ),
+            hint="the nodes stay cordoned; run the command again, or undo that with: kubectl uncordon",
+        ) from error
+    except rest.Unavailable as error:
+        raise errors.VerifyError(
+            (
+                f"{inventory.api_url} is unavailable, so {', '.join(names)} cannot be drained: "
+                f"{stage.reason(error)}"
+            ),
+            hint="repair the cluster before you remove machines; see: kubeforge status",
+        ) from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(
+            f"draining {', '.join(names)}: {error.message}", hint="no machine was deleted; run again"
+        ) from error
+
+
+class Drain:
+    """`blocked` tells by node and pod why pods have not left yet."""
+
+    def __init__(self, progress: Progress, *, control_plane: bool = False) -> None:
+        self._progress = progress
+        self._control_plane = control_plane
+        self.blocked: dict[str, dict[str, str]] = {}
+
+    async def drain(self, api: rest.Client, names: Sequence[str]) -> None:
+        """Cordon all of `names`, then evict their pods and wait until those are gone.
+
+        Raises: errors.VerifyError, before anything is changed, for a control-plane node that must stay.
+        """
+        nodes = [node for node in [await _node(api, name) for name in names] if node is not None]
+        for node in nodes:
+            if not self._control_plane and _CONTROL_PLANE in node["metadata"].get("labels", {}):
+                raise errors.VerifyError(
+                    (
+                        f"{node['metadata']['name']} is a control-plane machine, and changing a count "
+                        "does not remove an etcd member"
+                    ),
+                    hint="revert cloud.control_plane.count",
+                )
+        for node in nodes:
+            name = node["metadata"]["name"]
+            self._progress(name, "cordoning")
+            await api.patch(NODES, name, {"spec": {"unschedulable": True}})
+        try:
+            async with asyncio.TaskGroup() as group:
+                for node in nodes:
+                    name = node["metadata"]["name"]
+                    group.create_task(self._empty(api, name), name=f"drain {name}")
+        except ExceptionGroup as failures:
+            raise failures.exceptions[0] from failures
+
+    async def _empty(self, api: rest.Client, node: str) -> None:
+        evicted: set[str] = set()
+        while True:
+            found = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
+            silent = await _is_silent(api, node)
+            left = [pod for pod in found if leaves(pod) and not (silent and meta.is_deleting(pod))]
+            if not left:
+                return
+            waiting = self.blocked[node] = {}
+            for pod in left:
+                if pod["metadata"]["uid"] in evicted:
+                    why = "it is still terminating"
+                elif not (why := await _evict(api, pod)):
+                    evicted.add(pod["metadata"]["uid"])
+                    continue
+                waiting[f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"] = why
+            first = next((f"; {name}: {why}" for name, why in waiting.items()), "")
+            self._progress(node, f"draining, {len(left)} pod{'' if len(left) == 1 else 's'} left{first}")
+            await asyncio.sleep(POLL)
+
+
+async def _node(api: rest.Client, name: str) -> Object | None:
+    try:
+        return await api.get(NODES, name)
+    except api_errors.StatusError as error:
+        if error.code == _NOT_FOUND:
+            return None
+        raise
+
+
+async def _is_silent(api: rest.Client, name: str) -> bool:
+    """Tell whether nothing is heard of a node any more: then nobody ends its pods."""
+    ready = meta.get_condition(await _node(api, name) or {}, "Ready")
+    return ready is not None and ready.get("status") == "Unknown"
+
+
+def leaves(pod: Object) -> bool:
+    """Tell whether a pod must be gone before its node is."""
+    metadata = pod["metadata"]
+    if _MIRROR in metadata.get("annotations", {}):
+        return False
+    if pod.get("status", {}).get("phase") in ("Succeeded", "Failed"):
+        return False
+    owners = metadata.get("ownerReferences", ())
+    return not any(owner.get("controller") and owner["kind"] == "DaemonSet" for owner in owners)
+
+
+async def _evict(api: rest.Client, pod: Object) -> str:
+    """Ask once; return why a disruption budget does not allow it yet, "" when the pod goes."""
+    name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
+    eviction: Object = {
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": name, "namespace": namespace},
+    }
+    try:
+        await api.create(PODS, eviction, namespace, name=name, subresource="eviction")
+    except api_errors.StatusError as error:
+        if error.code not in (_TOO_MANY_REQUESTS, _NOT_FOUND):
+            raise
+        causes = (error.details or {}).get("causes") or ()
+        said = " ".join(cause["message"] for cause in causes if cause.get("message"))
+        return "" if error.code == _NOT_FOUND else said or error.message
+    return ""
+
+
+def nodes(state: states.ClusterState) -> dict[str, members.Member]:
+    """Return every node of the API as a machine, also those that nobody has noted; none when it does not
+    answer."""
+
+    async def ask() -> list[Object]:
+        async with stage.client(state) as api:
+            return (await api.list(NODES)).items
+
+    try:
+        listed = asyncio.run(ask())
+    except (rest.Unavailable, api_errors.StatusError):
+        return {}
+    found = {}
+    for node in listed:
+        name = node["metadata"]["name"]
+        addresses = {
+            one["type"]: one["address"] for one in reversed(node.get("status", {}).get("addresses", []))
+        }
+        address = addresses.get("InternalIP", "")
+        found[name] = members.Member(
+            name=name,
+            address=address,
+            groups=("workers",),
+            roles=("workers",),
+            host=address,
+            own=hybrid.OUTSIDE in meta.labels_of(node),
+        )
+    return found
+
+
+async def _forget(state: states.ClusterState, names: Sequence[str]) -> None:
+    # A cloud-controller-manager does the same: what fails here, it does a little later.
+    with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
+        async with stage.client(state) as api:
+            for name in names:
+                with contextlib.suppress(api_errors.StatusError):
+                    await api.delete(NODES, name)

@@ -1,0 +1,92 @@
+"""Volumes and snapshots on the disks of machines that leave: their objects go too, for nobody else could
+remove them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from control_plane.api import errors as api_errors
+from control_plane.api import node_storage
+from control_plane.api.data_sources import CONTENT_BOUND, CONTENTS, MANAGED_BY
+from control_plane.api.meta import Object, name_of
+from control_plane.api.resources import PERSISTENT_VOLUMES, GroupVersionResource
+from control_plane.client import rest
+from kubeforge.stages.builtin_objects import stage
+from kubeforge.state import local as states
+
+
+def release(state: states.ClusterState, names: Sequence[str]) -> tuple[str, ...]:
+    """Give up the volumes of the nodes `names`; return which claims had them, for the operator to know."""
+    if not names or not state.super_kubeconfig.exists():
+        return ()
+    try:
+        return tuple(asyncio.run(_release(state, names)))
+    except (rest.Unavailable, api_errors.StatusError) as error:
+        reason = stage.reason(error)
+        return (
+            (
+                f"the PersistentVolumes on the disks of {', '.join(names)} could not be removed from the "
+                f"cluster: {reason}"
+            ),
+        )
+
+
+async def _release(state: states.ClusterState, names: Sequence[str]) -> list[str]:
+    async with stage.client(state) as api:
+        return [note for name in names if (note := await release_node(api, name))]
+
+
+async def release_node(api: rest.Client, name: str) -> str:
+    """Delete the objects of a node's volumes and snapshots. A volume with a claim goes when the claim does.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
+    found = (await api.list(PERSISTENT_VOLUMES, label_selector=f"{node_storage.NODE_LABEL}={name}")).items
+    for volume in found:
+        # In this order, because a service that still runs there holds on to what is not being deleted.
+        await api.delete(PERSISTENT_VOLUMES, name_of(volume))
+        await _let_go(api, PERSISTENT_VOLUMES, name_of(volume), node_storage.FINALIZER)
+    for content in await _snapshots(api, name):
+        await api.delete(CONTENTS, name_of(content))
+        await _let_go(api, CONTENTS, name_of(content), CONTENT_BOUND)
+    claims = sorted(title for volume in found if (title := _claim(volume)))
+    if not claims:
+        return ""
+    return (
+        f"{name} held the volumes of {', '.join(claims)}; delete these PVCs and their pods to start "
+        "with empty volumes elsewhere"
+    )
+
+
+async def _snapshots(api: rest.Client, node: str) -> list[Object]:
+    """Return the contents of snapshots that are on a node's disk; a cluster may have no such kind."""
+    try:
+        found = (await api.list(CONTENTS, label_selector=f"{MANAGED_BY}={node}")).items
+    except api_errors.StatusError as error:
+        if api_errors.is_not_found(error):
+            return []
+        raise
+    return [one for one in found if one["spec"]["driver"] == node_storage.DRIVER]
+
+
+async def _let_go(api: rest.Client, resource: GroupVersionResource, name: str, finalizer: str) -> None:
+    """Take off the finalizer that stood for the data; others take theirs off meanwhile."""
+    while True:
+        try:
+            metadata = (await api.get(resource, name))["metadata"]
+            kept = [one for one in metadata.get("finalizers") or () if one != finalizer]
+            patch = {"finalizers": kept, "resourceVersion": metadata["resourceVersion"]}
+            await api.patch(resource, name, {"metadata": patch})
+            return
+        except api_errors.StatusError as error:
+            if api_errors.is_not_found(error):
+                return
+            if not api_errors.is_conflict(error):
+                raise
+
+
+def _claim(volume: Object) -> str:
+    reference = volume["spec"].get("claimRef")
+    is_bound = (volume.get("status") or {}).get("phase") == "Bound"
+    return f"{reference['namespace']}/{reference['name']}" if reference and is_bound else ""

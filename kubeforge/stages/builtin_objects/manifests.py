@@ -1,0 +1,227 @@
+"""Renders the addon templates to objects, and compares objects with what the API has; pure."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+import jinja2
+import yaml
+
+from control_plane.api import node_addresses
+from control_plane.api import node_storage as names
+from control_plane.api import resources as api_resources
+from control_plane.api.data_sources import SNAPSHOT_CLASSES
+from control_plane.api.meta import Object
+from kubeforge.config import dns, node_storage
+from kubeforge.inventory import hybrid, model
+from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
+from kubeforge.stages.bundle import images
+
+CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
+DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
+"""Control-plane machines take no traffic of load balancers, unless there are no others."""
+MARK = ("app.kubernetes.io/managed-by", "kubeforge")
+MANAGED_BY = dict([MARK])
+"""What all objects of ours carry."""
+ADDON_LABEL = "kubeforge.io/addon"
+_ADDONS = {
+    "40-dns.yaml.j2": "cluster-dns",
+    "41-coredns.yaml.j2": "cluster-dns",
+    "64-group-snapshots.yaml.j2": "node-storage",
+    "64-snapshots.yaml.j2": "node-storage",
+    "65-node-storage.yaml.j2": "node-storage",
+    "70-csi.yaml.j2": "csi-driver",
+    "70-metrics.yaml.j2": "metrics-server",
+}
+"""Templates whose objects are an add-on, and its name."""
+_RBAC = "rbac.authorization.k8s.io/v1"
+_DEFAULT_CLASS = (
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+)
+RETIRED: tuple[Object, ...] = (
+    {"apiVersion": _RBAC, "kind": "ClusterRoleBinding", "metadata": {"name": "kubeforge:kube-network"}},
+    {"apiVersion": _RBAC, "kind": "ClusterRole", "metadata": {"name": "kubeforge:kube-network"}},
+)
+"""Objects of former releases that nobody needs once every machine runs this one: rights of the identity that
+kube-network had on all machines."""
+RESOURCES = {
+    (resource.api_version, resource.kind): resource
+    for resource in (*vars(api_resources).values(), snapshot_crds.DEFINITIONS, SNAPSHOT_CLASSES)
+    if isinstance(resource, api_resources.GroupVersionResource)
+}
+
+
+def render(folder: Path, values: Mapping[str, Any]) -> list[Object]:
+    """Return the objects of every `*.yaml.j2` in `folder`, files in order of their names."""
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(folder),
+        undefined=jinja2.StrictUndefined,
+        keep_trailing_newline=True,
+        trim_blocks=True,
+    )
+    environment.filters["b64"] = _base64
+    objects: list[Object] = []
+    for path in sorted(folder.glob("*.yaml.j2")):
+        text = environment.get_template(path.name).render(values)
+        labels = {ADDON_LABEL: _ADDONS[path.name]} if path.name in _ADDONS else {}
+        documents = yaml.load_all(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        objects += [_labelled(document, labels) for document in documents if document]
+    return objects
+
+
+def _labelled(document: Object, more: Mapping[str, str]) -> Object:
+    metadata = document["metadata"]
+    return {
+        **document,
+        "metadata": {**metadata, "labels": {**metadata.get("labels", {}), **MANAGED_BY, **more}},
+    }
+
+
+def leftovers(folder: Path, values: Mapping[str, Any]) -> list[Object]:
+    """Return the objects of add-ons that are switched off, as they were written when they were on."""
+    optional = values["optional"]
+    if all(values[name] == value for name, value in optional.items()):
+        return []
+    wanted = {title(obj) for obj in render(folder, values)}
+    every = render(folder, {**values, **optional})
+    return [
+        obj for obj in every if title(obj) not in wanted and obj["kind"] != snapshot_crds.DEFINITIONS.kind
+    ]
+
+
+def is_ours(actual: Object) -> bool:
+    """Tell whether KubeForge made an object, and not somebody who uses the same names."""
+    return MANAGED_BY.items() <= (actual["metadata"].get("labels") or {}).items()
+
+
+def values(
+    inventory: model.Inventory,
+    ca: bytes,
+    bootstrap_token: str,
+    expiration: str,
+    joining: Iterable[str] = (),
+    *,
+    has_default_class: bool = False,
+    has_default_snapshots: bool = False,
+) -> dict[str, Any]:
+    """Return what templates may use; an empty `bootstrap_token` leaves its Secret out, which counts for the
+    nodes that are `joining`. `optional` has the values that switch whole add-ons, as they are when these are
+    on. `has_default_class`: the cluster has a default StorageClass that is not ours; `has_default_snapshots`:
+    the same of VolumeSnapshotClasses for volumes on the nodes' disks."""
+    settings = inventory.settings
+    storage = settings.node_storage
+    has_storage = node_storage.is_on(storage, settings.provider)
+    has_cloud_class = settings.cloud.csi and csi.of(settings) is not None
+    corefile = dns.corefile(settings.dns, settings.cluster_domain)
+    optional = {
+        "cluster_dns": True,
+        # With an external provider, CoreDNS belongs to the user even if KubeForge once deployed it.
+        "coredns": settings.dns.provider != "external",
+        "csi": csi.of(settings),
+        "metrics_server": True,
+        "pod_security": "baseline",
+        # In a cloud nobody has it who did not ask for it.
+        "node_storage": has_storage or storage.enabled is not None,
+        "encryption": True,
+        "nginx_class": True,
+        "scrape_targets": [one._replace(machines=()) for one in scrape_targets.possible(inventory)],
+    }
+    return {
+        "cluster_name": settings.name,
+        "cluster_domain": settings.cluster_domain,
+        "kubernetes_version": settings.kubernetes_version.removeprefix("v"),
+        "pod_cidr": str(settings.pod_cidr),
+        "service_cidr": str(settings.service_cidr),
+        "dns_address": str(inventory.dns_address),
+        "dns": settings.dns,
+        "cluster_dns": settings.dns.provider == "kubeforge",
+        "coredns": settings.dns.provider == "coredns",
+        "corefile": corefile,
+        "corefile_sha256": hashlib.sha256(corefile.encode()).hexdigest(),
+        "api_host": inventory.api_host,
+        "api_port": settings.api.port,
+        "api_url": inventory.api_url,
+        "ca": ca,
+        "machines": {one.name: [*filter(None, (one.address, one.second))] for one in inventory.cluster},
+        "api_names": list(inventory.api_names),
+        "bootstrap_token": bootstrap_token,
+        "bootstrap_expiration": expiration,
+        "joining": sorted(joining),
+        "test_image": settings.images.test or images.BUSYBOX,
+        "own_image": not settings.images.test,
+        "cloud_provider": inventory.cloud_provider,
+        "control_plane_count": len(inventory.control_plane),
+        "csi": optional["csi"] if settings.cloud.csi else None,
+        "outside": hybrid.OUTSIDE if any(map(hybrid.is_own, inventory.machines)) else "",
+        "csi_images": csi.sidecars(settings),
+        "metrics_server": settings.metrics_server,
+        "node_storage": has_storage,
+        "encryption": settings.network.encryption != "none",
+        "encryption_annotations": [node_addresses.WIREGUARD_KEY, node_addresses.IPSEC],
+        "node_storage_driver": names.DRIVER,
+        "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
+        "node_storage_default_snapshots": not has_default_snapshots,
+        "nginx_class": settings.gateway.nginx_class,
+        "scrape_targets": scrape_targets.wanted(inventory),
+        "runtimes": settings.runtimes,
+        "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
+        "optional": optional,
+    }
+
+
+def has_default_class(classes: Iterable[Object]) -> bool:
+    """Tell whether one of the cluster's StorageClasses is the default one, and not that of node-storage."""
+    return any(
+        (one["metadata"].get("annotations") or {}).get(key) == "true"
+        for one in classes
+        if one["metadata"]["name"] != node_storage.CLASS
+        for key in _DEFAULT_CLASS
+    )
+
+
+def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str, str]:
+    """Labels that KubeForge gives a node, those included that a kubelet may not give itself."""
+    own = dict(machine.labels)
+    if machine not in inventory.control_plane:
+        return own
+    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if inventory.workers else {}) | own
+
+
+def merge_patch(wanted: Any, actual: Any) -> Any:
+    """Return the merge patch that makes `actual` hold all that `wanted` says, None when it does.
+
+    Keys that only `actual` has are the server's or other people's business and stay. A list counts as equal
+    when it has as many items and each holds what is wanted of it, because the server adds defaults to items.
+    """
+    if isinstance(wanted, dict) and isinstance(actual, dict):
+        patch: dict[str, Any] = {}
+        for key, value in wanted.items():
+            if key not in actual:
+                patch[key] = value
+                continue
+            inner = merge_patch(value, actual[key])
+            if inner is not None:
+                patch[key] = inner
+        return patch or None
+    if isinstance(wanted, list) and isinstance(actual, list):
+        same = len(wanted) == len(actual) and all(
+            merge_patch(one, other) is None for one, other in zip(wanted, actual, strict=True)
+        )
+        return None if same else wanted
+    return None if wanted == actual else wanted
+
+
+def title(obj: Object) -> str:
+    """Return how an object is named to the operator: `Service kube-system/kube-dns`."""
+    meta = obj["metadata"]
+    namespace = f"{meta['namespace']}/" if meta.get("namespace") else ""
+    return f"{obj['kind']} {namespace}{meta['name']}"
+
+
+def _base64(value: str | bytes) -> str:
+    return base64.b64encode(value.encode() if isinstance(value, str) else value).decode()

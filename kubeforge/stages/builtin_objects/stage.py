@@ -1,0 +1,368 @@
+"""The stage: creates or corrects the addon objects through the API, waits for the nodes and labels them.
+
+`apply_early` does the same while machines are still being converged, as soon as an API server answers,
+because kubelets cannot join before their token exists.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+from collections.abc import Awaitable, Callable, Iterable
+from threading import Event
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import resources as api_resources
+from control_plane.api.meta import Object, labels_of
+from control_plane.api.node_storage import DRIVER
+from control_plane.client import config, rest
+from kubeforge import errors, resources
+from kubeforge.config import node_storage
+from kubeforge.inventory import model
+from kubeforge.stages.builtin_objects import manifests, snapshot_crds
+from kubeforge.stages.builtin_objects.gateway_api import crds as gateway_api
+from kubeforge.state import local as states
+from kubeforge.waiting import Wait
+
+Progress = Callable[[str, str], None]
+TOKEN_LIFE = datetime.timedelta(hours=2)
+"""Of a run that was given up; others remove it."""
+API_DEADLINE = 90.0
+NODES_DEADLINE = 120.0
+POLL = 0.25
+FIELD_MANAGER = "kubeforge"
+_OF_CLASSES = ("parameters", "provisioner", "reclaimPolicy", "volumeBindingMode")
+"""Of StorageClasses, what the API lets nobody change."""
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """An object that was (or would be) created, corrected or labelled; `patch` is what differs. `addon` is
+    the one of ours that it is of, if any."""
+
+    name: str
+    action: str
+    addon: str = ""
+    patch: Object = {}
+
+
+def run(
+    inventory: model.Inventory, state: states.ClusterState, bootstrap_token: str, progress: Progress
+) -> tuple[Change, ...]:
+    """Apply all addons and label all nodes.
+
+    Raises: errors.VerifyError when the API does not answer or refuses, or nodes do not join in time.
+    """
+    return asyncio.run(_guarded(_run(inventory, state, bootstrap_token, progress), inventory))
+
+
+def apply_early(
+    inventory: model.Inventory, state: states.ClusterState, bootstrap_token: str, stop: Event
+) -> tuple[Change, ...]:
+    """Apply the addons once an API server answers, until `stop` is set; the stage itself tells what goes
+    wrong."""
+    return asyncio.run(_early(inventory, state, bootstrap_token, stop))
+
+
+def apply(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> tuple[Change, ...]:
+    """Apply the addons and label all nodes once the API answers; what machines of an older release need
+    stays.
+
+    Raises: errors.VerifyError.
+    """
+    return asyncio.run(_guarded(_manifests(inventory, state, progress), inventory))
+
+
+def differences(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
+    """Tell what `run` would change; changes nothing.
+
+    Raises: errors.VerifyError when the API does not answer.
+    """
+    return asyncio.run(_guarded(_differences(inventory, state), inventory))
+
+
+def client(state: states.ClusterState) -> rest.Client:
+    """Return a client of group system:masters.
+
+    Raises: errors.StateError.
+    """
+    try:
+        return rest.Client(config.load_kubeconfig(str(state.super_kubeconfig)), user_agent=FIELD_MANAGER)
+    except config.ConfigError as error:
+        raise errors.StateError(str(error), hint="run: kubeforge up") from error
+
+
+def reason(error: Exception) -> str:
+    """Return why the API could not be asked, in a few words."""
+    cause = error.__cause__
+    inner = getattr(cause, "os_error", None) or cause
+    return str(getattr(inner, "strerror", None) or inner or error)
+
+
+async def wait_ready(api: rest.Client, seconds: float) -> None:
+    """Wait until the API says that it is ready.
+
+    Raises: TimeoutError with the last answer chained.
+    """
+    limit = Wait(seconds)
+    while True:
+        try:
+            await api.raw("GET", "/readyz", timeout=5)
+            return
+        except (rest.Unavailable, api_errors.StatusError) as error:
+            # The response lists the checks that fail, so each one that passes is progress.
+            limit.observe(error.message if isinstance(error, api_errors.StatusError) else "")
+            if limit.expired:
+                raise TimeoutError(reason(error)) from error
+        await asyncio.sleep(limit.pause)
+
+
+async def _guarded(work: Awaitable[tuple[Change, ...]], inventory: model.Inventory) -> tuple[Change, ...]:
+    try:
+        return await work
+    except rest.Unavailable as error:
+        raise errors.VerifyError(
+            f"the API at {inventory.api_url} is unavailable: {reason(error)}",
+            hint="see: kubeforge status, and kubeforge logs -u kube-apiserver",
+        ) from error
+    except TimeoutError as error:
+        raise errors.VerifyError(
+            f"the API at {inventory.api_url} did not become ready: {error}",
+            hint="see: kubeforge logs -u kube-apiserver",
+        ) from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(
+            f"the API rejected a request: {error.message}", hint="see: kubeforge logs -u kube-apiserver"
+        ) from error
+
+
+async def _run(
+    inventory: model.Inventory, state: states.ClusterState, token: str, progress: Progress
+) -> tuple[Change, ...]:
+    async with client(state) as api:
+        progress("", "waiting for the API")
+        await wait_ready(api, API_DEADLINE)
+        progress("", "applying manifests")
+        changes = await _apply(api, inventory, state, token, dry_run=False)
+        changes += await _remove_all(api, manifests.RETIRED, dry_run=False)
+        changes += await _label(api, inventory, progress)
+        await _end_tokens(api)
+    return tuple(changes)
+
+
+async def _manifests(
+    inventory: model.Inventory, state: states.ClusterState, progress: Progress
+) -> tuple[Change, ...]:
+    async with client(state) as api:
+        await wait_ready(api, API_DEADLINE)
+        changes = await _apply(api, inventory, state, "", dry_run=False)
+        return (*changes, *await _label(api, inventory, progress))
+
+
+async def _early(
+    inventory: model.Inventory, state: states.ClusterState, token: str, stop: Event
+) -> tuple[Change, ...]:
+    async with client(state) as api:
+        while not stop.is_set():
+            try:
+                await api.raw("GET", "/readyz", timeout=5)
+                # What is switched off goes once its services have ended: until then they need their rights.
+                return tuple(await _apply(api, inventory, state, token, dry_run=False, removes=False))
+            except (rest.Unavailable, api_errors.StatusError):
+                await asyncio.sleep(POLL)
+    return ()
+
+
+async def _differences(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
+    async with client(state) as api:
+        await api.raw("GET", "/readyz", timeout=5)
+        changes = await _apply(api, inventory, state, "", dry_run=True)
+        changes += await _remove_all(api, manifests.RETIRED, dry_run=True)
+        nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
+        for machine in inventory.cluster:
+            node = nodes.get(machine.name)
+            if node is None:
+                changes.append(Change(name=f"Node {machine.name}", action="join"))
+            elif patch := _label_patch(inventory, machine, node):
+                changes.append(Change(name=f"Node {machine.name}", action="label", patch=patch))
+    return tuple(changes)
+
+
+async def _apply(
+    api: rest.Client,
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    token: str,
+    *,
+    dry_run: bool,
+    removes: bool = True,
+) -> list[Change]:
+    joining = {path.parent.name for path in state.machines.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")}
+    expiration = datetime.datetime.now(datetime.UTC) + TOKEN_LIFE
+    ca = (state.pki / "ca.crt").read_bytes()
+    values = manifests.values(
+        inventory,
+        ca,
+        token,
+        expiration.strftime("%Y-%m-%dT%H:%M:%SZ"),
+        joining,
+        has_default_class=manifests.has_default_class((await api.list(api_resources.STORAGE_CLASSES)).items),
+        has_default_snapshots=await snapshot_crds.has_other_default(api, DRIVER, node_storage.CLASS),
+    )
+    changes: list[Change] = []
+    if not dry_run:
+        state.unborn.unlink(missing_ok=True)
+    folder = resources.path("templates/addons")
+    objects = manifests.render(folder, values)
+    if inventory.settings.gateway.enabled:
+        objects += await gateway_api.wanted(api)
+    for obj in objects:
+        if await snapshot_crds.is_others(api, obj, manifests.MARK):
+            continue
+        change = await apply_object(api, obj, dry_run=dry_run)
+        if change is not None:
+            changes.append(change)
+    leftovers = manifests.leftovers(folder, values) if removes else []
+    if removes:
+        classes = (await api.list(api_resources.RUNTIME_CLASSES)).items
+        leftovers += [
+            {"apiVersion": api_resources.RUNTIME_CLASSES.api_version, "kind": "RuntimeClass", **one}
+            for one in classes
+            if manifests.is_ours(one) and one["metadata"]["name"] not in inventory.settings.runtimes
+        ]
+    if removes and inventory.settings.dns.provider == "coredns":
+        changes += await _remove_dns_slices(api, dry_run=dry_run)
+    return changes + await _remove_all(api, leftovers, dry_run=dry_run)
+
+
+async def _remove_dns_slices(api: rest.Client, *, dry_run: bool) -> list[Change]:
+    """Delete the EndpointSlices of cluster-dns, which no controller maintains once CoreDNS replaces it."""
+    selector = "endpointslice.kubernetes.io/managed-by=cluster-dns.kubeforge.io"
+    slices = await api.list(api_resources.ENDPOINT_SLICES, "kube-system", label_selector=selector)
+    names = [one["metadata"]["name"] for one in slices.items]
+    for name in () if dry_run else names:
+        await api.delete(api_resources.ENDPOINT_SLICES, name, "kube-system")
+    return [
+        Change(name=f"EndpointSlice kube-system/{name}", action="delete", addon="cluster-dns")
+        for name in names
+    ]
+
+
+async def _remove_all(api: rest.Client, objects: Iterable[Object], *, dry_run: bool) -> list[Change]:
+    return [
+        Change(name=manifests.title(obj), action="delete", addon=_addon(obj))
+        for obj in objects
+        if await _remove(api, obj, dry_run=dry_run)
+    ]
+
+
+async def _remove(api: rest.Client, obj: Object, *, dry_run: bool) -> bool:
+    """Delete an object of ours; tells whether there was one."""
+    resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
+    name, namespace = obj["metadata"]["name"], obj["metadata"].get("namespace", "")
+    try:
+        if not manifests.is_ours(await api.get(resource, name, namespace)):
+            return False
+        if not dry_run:
+            await api.delete(resource, name, namespace)
+    except api_errors.StatusError as error:
+        if api_errors.is_not_found(error):
+            return False
+        raise
+    return True
+
+
+async def _end_tokens(api: rest.Client) -> None:
+    """Nobody has to join any more: remove the tokens that runs have made."""
+    found = await api.list(
+        api_resources.SECRETS, "kube-system", field_selector="type=bootstrap.kubernetes.io/token"
+    )
+    for secret in filter(manifests.is_ours, found.items):
+        await _remove(api, secret, dry_run=False)
+
+
+async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) -> Change | None:
+    """Create or correct one object; None when it is right as it is."""
+    resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
+    meta = obj["metadata"]
+    namespace = meta.get("namespace", "")
+    try:
+        actual = await api.get(resource, meta["name"], namespace)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise
+        if not dry_run:
+            try:
+                await snapshot_crds.create(api, resource, obj, namespace)
+            except api_errors.StatusError as conflict:
+                if not api_errors.is_already_exists(conflict):
+                    raise
+        return Change(name=manifests.title(obj), action="create", addon=_addon(obj), patch=obj)
+    wanted = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
+    if others := _fixed(obj, actual):
+        # Volumes that there are do not need their class.
+        if not dry_run:
+            await api.delete(resource, meta["name"], namespace)
+            await snapshot_crds.create(api, resource, obj, namespace)
+        return Change(name=manifests.title(obj), action="update", addon=_addon(obj), patch=others)
+    patch = manifests.merge_patch(wanted, actual)
+    if patch is None:
+        return None
+    if not dry_run:
+        await api.patch(resource, meta["name"], patch, namespace, field_manager=FIELD_MANAGER)
+    return Change(name=manifests.title(obj), action="update", addon=_addon(obj), patch=patch)
+
+
+def _fixed(obj: Object, actual: Object) -> Object:
+    """Return the differences that require the object to be recreated."""
+    if (
+        obj["kind"] == "Service"
+        and "selector" in actual["spec"]
+        and "selector" not in obj["spec"]
+        and _addon(obj) == "cluster-dns"
+    ):
+        # A Service that only lost its selector would keep the EndpointSlices of its former pods.
+        return {"spec": {"selector": None}}
+    if obj["kind"] != "StorageClass":
+        return {}
+    return {key: obj.get(key) for key in _OF_CLASSES if (obj.get(key) or None) != (actual.get(key) or None)}
+
+
+def _addon(obj: Object) -> str:
+    return str(labels_of(obj).get(manifests.ADDON_LABEL, ""))
+
+
+def _label_patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
+    wanted = {"metadata": {"labels": manifests.node_labels(inventory, machine)}}
+    return manifests.merge_patch(wanted, {"metadata": {"labels": node["metadata"].get("labels") or {}}}) or {}
+
+
+async def _label(api: rest.Client, inventory: model.Inventory, progress: Progress) -> list[Change]:
+    changes: list[Change] = []
+    waiting = {machine.name: machine for machine in inventory.cluster}
+    limit = Wait(NODES_DEADLINE)
+    while waiting:
+        nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}
+        for name in [name for name in waiting if name in nodes]:
+            machine = waiting.pop(name)
+            progress(name, "joined")
+            if patch := _label_patch(inventory, machine, nodes[name]):
+                await api.patch(api_resources.NODES, name, patch, field_manager=FIELD_MANAGER)
+                changes.append(Change(name=f"Node {name}", action="label", patch=patch))
+        if not waiting:
+            break
+        limit.observe(len(waiting))
+        if limit.expired:
+            raise errors.VerifyError(
+                f"{_listed(waiting)} did not join the cluster within {NODES_DEADLINE:.0f} s",
+                hint=f"see: kubeforge logs -u kubelet -m {next(iter(waiting))}",
+            )
+        for name in waiting:
+            progress(name, "joining")
+        await asyncio.sleep(limit.pause)
+    return changes
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(sorted(names))

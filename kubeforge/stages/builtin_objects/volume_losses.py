@@ -1,0 +1,80 @@
+"""Names the PVCs whose data a command is about to destroy, or that were lost with a machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Iterator
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import node_storage
+from control_plane.api.meta import Object, annotations_of, labels_of, name_of
+from control_plane.api.resources import PERSISTENT_VOLUMES
+from control_plane.client import rest
+from kubeforge.stages.builtin_objects import stage
+from kubeforge.state import local as states
+
+TIMEOUT = 10.0
+"""Seconds. A cluster that is being removed often has an API server that no longer responds."""
+
+
+class Volume(msgspec.Struct, frozen=True, order=True):
+    """A PersistentVolume. `node` is the machine whose disk holds it, or "" for external storage."""
+
+    node: str
+    title: str
+    name: str
+
+
+class Unknown(Exception):
+    """The API server could not be asked."""
+
+
+def doomed(volumes: Iterable[Object], nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:
+    """Return the volumes on the disks of `nodes`. With None, return all that go with the whole cluster.
+
+    In a `cloud` those include the provisioned disks whose reclaim policy is Delete.
+    """
+    found = []
+    for volume in volumes:
+        spec, node = volume["spec"], labels_of(volume).get(node_storage.NODE_LABEL, "")
+        is_cloud_disk = (
+            cloud and "csi" in spec and "pv.kubernetes.io/provisioned-by" in annotations_of(volume)
+        )
+        is_deleted = bool(node) or (is_cloud_disk and spec["persistentVolumeReclaimPolicy"] == "Delete")
+        if is_deleted if nodes is None else node in nodes:
+            claim, size = spec.get("claimRef"), spec["capacity"]["storage"]
+            title = f"PVC {claim['namespace']}/{claim['name']}" if claim else f"PV {name_of(volume)}"
+            found.append(Volume(node, f"{title} ({size})", name_of(volume)))
+    return sorted(found)
+
+
+def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:
+    """Ask the cluster; see `doomed`. Raises: Unknown."""
+
+    async def ask() -> list[Object]:
+        async with asyncio.timeout(TIMEOUT), stage.client(state) as api:
+            return (await api.list(PERSISTENT_VOLUMES)).items
+
+    if not state.super_kubeconfig.exists() or (nodes is not None and not nodes):
+        return []
+    try:
+        return doomed(asyncio.run(ask()), nodes, cloud=cloud)
+    except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
+        raise Unknown(stage.reason(error) or f"no response within {TIMEOUT:.0f} s") from error
+
+
+def warnings(
+    state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False
+) -> Iterator[str]:
+    """Return the lines that come before a confirmation prompt."""
+    try:
+        volumes = find(state, nodes, cloud=cloud)
+    except Unknown as error:
+        yield f"Volumes on the machines' disks will be deleted. The API server could not list them: {error}"
+        return
+    if volumes:
+        yield "The data of these volumes will be lost:"
+    for volume in volumes:
+        yield f"  {volume.title}{f' on {volume.node}' if volume.node else ''}"

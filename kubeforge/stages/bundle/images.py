@@ -1,0 +1,168 @@
+"""The images that KubeForge builds itself, so that no registry is needed: the pod sandbox's and one to test
+with.
+
+`pause`, `nettool` and `testserver` are small static C programs of the project; busybox is the system's own
+package busybox-static.
+Where busybox cannot be had (no apt, or another CPU than this computer's) the test image is made without it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.stages.bundle import cache, oci, wheels
+
+PAUSE = "localhost/kubeforge/pause:1"
+BUSYBOX = "localhost/kubeforge/busybox:1"
+PROGRAMS = Path(__file__).resolve().parent / "programs"
+_NETWORK_NAMES = ("hostname-server", "wget", "httpget", "resolve")
+_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_COMPILERS = {
+    "x86_64": ("musl-tools", "gcc-x86-64-linux-gnu"),
+    "aarch64": ("musl-tools", "gcc-aarch64-linux-gnu"),
+}
+_PASSWD = "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/nonexistent:/bin/false\n"
+_GROUP = "root:x:0:\nnobody:x:65534:\n"
+
+Build = Callable[[Path, str], None]
+
+
+class Image(msgspec.Struct, frozen=True, kw_only=True):
+    """An image of the project: its name, its file's name in the bundle and how the tar is made for a CPU."""
+
+    name: str
+    tar: str
+    build: Build
+
+
+def make(image: Image, arch: str, store: cache.Cache, progress: Callable[[str], None]) -> Path:
+    """Return the image's tar for `arch`, building it when it is not cached.
+
+    Raises: errors.BundleError.
+    """
+    sources = {path.name: cache.file_digest(path) for path in sorted(PROGRAMS.glob("*.c"))}
+    code = {name: cache.file_digest(Path(__file__).with_name(name)) for name in ("images.py", "oci.py")}
+    key = {"image": image.name, "arch": arch, "sources": sources, "code": code}
+
+    def build(folder: Path) -> None:
+        progress(f"building {image.name} for {arch}")
+        image.build(folder / image.tar, arch)
+
+    return store.entry("images", key, build) / image.tar
+
+
+def _build_pause(target: Path, arch: str) -> None:
+    files = [oci.File(path="pause", data=_compile("pause", arch))]
+    config = {"Entrypoint": ["/pause"], "User": "65535:65535", "WorkingDir": "/"}
+    oci.write_image(target, name=PAUSE, arch=arch, layers=[oci.layer(files)], config=config)
+
+
+def _build_busybox(target: Path, arch: str) -> None:
+    folders = [
+        oci.File(path=name) for name in ("bin", "dev", "etc", "proc", "root", "sys", "usr", "usr/bin", "var")
+    ]
+    folders += [oci.File(path=name, mode=0o1777) for name in ("tmp", "var/tmp")]
+    files = [
+        oci.File(path="etc/passwd", data=_PASSWD.encode(), mode=0o644),
+        oci.File(path="etc/group", data=_GROUP.encode(), mode=0o644),
+        oci.File(path="bin/nettool", data=_compile("nettool", arch)),
+        oci.File(path="bin/testserver", data=_compile("testserver", arch)),
+        *(oci.File(path=f"bin/{name}", link="nettool", mode=0o777) for name in _NETWORK_NAMES),
+    ]
+    command = ["hostname-server"]
+    busybox = _busybox() if arch == wheels.own_arch() else None
+    if busybox is not None:
+        program, names = busybox
+        files.append(oci.File(path="bin/busybox", data=program))
+        wanted = [name for name in names if name not in (*_NETWORK_NAMES, "busybox")]
+        files += [oci.File(path=f"bin/{name}", link="busybox", mode=0o777) for name in wanted]
+        command = ["sh"]
+    config = {"Cmd": command, "Env": [_PATH], "WorkingDir": "/"}
+    oci.write_image(target, name=BUSYBOX, arch=arch, layers=[oci.layer([*folders, *files])], config=config)
+
+
+IMAGES = (
+    Image(name=PAUSE, tar="pause.tar", build=_build_pause),
+    Image(name=BUSYBOX, tar="busybox.tar", build=_build_busybox),
+)
+
+
+def _compile(program: str, arch: str) -> bytes:
+    """Return a static program for `arch`.
+
+    Raises: errors.BundleError when there is no compiler and none can be installed.
+    """
+    compiler = _compiler(arch)
+    with tempfile.TemporaryDirectory(prefix="kubeforge-") as folder:
+        output = Path(folder) / program
+        command = [compiler, "-Os", "-static", "-s", "-o", str(output), str(PROGRAMS / f"{program}.c")]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise errors.BundleError(
+                f"compiling {program} for {arch} failed: {(done.stderr.strip().splitlines() or ['?'])[-1]}",
+                hint="to avoid the compiler, set images.pause and images.test to images in a registry",
+            )
+        return output.read_bytes()
+
+
+def _compiler(arch: str) -> str:
+    native = arch == wheels.own_arch()
+    package = _COMPILERS[arch][0 if native else 1]
+    program = "musl-gcc" if native else f"{arch}-linux-gnu-gcc"
+    if shutil.which(program) is None:
+        install = ["apt-get", "install", "-y", "-q", "--no-install-recommends", "--no-remove", package]
+        if not native:
+            install.append(f"libc6-dev-{oci.ARCHITECTURES[arch]}-cross")
+        _apt(install)
+    if shutil.which(program) is None:
+        raise errors.BundleError(
+            f"there is no C compiler for {arch} ({program}), which the pause image needs",
+            hint=(
+                f"install the package {package}, or set images.pause and images.test to images in a registry"
+            ),
+        )
+    return program
+
+
+def _busybox() -> tuple[bytes, list[str]] | None:
+    """Return the static busybox of this computer's system and its applets, or None where there is no apt."""
+    if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
+        return None
+    with tempfile.TemporaryDirectory(prefix="kubeforge-") as name:
+        folder = Path(name)
+        folder.chmod(0o755)
+        if not _apt(["apt-get", "download", "busybox-static"], folder):
+            return None
+        package = next(folder.glob("busybox-static*.deb"), None)
+        if package is None:
+            return None
+        subprocess.run(
+            ["dpkg-deb", "-x", str(package), str(folder / "root")], check=True, capture_output=True
+        )
+        program = next((path for path in folder.rglob("bin/busybox") if path.is_file()), None)
+        if program is None:
+            return None
+        listed = subprocess.run([str(program), "--list"], check=True, capture_output=True, text=True)
+        return program.read_bytes(), listed.stdout.split()
+
+
+def _apt(command: list[str], folder: Path | None = None) -> bool:
+    """Run apt-get, refreshing its package lists when it does not know a package; tell whether it worked."""
+    if shutil.which("apt-get") is None:
+        return False
+    environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
+    for attempt in (command, ["apt-get", "update", "-q"], command):
+        done = subprocess.run(
+            attempt, cwd=folder, env=environment, capture_output=True, text=True, check=False
+        )
+        if attempt is command and done.returncode == 0:
+            return True
+    return False

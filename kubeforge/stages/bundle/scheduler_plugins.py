@@ -1,0 +1,147 @@
+"""The scheduler's plug-ins of an inventory, in one archive that Python reads as it is.
+
+Machines install nothing: the scheduler looks for packages in the archive. Its wheels are therefore pure
+Python, and what they need is in this release or in the list as well.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import importlib.util
+import json
+import re
+import subprocess
+import sys
+import tempfile
+import zipfile
+from collections.abc import Callable, Mapping, Sequence
+from email.parser import HeaderParser
+from pathlib import Path
+from typing import Final
+
+from packaging.requirements import InvalidRequirement, Requirement
+from packaging.utils import canonicalize_name
+
+from kubeforge import errors
+from kubeforge.config import scheduler
+from kubeforge.stages.bundle import cache, wheel, wheels
+from kubeforge.state import local as states
+
+GROUP: Final = "kubeforge.scheduler"
+_TIME: Final = (1980, 1, 1, 0, 0, 0)
+
+Progress = Callable[[str], None]
+
+
+def run(
+    settings: scheduler.SchedulerSettings, home: Path, state: states.ClusterState, progress: Progress
+) -> None:
+    """Write the archive into the state, or take it away. `home`: the inventory's folder.
+
+    Raises: errors.ConfigError for packages that no scheduler could use, and for a configuration that ours
+    would refuse.
+    """
+    if settings.plugins:
+        files = {text: _wheel(home / text, progress) for text in settings.plugins}
+        states.write_atomic(state.scheduler_plugins, _joined(files))
+    else:
+        state.scheduler_plugins.unlink(missing_ok=True)
+    if settings.config:
+        _judge(settings, state.scheduler_plugins if settings.plugins else None)
+
+
+def _refused(text: str) -> errors.ConfigError:
+    return errors.ConfigError([f"kubeforge.scheduler: {text}"], hint="nothing was changed")
+
+
+def _wheel(path: Path, progress: Progress) -> Path:
+    """A wheel as it is, or that of a folder, made anew when the folder has changed."""
+    if path.suffix == ".whl" and path.is_file():
+        return path
+    if not (path / "pyproject.toml").is_file():
+        raise _refused(f"plugins: {path} is neither a wheel nor a directory with a pyproject.toml")
+    sources = {
+        str(file.relative_to(path)): cache.file_digest(file)
+        for file in sorted(path.rglob("*"))
+        if file.is_file()
+        and not any(
+            fnmatch.fnmatch(part, pattern)
+            for part in file.relative_to(path).parts
+            for pattern in wheels.NOT_SOURCES
+        )
+    }
+
+    def make(folder: Path) -> None:
+        progress(f"building the wheel of {path.name}")
+        wheels.build(path, folder)
+
+    found = sorted(cache.Cache(cache.default_root()).entry("scheduler-plugins", sources, make).glob("*.whl"))
+    if len(found) != 1:
+        raise _refused(f"plugins: {path} does not build exactly one wheel")
+    return found[0]
+
+
+def _joined(files: Mapping[str, Path]) -> bytes:
+    """All wheels in one archive, byte for byte the same for the same wheels."""
+    contents: dict[str, bytes] = {}
+    needed: dict[str, list[Requirement]] = {}
+    present = {canonicalize_name(name) for name in _release()}
+    for text, path in files.items():
+        if not path.name.endswith("-none-any.whl"):
+            raise _refused(f"plugins: {text} is not pure Python ({path.name})")
+        with zipfile.ZipFile(path) as packed:
+            found = {name: packed.read(name) for name in packed.namelist() if not name.endswith("/")}
+        if twice := sorted(contents.keys() & found.keys()):
+            raise _refused(f"plugins: {text} contains {twice[0]}, and so does another plugin")
+        contents |= found
+        metadata = HeaderParser().parsestr(_metadata(found).decode())
+        present.add(canonicalize_name(metadata["Name"]))
+        try:
+            needed[text] = [Requirement(line) for line in metadata.get_all("Requires-Dist") or ()]
+        except InvalidRequirement as error:
+            raise _refused(f"plugins: {text}: {error}") from error
+    for text, requirements in needed.items():
+        for one in requirements:
+            applies = one.marker is None or one.marker.evaluate({"extra": ""})
+            if applies and canonicalize_name(one.name) not in present:
+                raise _refused(f"plugins: {text} needs {one}, which the scheduler lacks; list its wheel too")
+    if not any(
+        name.endswith("entry_points.txt") and GROUP.encode() in data for name, data in contents.items()
+    ):
+        raise _refused(f"plugins: none of them has an entry point in the group {GROUP}")
+    with tempfile.TemporaryFile() as file:
+        with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
+            for name, data in sorted(contents.items()):
+                archive.writestr(zipfile.ZipInfo(name, _TIME), data, zipfile.ZIP_DEFLATED)
+        file.seek(0)
+        return file.read()
+
+
+def _metadata(found: Mapping[str, bytes]) -> bytes:
+    return next((data for name, data in found.items() if name.endswith(".dist-info/METADATA")), b"Name: ?\n")
+
+
+def _release() -> Sequence[str]:
+    """What every machine has installed."""
+    return [re.split(r"[^\w.-]", one, maxsplit=1)[0] for one in wheel.inspect().requirements]
+
+
+def _judge(settings: scheduler.SchedulerSettings, plugins: Path | None) -> None:
+    """Have our scheduler read its configuration, where this computer has all of it."""
+    if importlib.util.find_spec("uvloop") is None:
+        return
+    document = {
+        "apiVersion": "kubescheduler.config.k8s.io/v1",
+        "kind": "KubeSchedulerConfiguration",
+        **settings.config,
+    }
+    with tempfile.TemporaryDirectory(prefix="kubeforge-scheduler-") as name:
+        path = Path(name) / "config.yaml"
+        path.write_text(json.dumps(document))
+        command = [sys.executable, "-m", "control_plane.scheduler", "--kubeconfig=unused", f"--config={path}"]
+        command += [f"--write-config-to={name}/written", *([f"--plugins={plugins}"] if plugins else [])]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+        if done.returncode:
+            lines = [line for line in done.stderr.splitlines() if line.startswith("Error: ")]
+            text = lines[-1].removeprefix("Error: ") if lines else f"exit code {done.returncode}"
+            raise _refused(f"config: {text.removeprefix(f'{path}: ')}")

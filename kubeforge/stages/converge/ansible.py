@@ -1,0 +1,212 @@
+"""Runs ansible-playbook as a subprocess and yields its events while it works.
+
+It gets a configuration of its own, so that nothing on the operator's computer changes how it runs.
+Interrupted, it is asked to stop, then made to. It does not outlive this process.
+"""
+
+from __future__ import annotations
+
+import configparser
+import contextlib
+import hashlib
+import io
+import os
+import signal
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TextIO
+
+import msgspec
+
+from kubeforge import child_processes, errors, resources
+from kubeforge.stages.converge import events
+from kubeforge.state import local as states
+from kubeforge.state import run_logs
+
+OnEvent = Callable[[events.Event], None]
+GRACE = 10.0
+"""Seconds that an interrupted ansible-playbook gets to end by itself."""
+_DYING = 3.0
+"""Seconds to wait for the killed: they count until they are reaped, which a container's init may never do."""
+_QUICK_START = str(Path(__file__).with_name("quick_start.py"))
+
+
+class Run(msgspec.Struct, frozen=True, kw_only=True):
+    """How a playbook ended."""
+
+    code: int
+    failures: tuple[events.Failure, ...]
+    summary: events.Summary
+    log: Path
+
+
+def configuration(state: states.ClusterState, machines: int) -> str:
+    """Return ansible.cfg for this cluster; one SSH connection a machine, kept open between tasks and runs."""
+    config = configparser.ConfigParser(interpolation=None)
+    config["defaults"] = {
+        "roles_path": str(resources.path("roles")),
+        "callback_plugins": str(Path(__file__).with_name("callback")),
+        "stdout_callback": "kubeforge_events",
+        "callbacks_enabled": "kubeforge.machine.preload,kubeforge.machine.resident",
+        "forks": str(min(max(machines, 2), 64)),
+        "gathering": "explicit",
+        "host_key_checking": "True",
+        "retry_files_enabled": "False",
+        "interpreter_python": "/usr/bin/python3",
+        "nocows": "True",
+        "deprecation_warnings": "False",
+        "localhost_warning": "False",
+        "timeout": "15",
+        "internal_poll_interval": "0.01",
+    }
+    options = (
+        "-o ControlMaster=auto -o ControlPersist=60s -o ServerAliveInterval=5 -o ServerAliveCountMax=3 "
+        f"-o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={state.known_hosts} "
+        "-o PreferredAuthentications=publickey,password -o GSSAPIAuthentication=no"
+    )
+    config["ssh_connection"] = {
+        "pipelining": "True",
+        "ssh_args": options,
+        "control_path_dir": str(control_folder(state)),
+        "control_path": "%(directory)s/%%C",
+        "retries": "1",
+    }
+    buffer = io.StringIO()
+    config.write(buffer)
+    return buffer.getvalue()
+
+
+def control_folder(state: states.ClusterState) -> Path:
+    """Return the folder of SSH's control sockets: short, because a socket's path has at most 107 bytes."""
+    name = hashlib.sha256(str(state.root).encode()).hexdigest()[:8]
+    return Path(tempfile.gettempdir()) / f"kubeforge-{os.getuid()}" / name
+
+
+def forget_connections(state: states.ClusterState) -> None:
+    """Drop open SSH connections: the machines behind the addresses may be other ones now."""
+    states.remove_tree(control_folder(state))
+
+
+def run(
+    playbook: str,
+    state: states.ClusterState,
+    machines: int,
+    on_event: OnEvent,
+    *,
+    arguments: Sequence[str] = (),
+    log_name: str = "converge",
+    secrets: Mapping[str, str] | None = None,
+) -> Run:
+    """Run `playbook` (a path such as `playbooks/site.yml`) on the generated inventory.
+
+    `secrets` are environment variables that it reads passwords from.
+
+    Raises: errors.ConvergeError when ansible-playbook cannot be started or ends without telling why.
+    """
+    states.write_atomic(state.ansible / "ansible.cfg", configuration(state, machines))
+    states.make_dir(control_folder(state))
+    log_path = run_logs.new(state, log_name)
+    program = Path(sysconfig.get_path("scripts")) / "ansible-playbook"
+    command = [
+        str(program),
+        "-i",
+        str(state.ansible / "inventory.yml"),
+        *arguments,
+        str(resources.path(playbook)),
+    ]
+    read_end, write_end = os.pipe()
+    # Settings that the operator has for Ansible and Python must not reach it.
+    environment = {k: v for k, v in os.environ.items() if not k.startswith(("ANSIBLE_", "PYTHON"))}
+    environment |= {
+        **(secrets or {}),
+        "ANSIBLE_CONFIG": str(state.ansible / "ansible.cfg"),
+        "KUBEFORGE_EVENTS_FD": str(write_end),
+        "LC_ALL": "C.UTF-8",
+        "PYTHONUTF8": "1",
+    }
+    with log_path.open("w", buffering=1, encoding="utf-8") as log:
+        log_path.chmod(0o600)
+        log.write(f"# {' '.join(command)}\n")
+        try:
+            program.stat()
+            process = subprocess.Popen(
+                [sys.executable, "-P", _QUICK_START, *command],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                pass_fds=(write_end,),
+                env=environment,
+                start_new_session=True,
+            )
+        except OSError as error:
+            os.close(read_end)
+            raise errors.ConvergeError(
+                f"ansible-playbook cannot be started: {error}",
+                hint="reinstall kubeforge with its dependencies",
+            ) from error
+        finally:
+            os.close(write_end)
+        seen: list[events.Event] = []
+        try:
+            with os.fdopen(read_end, encoding="utf-8") as pipe, child_processes.attached(process.pid):
+                for line in pipe:
+                    event = events.parse(line)
+                    seen.append(event)
+                    _log(log, event)
+                    on_event(event)
+            code = process.wait()
+        except BaseException:
+            _stop(process)
+            raise
+    failed = tuple(events.failures(seen))
+    if code and not failed:
+        raise errors.ConvergeError(
+            f"ansible-playbook exited with code {code} before it reached a machine",
+            excerpt="\n".join(log_path.read_text().splitlines()[-15:]),
+            log=str(log_path),
+        )
+    return Run(code=code, failures=failed, summary=events.summary(seen), log=log_path)
+
+
+def _log(log: TextIO, event: events.Event) -> None:
+    match event.event:
+        case "play":
+            log.write(f"\nPLAY {event.name}\n")
+        case "task":
+            log.write(f"\n{'HANDLER' if event.handler else 'TASK'} {event.name}\n")
+        case "result":
+            log.write(f"  {event.status:<11} {event.host}: {event.task} ({event.seconds:.2f} s)\n")
+            for key, value in event.output.items():
+                log.write(f"    {key}: {value}\n")
+        case "retry":
+            log.write(f"  retrying    {event.host}, {event.left} left\n")
+        case "stats":
+            for name, counts in sorted(event.hosts.items()):
+                log.write(f"RECAP {name}: {' '.join(f'{key}={value}' for key, value in counts.items())}\n")
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    """Return when none of its group is left, which may outlive it: the next run may begin at once."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        _signal_group(process, number)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(GRACE)
+            break
+    deadline = time.monotonic() + _DYING
+    while _signal_group(process, signal.SIGKILL) and time.monotonic() < deadline:
+        time.sleep(0.01)
+        process.poll()
+
+
+def _signal_group(process: subprocess.Popen[bytes], number: int) -> bool:
+    """Return whether anybody was there."""
+    try:
+        os.killpg(process.pid, number)
+    except (ProcessLookupError, PermissionError):  # the latter is macOS's word for a group of the dead
+        return False
+    return True

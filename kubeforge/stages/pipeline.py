@@ -1,0 +1,503 @@
+"""The stages of `kubeforge up`, in order: the only place where they meet.
+
+Each takes what the earlier ones returned and adds its own frozen result; nothing is mutated across stages.
+All are idempotent, so that a run that stopped anywhere is finished by the next one.
+"""
+
+from __future__ import annotations
+
+import datetime
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent import futures
+from typing import Any
+
+import msgspec
+
+from kubeforge import errors, progress
+from kubeforge.config import network_plugins
+from kubeforge.inventory import example_addresses, members, model
+from kubeforge.operations.images import push as images
+from kubeforge.operations.images import stage as archives
+from kubeforge.operations.membership import changes, lost_volumes
+from kubeforge.operations.membership import stage as membership
+from kubeforge.operations.upgrade import changes as rollouts
+from kubeforge.operations.upgrade import etcd, nodes, os_updates, software, upgrade
+from kubeforge.stages.addons import sources as extension_sources
+from kubeforge.stages.addons import stage as extensions
+from kubeforge.stages.addons import webhooks
+from kubeforge.stages.addons.webhooks import Webhook
+from kubeforge.stages.builtin_objects import drain
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.bundle import scheduler_plugins, wheels
+from kubeforge.stages.bundle import stage as bundle
+from kubeforge.stages.converge import ansible, backups
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.preflight import checks, facts, immutable_settings, kubelets, ownership
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.software import stage as releases
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import encryption, identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import renewals, session
+
+
+class Context(msgspec.Struct, frozen=True, kw_only=True):
+    """What every stage may use; `held` is the hold on the cluster that all operators share."""
+
+    state: states.ClusterState
+    reporter: progress.Reporter
+    now: datetime.datetime
+    held: session.Session | None = None
+    risks_confirmed: bool = False
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """What the stages returned so far; `inventory` is complete once machines are provisioned. Those that are
+    `leaving` are not in it, but in a cloud. Of others, those `departing` leave the cluster before any that
+    stays is changed, and `departing_last` once new nodes are there for their pods."""
+
+    inventory: model.Inventory
+    leaving: tuple[str, ...] = ()
+    departing: tuple[members.Member, ...] = ()
+    departing_last: tuple[members.Member, ...] = ()
+    facts: dict[str, facts.Facts] = {}
+    upgrade: upgrade.Upgrade | None = None
+    software: software.Changes = software.Changes()
+    packages: bool = False
+    updated: dict[str, int] = {}
+    pki: pki.Result | None = None
+    bundles: dict[str, bundle.Bundle] = {}
+    converge: converge.Result | None = None
+    images: tuple[images.Sent, ...] = ()
+    addons: tuple[addons.Change, ...] = ()
+    verify: verify.Result | None = None
+    sources: tuple[extension_sources.Addon, ...] = ()
+    webhooks: tuple[Webhook, ...] = ()
+    webhooks_removed: int = 0
+    extended: bool = False
+    extensions: extensions.Result = extensions.Result()
+    times: tuple[tuple[str, float], ...] = ()
+
+
+class Stage(msgspec.Struct, frozen=True):
+    """One step of the pipeline: `run` returns the outcome with its own result added, `note` says it in a few
+    words. A stage that is not `needed` is passed over in silence."""
+
+    name: str
+    run: Callable[[Context, Outcome], Outcome]
+    note: Callable[[Outcome], str]
+    needed: Callable[[Outcome], bool] = lambda outcome: True
+
+
+def _with(outcome: Outcome, **results: Any) -> Outcome:
+    return msgspec.structs.replace(outcome, **results)
+
+
+def read(context: Context, outcome: Outcome) -> Outcome:
+    """Have the settings' add-ons and images at hand before anything is changed."""
+    archives.paths(outcome.inventory)
+    return _with(outcome, sources=extension_sources.read(outcome.inventory))
+
+
+def provision(context: Context, outcome: Outcome) -> Outcome:
+    """Make machines exist."""
+    provider = provisioning.provider(outcome.inventory, context.state)
+    if provider is None:
+        return outcome
+    releases.prefetch(outcome.inventory, lambda text: context.reporter.step("", text))
+    try:
+        before = {machine.name: machine.identity for machine in provider.describe() if machine.running}
+        specs = provisioning.specs(outcome.inventory)
+        new = {spec.name for spec in specs} - set(before)
+        fewer = any(machine.leaving for machine in provider.describe())
+        if (new or fewer) and (cost := provisioning.cost(outcome.inventory, context.state)):
+            context.reporter.note(cost)
+        machines = provider.ensure(specs, context.reporter.step)
+        present = provider.describe()
+    except interface.ProvisionError as error:
+        raise provisioning.failed(error) from error
+    remade = [machine.name for machine in present if before.get(machine.name, "") != machine.identity]
+    if new or remade:
+        ansible.forget_connections(context.state)
+    # The node of a machine that vanished would keep its identity under the new one.
+    drain.forget(context.state, [name for name in remade if name in before])
+    return _with(
+        outcome,
+        inventory=provisioning.complete(outcome.inventory, machines, context.state),
+        leaving=tuple(machine.name for machine in present if machine.leaving),
+    )
+
+
+def check_machines(context: Context, outcome: Outcome) -> Outcome:
+    """Find out what the machines are and refuse those that are not fit."""
+    example_addresses.refuse(outcome.inventory)  # the lock would be taken there, too
+    if context.held:
+        context.held.join(outcome.inventory.control_plane)  # those that were just made
+    own = identity.own(context.state)
+    found = preflight.run(outcome.inventory, context.state.known_hosts, context.reporter.step, own)
+    told = next((fact.identity.cluster for fact in found.values() if fact.identity), None)
+    identity.ensure(context.state, outcome.inventory.settings.name, context.now, told)
+    if waiting := kubelets.begin(outcome.inventory, found, context.state, context.now):
+        context.reporter.note(
+            "warning: the API servers cannot verify the kubelet certificates of "
+            f"{', '.join(waiting)} yet, so verification stays off; run kubeforge up once more"
+        )
+    present = members.read(context.state)
+    if problems := changes.problems(outcome.inventory, present):
+        raise errors.ConfigError(problems, hint="nothing was changed")
+    fresh = {name for name, fact in found.items() if not ownership.is_ours(fact, own)}
+    for warning in lost_volumes.warnings(outcome.inventory, context.state, fresh):
+        context.reporter.note(f"warning: {warning}")
+    first, last = changes.order(outcome.inventory, present)
+    inventory = checks.with_second_addresses(outcome.inventory, found)
+    outcome = _with(outcome, inventory=inventory, facts=found, departing=first, departing_last=last)
+    pending = software.prepare(inventory, found, context.state, lambda text: context.reporter.step("", text))
+    if pending.switch.risks and not context.risks_confirmed:
+        raise errors.Unconfirmed(pending.switch.risks, hint="confirm these risks with: kubeforge up --yes")
+    return _with(outcome, software=pending, webhooks=webhooks.find(outcome.sources, context.state))
+
+
+def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
+    """Remove the admission webhooks of add-ons that would fail this run before it reaches the add-ons."""
+    removed = webhooks.clear(outcome.webhooks, context.state)
+    for line in removed:
+        context.reporter.note(line)
+    return _with(outcome, webhooks_removed=len(removed))
+
+
+def depart(context: Context, outcome: Outcome) -> Outcome:
+    """Take machines out of the cluster that are not in the inventory as they were."""
+    _leave(context, outcome, outcome.departing)
+    # Those that join anew have nothing any more of what was found on them.
+    again = {
+        member.name: preflight.ask(machine, context.state.known_hosts)
+        for member in outcome.departing
+        if (machine := outcome.inventory.machine(member.name))
+    }
+    gone = {member.name for member in outcome.departing}
+    leaving = tuple(name for name in outcome.leaving if name not in gone)
+    return _with(outcome, facts=outcome.facts | again, leaving=leaving)
+
+
+def _leave(context: Context, outcome: Outcome, leaving: tuple[members.Member, ...]) -> None:
+    if context.held:
+        context.held.leave(*(member.name for member in leaving))
+    staying = {machine.name for machine in outcome.inventory.machines}
+    step = context.reporter.step
+    for note in membership.leave(outcome.inventory, context.state, leaving, step, rejoining=staying):
+        context.reporter.note(f"warning: {note}")
+
+
+def make_pki(context: Context, outcome: Outcome) -> Outcome:
+    """Make and renew keys and certificates."""
+    if context.state.is_new:
+        states.write_atomic(context.state.unborn, "")
+    renewals.take_over(outcome.inventory, context.state, context.now)
+    joining = kubelets.joining(outcome.inventory, outcome.facts, context.state, context.now)
+    result = pki.run(outcome.inventory, context.state, context.now, joining=joining)
+    for warning in result.warnings:
+        context.reporter.note(f"warning: {warning}")
+    return _with(outcome, pki=result)
+
+
+def make_bundle(context: Context, outcome: Outcome) -> Outcome:
+    """Make what the nodes need to be offline."""
+    target_of = targets(outcome)
+    made = bundle.run(
+        list(target_of.values()),
+        outcome.inventory.settings.images,
+        context.state,
+        lambda text: context.reporter.step("", text),
+        extras=outcome.inventory.node_extras,
+    )
+    settings, home = outcome.inventory.settings.scheduler, outcome.inventory.path.parent
+    scheduler_plugins.run(settings, home, context.state, lambda text: context.reporter.step("", text))
+    found = upgrade.find(outcome.inventory, outcome.facts, identity.own(context.state))
+    return _with(outcome, bundles={name: made[target] for name, target in target_of.items()}, upgrade=found)
+
+
+def targets(outcome: Outcome) -> dict[str, wheels.Target]:
+    """Return each node's Python and CPU."""
+    found = outcome.facts
+    return {
+        m.name: wheels.Target(found[m.name].python, found[m.name].arch) for m in outcome.inventory.cluster
+    }
+
+
+def upgrade_etcd(context: Context, outcome: Outcome) -> Outcome:
+    """Take etcd to its new minor version, before any other stage writes its unit."""
+    _publish(context, outcome)
+    # Members may have left since preflight.
+    if steps := etcd.find(outcome.inventory, outcome.facts, lambda text: context.reporter.step("", text)):
+        etcd.run(outcome.inventory, context.state, outcome.bundles, steps, context.reporter, context.now)
+    return outcome
+
+
+def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
+    """Bring this release to the machines that run another one, so that the cluster works on."""
+    assert outcome.upgrade is not None
+    _publish(context, outcome)
+    changed = upgrade.run(
+        outcome.inventory, context.state, outcome.bundles, outcome.upgrade, context.reporter, context.now
+    )
+    return _with(outcome, converge=converge.Result(changed=changed))
+
+
+def run_converge(context: Context, outcome: Outcome) -> Outcome:
+    """Bring machines to what the roles say; addons go in as soon as the API answers, because kubelets wait
+    for them."""
+    _publish(context, outcome)
+    _move_data(context, outcome)
+    stop = threading.Event()
+    token = outcome.pki.bootstrap_token if outcome.pki else ""
+    with futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="addons") as pool:
+        early = pool.submit(addons.apply_early, outcome.inventory, context.state, token, stop)
+        try:
+            result = _roll_out(context, outcome)
+        finally:
+            stop.set()
+    return _with(outcome, converge=result, addons=early.result())
+
+
+def _roll_out(context: Context, outcome: Outcome) -> converge.Result:
+    inventory, state = outcome.inventory, context.state
+    # Before the API has first responded, members that have started still wait for the others.
+    has_etcd = not state.unborn.exists() and any(
+        outcome.facts[machine.name].has_etcd_data for machine in inventory.etcd
+    )
+    return rollouts.run(
+        inventory,
+        state,
+        outcome.bundles,
+        context.reporter.step,
+        has_etcd=has_etcd,
+        switch=outcome.software.switch,
+    )
+
+
+def _publish(context: Context, outcome: Outcome) -> None:
+    """Before any machine works with its keys: nobody's computer is the only place that has them."""
+    members.join(context.state, outcome.inventory)
+    backups.seal(outcome.inventory.settings, context.state)
+    if backups.lacks_keys(outcome.inventory.settings, context.state):
+        context.reporter.note(
+            "warning: scheduled backups do not contain the encryption key of Secrets; set a "
+            f"passphrase: {encryption.HINT}"
+        )
+    if context.held:
+        context.held.join(outcome.inventory.control_plane)  # also those that have just left and join anew
+        context.held.publish(outcome.inventory.settings.name, new=True)
+
+
+def _move_data(context: Context, outcome: Outcome) -> None:
+    """One machine with the embedded store goes over to etcd before others join it there."""
+    inventory, own = outcome.inventory, identity.own(context.state)
+    if not any(immutable_settings.moves(inventory, fact) for fact in outcome.facts.values()):
+        return
+    before = tuple(
+        machine for machine in inventory.machines if ownership.is_ours(outcome.facts[machine.name], own)
+    )
+    converge.run(
+        msgspec.structs.replace(inventory, machines=before),
+        context.state,
+        outcome.bundles,
+        context.reporter.step,
+        playbook="playbooks/datastore.yml",
+        log_name="datastore",
+    )
+
+
+def update_packages(context: Context, outcome: Outcome) -> Outcome:
+    """Bring the distribution's updates."""
+    return _with(outcome, updated=os_updates.run(outcome.inventory, context.state, context.reporter.step))
+
+
+def carry_images(context: Context, outcome: Outcome) -> Outcome:
+    """Bring the images of archives to the nodes that lack them."""
+    return _with(outcome, images=archives.run(outcome.inventory, context.state, context.reporter.step))
+
+
+def apply_addons(context: Context, outcome: Outcome) -> Outcome:
+    """Put the cluster's own objects into the API and label the nodes."""
+    token = outcome.pki.bootstrap_token if outcome.pki else ""
+    changed = addons.run(outcome.inventory, context.state, token, context.reporter.step)
+    pki.joined(context.state)
+    if emptied := nodes.reopen(context.state):
+        context.reporter.note(f"uncordoned after a failed run: {', '.join(emptied)}")
+    extended = extensions.is_noted(context.state)
+    return _with(outcome, addons=(*outcome.addons, *changed), extended=extended)
+
+
+def run_verify(context: Context, outcome: Outcome) -> Outcome:
+    """Prove that the cluster does its job."""
+    return _with(outcome, verify=verify.run(outcome.inventory, context.state, context.reporter.step))
+
+
+def retire(context: Context, outcome: Outcome) -> Outcome:
+    """Empty the nodes that are no longer asked for, or otherwise, and delete their machines.
+
+    It is last, so that new ones do the work by then.
+    """
+    if outcome.departing_last:
+        _leave(context, outcome, outcome.departing_last)
+        # Those that stay let their traffic through until now.
+        _roll_out(context, outcome)
+    gone = {member.name for member in outcome.departing_last}
+    if leaving := [name for name in outcome.leaving if name not in gone]:
+        _delete(context, outcome.inventory, leaving)
+    if context.held:
+        # Other operators know by it which machines there are.
+        context.held.publish(outcome.inventory.settings.name, new=False)
+    return outcome
+
+
+def _delete(context: Context, inventory: model.Inventory, leaving: Sequence[str]) -> None:
+    provider = provisioning.provider(inventory, context.state)
+    if provider is None:
+        return
+    drain.drain_all(inventory, context.state, leaving, context.reporter.step)
+    try:
+        provider.retire(context.reporter.step)
+    except interface.ProvisionError as error:
+        raise provisioning.failed(error) from error
+    drain.forget(context.state, leaving)
+    members.leave(context.state, leaving)
+
+
+def extend(context: Context, outcome: Outcome) -> Outcome:
+    """Bring the add-ons to what the settings list, now that the cluster is proven to work."""
+    result = extensions.run(outcome.sources, context.state, context.reporter.step)
+    for note in result.notes:
+        context.reporter.note(f"warning: {note}")
+    return _with(outcome, extensions=result)
+
+
+def _has_extensions(outcome: Outcome, *, first: bool) -> bool:
+    """Whether add-ons are to be looked after, `first` those of clusters that get network or proxy by them."""
+    comes_first = network_plugins.comes_by_addon(outcome.inventory.settings)
+    return comes_first == first and bool(outcome.sources or outcome.extended)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def _converge_note(outcome: Outcome) -> str:
+    counts = outcome.converge.changed if outcome.converge else {}
+    return "changed: " + ", ".join(f"{name}={count}" for name, count in counts.items())
+
+
+STAGES = (
+    Stage(
+        "read",
+        read,
+        lambda o: _count(len(o.sources), "add-on"),
+        needed=lambda o: bool(o.inventory.settings.addons or o.inventory.settings.images.archives),
+    ),
+    Stage("provision", provision, lambda o: _count(len(o.inventory.machines), "machine")),
+    Stage("preflight", check_machines, lambda o: f"{_count(len(o.facts), 'machine')} passed"),
+    Stage("webhooks", clear_webhooks, lambda o: f"{o.webhooks_removed} removed", lambda o: bool(o.webhooks)),
+    Stage(
+        "leave",
+        depart,
+        lambda o: ", ".join(member.name for member in o.departing),
+        needed=lambda o: bool(o.departing),
+    ),
+    Stage("pki", make_pki, lambda o: f"{_count(len(o.pki.changes), 'file')} changed" if o.pki else ""),
+    Stage("bundle", make_bundle, lambda o: ", ".join(sorted({b.target.name for b in o.bundles.values()}))),
+    Stage(
+        "etcd",
+        upgrade_etcd,
+        lambda o: f"all members run {o.software.etcd_steps[-1].version}",
+        needed=lambda o: bool(o.software.etcd_steps),
+    ),
+    Stage(
+        "upgrade",
+        run_upgrade,
+        lambda o: f"all machines run {o.upgrade.to}" if o.upgrade else "",
+        needed=lambda o: o.upgrade is not None,
+    ),
+    Stage(
+        "converge",
+        run_converge,
+        _converge_note,
+        # The upgrade has done it all, but for machines that were not there yet.
+        needed=lambda o: not (o.upgrade and o.upgrade.complete(o.inventory)),
+    ),
+    Stage(
+        "images",
+        carry_images,
+        lambda o: f"{_count(sum(len(one.images) for one in o.images), 'image')} sent",
+        needed=lambda o: bool(o.inventory.settings.images.archives),
+    ),
+    Stage("addons", apply_addons, lambda o: f"{_count(len(o.addons), 'object')} changed"),
+    Stage(
+        "packages",
+        update_packages,
+        lambda o: f"{_count(sum(count > 0 for count in o.updated.values()), 'machine')} changed",
+        needed=lambda o: o.packages,
+    ),
+    Stage(
+        "network",
+        extend,
+        lambda o: f"add-ons: {_count(len(o.extensions.changes), 'object')} changed",
+        needed=lambda o: _has_extensions(o, first=True),
+    ),
+    Stage("verify", run_verify, lambda o: "; ".join(o.verify.checks) if o.verify else ""),
+    Stage(
+        "retire",
+        retire,
+        lambda o: f"{_count(len(o.leaving) + len(o.departing_last), 'machine')} removed",
+        needed=lambda o: bool(o.leaving or o.departing_last),
+    ),
+    Stage(
+        "extensions",
+        extend,
+        lambda o: f"{_count(len(o.extensions.changes), 'object')} changed",
+        needed=lambda o: _has_extensions(o, first=False),
+    ),
+)
+
+
+def run(
+    context: Context,
+    inventory: model.Inventory,
+    stages: tuple[Stage, ...] = STAGES,
+    *,
+    packages: bool = False,
+) -> Outcome:
+    """Run `stages` in order; with `packages` the distribution's updates too.
+
+    Raises: errors.KubeforgeError from the first that fails; the reporter has been told which.
+    """
+    outcome = Outcome(inventory=inventory, packages=packages)
+    for stage in stages:
+        if not stage.needed(outcome):
+            continue
+        began = time.monotonic()
+        context.reporter.stage_started(stage.name)
+        try:
+            outcome = stage.run(context, outcome)
+        except BaseException:
+            context.reporter.stage_failed(stage.name, time.monotonic() - began)
+            raise
+        seconds = time.monotonic() - began
+        outcome = _with(outcome, times=(*outcome.times, (stage.name, seconds)))
+        context.reporter.stage_ended(stage.name, seconds, stage.note(outcome))
+    return outcome
+
+
+def up_to(name: str) -> tuple[Stage, ...]:
+    """Return the stages up to and with `name`.
+
+    Raises: errors.UsageError for an unknown name.
+    """
+    names = [stage.name for stage in STAGES]
+    if name not in names:
+        raise errors.UsageError(f"there is no stage {name!r}", hint=f"the stages are: {', '.join(names)}")
+    return STAGES[: names.index(name) + 1]

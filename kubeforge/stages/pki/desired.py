@@ -1,0 +1,168 @@
+"""Which certificates, kubeconfigs and copies each machine shall have; pure tables, kubeadm's paths and
+identities.
+
+A CA's key goes to no machine but those that sign, the control plane's: the controller manager signs what
+kubelets ask for, and each of these machines renews its own certificates (`control_plane.node.certificate_renewal`).
+
+Source: kubernetes.io/docs/setup/best-practices/certificates.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from control_plane.lib.tls import certificates
+from kubeforge.config import node_storage
+from kubeforge.inventory import model
+
+Ca = Literal["ca", "etcd/ca", "front-proxy-ca"]
+AUTHORITIES: dict[Ca, str] = {"ca": "kubernetes", "etcd/ca": "etcd-ca", "front-proxy-ca": "front-proxy-ca"}
+
+
+KUBELET_KUBECONFIG = "kubelet.conf"
+
+
+class Leaf(msgspec.Struct, frozen=True, kw_only=True):
+    """A certificate at `pki/<path>.crt` with its key at `pki/<path>.key`; `is_asked_by_all`: also by those
+    who know the authority before alone."""
+
+    path: str
+    ca: Ca
+    subject: certificates.Subject
+    is_asked_by_all: bool = False
+
+
+class Kubeconfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A kubeconfig at `path` with a client certificate inside."""
+
+    path: str
+    user: str
+    subject: certificates.Subject
+
+
+class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+    """All that one machine shall have; `shared` are paths below the cluster's own pki folder, copied as they
+    are."""
+
+    shared: tuple[str, ...] = ()
+    leaves: tuple[Leaf, ...] = ()
+    kubeconfigs: tuple[Kubeconfig, ...] = ()
+
+
+def _client(common_name: str, organization: str = "") -> certificates.Subject:
+    return certificates.Subject(common_name=common_name, organization=organization)
+
+
+def _component(name: str, path: str = "") -> Kubeconfig:
+    identity = f"system:{name}"
+    return Kubeconfig(path=path or f"{name}.conf", user=identity, subject=_client(identity))
+
+
+ADMIN = Kubeconfig(
+    path="admin.conf", user="kubernetes-admin", subject=_client("kubernetes-admin", "kubeadm:cluster-admins")
+)
+SUPER_ADMIN = Kubeconfig(
+    path="super-admin.conf",
+    user="kubernetes-super-admin",
+    subject=_client("kubernetes-super-admin", "system:masters"),
+)
+
+
+CONTROL_PLANE_KUBECONFIGS = (
+    ADMIN,
+    _component("kube-controller-manager", "controller-manager.conf"),
+    _component("kube-scheduler", "scheduler.conf"),
+    _component("cluster-dns"),
+)
+CLOUD_KUBECONFIG = _component("cloud-controller-manager")
+METRICS_KUBECONFIG = _component("metrics-server")
+METRICS_SERVER = Leaf(
+    path="metrics-server",
+    ca="ca",
+    subject=certificates.Subject(
+        common_name="metrics-server",
+        usages=("server",),
+        sans=("metrics-server.kube-system.svc", "metrics-server.kube-system", "localhost", "127.0.0.1"),
+    ),
+)
+
+
+def _of_node(name: str, machine: model.Machine) -> Kubeconfig:
+    """The service is known by its node: what one did is told apart, and one node's key is nobody else's."""
+    identity = f"system:{name}:{machine.name}"
+    return Kubeconfig(path=f"{name}.conf", user=identity, subject=_client(identity, f"system:{name}s"))
+
+
+def _node_kubeconfigs(inventory: model.Inventory, machine: model.Machine) -> tuple[Kubeconfig, ...]:
+    settings = inventory.settings
+    found = (_component("kube-proxy"), _of_node("kube-network", machine))
+    has_storage = node_storage.is_on(settings.node_storage, settings.provider)
+    return (*found, _of_node("node-storage", machine)) if has_storage else found
+
+
+def _etcd_leaves(machine: model.Machine) -> tuple[Leaf, ...]:
+    sans = (machine.name, "localhost", machine.address, "127.0.0.1", "::1")
+    both = certificates.Subject(common_name=machine.name, usages=("server", "client"), sans=sans)
+    health = _client("kube-etcd-healthcheck-client")
+    return (
+        Leaf(path="etcd/server", ca="etcd/ca", subject=both),
+        Leaf(path="etcd/peer", ca="etcd/ca", subject=both),
+        Leaf(path="etcd/healthcheck-client", ca="etcd/ca", subject=health),
+    )
+
+
+def _control_plane_leaves(inventory: model.Inventory) -> tuple[Leaf, ...]:
+    server = certificates.Subject(common_name="kube-apiserver", usages=("server",), sans=inventory.api_names)
+    # Its rights are in templates/addons: kubelets' APIs and nothing else.
+    kubelet = _client("kube-apiserver-kubelet-client")
+    leaves = (
+        Leaf(path="apiserver", ca="ca", subject=server, is_asked_by_all=True),
+        Leaf(path="apiserver-kubelet-client", ca="ca", subject=kubelet),
+        Leaf(path="front-proxy-client", ca="front-proxy-ca", subject=_client("front-proxy-client")),
+    )
+    if inventory.settings.datastore != "etcd":
+        return leaves
+    etcd = _client("kube-apiserver-etcd-client")
+    return (*leaves, Leaf(path="apiserver-etcd-client", ca="etcd/ca", subject=etcd))
+
+
+def kubelet_certificate(inventory: model.Inventory) -> str:
+    """Return the file in which a kubelet keeps what it comes to the API with."""
+    flags = inventory.settings.component_flags.get("kubelet", {})
+    return f"{flags.get('cert-dir', '/var/lib/kubelet/pki')}/kubelet-client-current.pem"
+
+
+def wanted(inventory: model.Inventory, machine: model.Machine) -> Wanted:
+    """Return what `machine` shall have below its /etc/kubernetes."""
+    etcd = machine in inventory.etcd
+    control_plane = machine in inventory.control_plane
+    node = machine in inventory.cluster
+    shared = ["ca.crt"] if node or machine in inventory.load_balancer else []
+    leaves: tuple[Leaf, ...] = ()
+    kubeconfigs: tuple[Kubeconfig, ...] = ()
+    if control_plane:
+        shared += ["ca.key", "front-proxy-ca.crt", "front-proxy-ca.key", "sa.key", "sa.pub"]
+        if inventory.settings.datastore == "etcd":
+            shared.append("etcd/ca.key")
+        leaves += _control_plane_leaves(inventory)
+        kubeconfigs += CONTROL_PLANE_KUBECONFIGS
+        if inventory.cloud_provider:
+            kubeconfigs += (CLOUD_KUBECONFIG,)
+        if inventory.settings.metrics_server:
+            kubeconfigs += (METRICS_KUBECONFIG,)
+            leaves += (METRICS_SERVER,)
+    if node:
+        kubeconfigs += _node_kubeconfigs(inventory, machine)
+        if inventory.settings.gateway.enabled:
+            kubeconfigs += (_of_node("gateway", machine),)
+        if inventory.settings.logs.store and inventory.settings.logs.pod_labels:
+            kubeconfigs += (_of_node("log-shipper", machine),)
+        if inventory.settings.monitoring.enabled:
+            kubeconfigs += (_of_node("metrics-relay", machine),)
+    if etcd or (control_plane and inventory.settings.datastore == "etcd"):
+        shared.append("etcd/ca.crt")
+    if etcd:
+        leaves += _etcd_leaves(machine)
+    return Wanted(shared=tuple(shared), leaves=leaves, kubeconfigs=kubeconfigs)

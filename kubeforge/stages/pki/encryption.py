@@ -1,0 +1,76 @@
+"""How Secrets are encrypted in the datastore: the cluster's key, and the API servers' configuration.
+
+Every configuration reads what any other has written, so that a changed setting makes no data unreadable. The
+first file that a running cluster gets goes on writing plain values: an API server that still lacks the key
+could not read what the others write. The next run then switches over.
+
+While the key is replaced there are two, of which the first writes; see `kubeforge.stages.pki.rotation`.
+
+Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
+"""
+
+from __future__ import annotations
+
+import base64
+import secrets
+from collections.abc import Sequence
+
+import msgspec
+import yaml
+
+KEY_PATH = "encryption.key"
+PROVIDERS = ("aescbc", "secretbox")
+_KEY_SIZE = 32
+_FIRST = "key1"
+
+
+class Key(msgspec.Struct, frozen=True):
+    """A key, by whose name values tell what they are sealed with."""
+
+    secret: str
+    name: str = _FIRST
+
+    @property
+    def number(self) -> int:
+        """Its place in the order of rotations. An adopted cluster's key may have any name."""
+        digits = self.name.removeprefix("key")
+        return int(digits) if digits.isdecimal() else 0
+
+
+def make_key(name: str = _FIRST) -> Key:
+    return Key(base64.b64encode(secrets.token_bytes(_KEY_SIZE)).decode(), name)
+
+
+def read(text: str) -> tuple[Key, ...]:
+    """Read the file of keys: a line for each, its secret and, but for the first a cluster had, its name.
+
+    Raises: ValueError.
+    """
+    keys = tuple(Key(*line.split()) for line in text.splitlines() if line.strip())
+    if not keys or any(len(base64.b64decode(key.secret, validate=True)) != _KEY_SIZE for key in keys):
+        raise ValueError("expected a base64-encoded key of 32 bytes")
+    return keys
+
+
+def write(keys: Sequence[Key]) -> str:
+    return "".join(f"{key.secret}\n" if key.name == _FIRST else f"{key.secret} {key.name}\n" for key in keys)
+
+
+def render(keys: Sequence[Key], first: str) -> str:
+    """``first``: the provider that writes, ``none`` for plain values."""
+    listed = {"keys": [{"name": key.name, "secret": key.secret} for key in keys]}
+    readers: list[dict[str, object]] = [{name: listed} for name in PROVIDERS if name != first]
+    providers: list[dict[str, object]] = [{first: listed}, *readers, {"identity": {}}]
+    if first == "none":
+        providers = [{"identity": {}}, *readers]
+    config = {
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "EncryptionConfiguration",
+        "resources": [{"resources": ["secrets"], "providers": providers}],
+    }
+
+    class Dumper(yaml.SafeDumper):
+        def ignore_aliases(self, data: object) -> bool:
+            return True
+
+    return yaml.dump(config, Dumper=Dumper, sort_keys=False)

@@ -1,0 +1,48 @@
+"""Kubeconfig files, written deterministically."""
+
+from __future__ import annotations
+
+import base64
+
+import yaml
+
+from control_plane.lib.tls import certificates
+
+
+def render(
+    *,
+    cluster: str,
+    server: str,
+    ca: bytes,
+    user: str,
+    pair: certificates.Pair | None = None,
+    token: str = "",
+    file: str = "",
+) -> str:
+    """Return a kubeconfig whose user has the certificate `pair`, the bearer `token`, or what is in `file`."""
+    credentials: dict[str, str] = {"token": token} if token else {}
+    if file:
+        credentials = {"client-certificate": file, "client-key": file}
+    if pair is not None:
+        credentials = {
+            "client-certificate-data": base64.b64encode(pair.certificate).decode(),
+            "client-key-data": base64.b64encode(pair.key).decode(),
+        }
+    context = f"{user}@{cluster}"
+    document = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [
+            {
+                "name": cluster,
+                "cluster": {"certificate-authority-data": base64.b64encode(ca).decode(), "server": server},
+            }
+        ],
+        "contexts": [{"name": context, "context": {"cluster": cluster, "user": user}}],
+        "current-context": context,
+        "preferences": {},
+        "users": [{"name": user, "user": credentials}],
+    }
+    return yaml.dump(
+        document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False, width=4096
+    )

@@ -1,0 +1,189 @@
+"""New keys in the place of old ones, as the state folder has it; pure but for its files.
+
+Whoever comes next sees there how far it is and goes on. First all machines learn of the new key (`begin`),
+then it is used (`use`), and once nothing needs the old one it is forgotten (`forget`); `up` carries out each
+step before the next begins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from control_plane.lib.tls import certificates
+from kubeforge import errors
+from kubeforge.stages.pki import desired, encryption
+from kubeforge.state import local as states
+
+SERVICE_ACCOUNTS = "sa.key"
+_NEXT, _OLD = "sa-next.key", "sa-old.key"
+_LINK = "ca-link.crt"
+_FORGETTING = "forgetting"
+
+
+class Ring(Protocol):
+    """A key that can be replaced."""
+
+    def begin(self) -> None: ...
+
+    def is_used(self) -> bool:
+        """Is the new key in use, or will be with the next `up`?"""
+
+    def use(self) -> None: ...
+
+    def forget(self) -> None:
+        """Once more changes nothing."""
+
+
+class Forgetting:
+    """The last step, which leaves nothing by which the next run would see that it is not done everywhere."""
+
+    def __init__(self, state: states.ClusterState, what: str) -> None:
+        self._path = state.pki / _FORGETTING
+        self._what = what
+
+    def is_under_way(self) -> bool:
+        return self._path.exists() and self._path.read_text() == self._what
+
+    def begin(self) -> None:
+        states.write_atomic(self._path, self._what)
+
+    def end(self) -> None:
+        self._path.unlink(missing_ok=True)
+
+
+class Encryption:
+    """The key that Secrets are sealed with; of two, the first one seals."""
+
+    def __init__(self, state: states.ClusterState) -> None:
+        self._path = state.pki / encryption.KEY_PATH
+
+    def keys(self) -> tuple[encryption.Key, ...]:
+        """Raises: errors.StateError when Secrets were never encrypted, or the file is damaged."""
+        try:
+            return encryption.read(self._path.read_text())
+        except FileNotFoundError as error:
+            raise errors.StateError(
+                "this cluster has no encryption key to rotate",
+                hint="enable encryption first: set encryption_at_rest: secretbox, and run kubeforge up",
+            ) from error
+        except (ValueError, TypeError) as error:
+            raise errors.StateError(
+                f"{self._path} is damaged: {error}", hint="restore it from a backup"
+            ) from error
+
+    def begin(self) -> None:
+        keys = self.keys()
+        if len(keys) == 1:
+            self._write((*keys, encryption.make_key(f"key{keys[0].number + 1}")))
+
+    def is_used(self) -> bool:
+        first, *others = self.keys()
+        return all(first.number > other.number for other in others)
+
+    def use(self) -> None:
+        self._write(tuple(sorted(self.keys(), key=lambda key: -key.number)))
+
+    def forget(self) -> None:
+        self._write(self.keys()[:1])
+
+    def _write(self, keys: tuple[encryption.Key, ...]) -> None:
+        states.write_atomic(self._path, encryption.write(keys))
+
+
+class ServiceAccounts:
+    """The key that tokens are signed with; beside it lies the next one, or the one before."""
+
+    def __init__(self, state: states.ClusterState, algorithm: str = "") -> None:
+        self._algorithm = algorithm
+        self._key, self._next, self._old = (state.pki / name for name in (SERVICE_ACCOUNTS, _NEXT, _OLD))
+
+    def trusted(self) -> tuple[bytes, ...]:
+        """Return the keys (PEM) whose tokens count besides those of the one that signs."""
+        return tuple(path.read_bytes() for path in (self._next, self._old) if path.exists())
+
+    def begin(self) -> None:
+        if not self.trusted():
+            states.write_atomic(self._next, certificates.key_pem(certificates.make_key(self._algorithm)))
+
+    def is_used(self) -> bool:
+        return not self._next.exists()
+
+    def use(self) -> None:
+        # In this order, a run that is killed in between loses no key and is finished by the next.
+        if not self._old.exists():
+            states.write_atomic(self._old, self._key.read_bytes())
+        states.write_atomic(self._key, self._next.read_bytes())
+        self._next.unlink()
+
+    def old(self) -> certificates.PrivateKey:
+        return certificates.load_key(self._old.read_bytes())
+
+    def forget(self) -> None:
+        self._old.unlink(missing_ok=True)
+
+
+class Authority:
+    """An authority. All certificates in its file are trusted; that of the key signs.
+
+    The next one lies beside it until the old one is forgotten. The old key is gone as soon as the new one
+    signs: what it did last is to vouch for the new authority.
+    """
+
+    def __init__(
+        self, state: states.ClusterState, path: desired.Ca, make: Callable[[], certificates.Authority]
+    ) -> None:
+        self.path = path
+        self._certificates, self._key = state.pki / f"{path}.crt", state.pki / f"{path}.key"
+        self._next = state.pki / f"{path}-next.pem"
+        self._link = state.pki / _LINK if path == "ca" else None
+        self._make = make
+
+    def begin(self) -> None:
+        if not self._next.exists():
+            made = self._make()
+            states.write_atomic(self._next, made.pair.key + _pem(made.certificate))
+        if self.new() not in self._trusted():
+            self._write(*self._trusted(), self.new())
+
+    def is_used(self) -> bool:
+        return self._signer().certificate == self.new()
+
+    def use(self) -> None:
+        if self._link:
+            states.write_atomic(self._link, certificates.link(self.new(), self._signer()))
+        states.write_atomic(self._key, certificates.key_pem(certificates.load_key(self._next.read_bytes())))
+
+    def new(self) -> x509.Certificate:
+        return x509.load_pem_x509_certificate(self._next.read_bytes())
+
+    def old(self) -> tuple[x509.Certificate, ...]:
+        return tuple(one for one in self._trusted() if one != self.new())
+
+    def forget(self) -> None:
+        if self._next.exists():
+            self._write(self.new())
+            self._next.unlink()
+
+    def _signer(self) -> certificates.Authority:
+        pair = certificates.Pair(self._certificates.read_bytes(), self._key.read_bytes())
+        return certificates.load_authority(pair)
+
+    def _trusted(self) -> tuple[x509.Certificate, ...]:
+        return tuple(x509.load_pem_x509_certificates(self._certificates.read_bytes()))
+
+    def _write(self, *trusted: x509.Certificate) -> None:
+        states.write_atomic(self._certificates, b"".join(map(_pem, trusted)))
+
+
+def _pem(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def link(state: states.ClusterState) -> bytes:
+    """Return the certificate by which those who know the authority before alone believe the present one."""
+    path = state.pki / _LINK
+    return path.read_bytes() if path.exists() else b""

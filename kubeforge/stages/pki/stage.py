@@ -1,0 +1,371 @@
+"""The stage: makes what is missing, renews what is due, removes what a machine must no longer have.
+
+A second run with nothing due leaves every byte as it is. With `dry_run` it only tells what it would do.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+import secrets
+from pathlib import Path
+
+import msgspec
+
+from control_plane.lib.tls import certificate_files, certificates
+from kubeforge import errors
+from kubeforge.config import hardening
+from kubeforge.inventory import model
+from kubeforge.stages.pki import desired, encryption, kubeconfig, rotation
+from kubeforge.state import local as states
+
+_TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
+_TOKEN_ALPHABET = "abcdefghijklmnopqrstuvwxyz0123456789"
+OPERATOR = ""
+"""Stands for the operator's own files in `Change.machine`."""
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """One file that the stage made, replaced or removed (or would); `path` is below /etc/kubernetes on the
+    machine."""
+
+    machine: str
+    path: str
+    action: str
+    reason: str
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True):
+    """What the stage did, and the token that kubelets join with; "" when none has to."""
+
+    changes: tuple[Change, ...]
+    bootstrap_token: str
+    warnings: tuple[str, ...] = ()
+
+
+def run(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    now: datetime.datetime,
+    *,
+    dry_run: bool = False,
+    joining: frozenset[str] | None = None,
+) -> Result:
+    """Bring all keys and certificates in `state` up to what `inventory` asks for.
+
+    The nodes that are `joining` get a new token. Where nobody has asked the machines, new ones are joining,
+    and those of a run that did not end keep its token.
+
+    Raises: errors.StateError when a CA is expired or damaged.
+    """
+    return _Run(inventory, state, now, dry_run, joining).run()
+
+
+def access(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
+    """Make the operator's own kubeconfigs, with what is there of the cluster's keys.
+
+    Raises: errors.StateError when the CA is expired or damaged.
+    """
+    work = _Run(inventory, state, now, dry_run=False, joining=frozenset())
+    authority = work.authority("ca")
+    for config in (desired.ADMIN, desired.SUPER_ADMIN):
+        work.kubeconfig(state.root, OPERATOR, config, authority)
+
+
+def joined(state: states.ClusterState) -> None:
+    """Forget the token: every node has a certificate of its own."""
+    for path in (state.bootstrap_token, *state.machines.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")):
+        path.unlink(missing_ok=True)
+
+
+class _Run:
+    def __init__(
+        self,
+        inventory: model.Inventory,
+        state: states.ClusterState,
+        now: datetime.datetime,
+        dry_run: bool,
+        joining: frozenset[str] | None,
+    ) -> None:
+        self.inventory = inventory
+        self.state = state
+        self.now = now
+        self.dry_run = dry_run
+        self.fresh_token = joining is not None
+        self.joining = self._unfinished() if joining is None else joining
+        self.settings = inventory.settings.pki
+        self.changes: list[Change] = []
+        self.warnings: list[str] = []
+        self.shared: dict[str, bytes] = {}
+
+    def run(self) -> Result:
+        fresh = self.state.is_new
+        cas: dict[desired.Ca, certificates.Authority] = {}
+        for path in desired.AUTHORITIES:
+            cas[path] = self.authority(path)
+        self._service_account_key()
+        self._encryption(fresh=fresh)
+        token = self._bootstrap_token() if self.joining else ""
+        for machine in self.inventory.machines:
+            self._machine(machine, cas, token)
+        for config in (desired.ADMIN, desired.SUPER_ADMIN):
+            self.kubeconfig(self.state.root, OPERATOR, config, cas["ca"])
+        self._remove_strangers()
+        return Result(
+            changes=tuple(self.changes), bootstrap_token=token, warnings=tuple(dict.fromkeys(self.warnings))
+        )
+
+    def _note(self, machine: str, path: str, action: str, reason: str) -> None:
+        self.changes.append(Change(machine=machine, path=path, action=action, reason=reason))
+
+    def _write(self, path: Path, data: bytes | str) -> None:
+        if not self.dry_run:
+            states.write_atomic(path, data)
+
+    def authority(self, path: desired.Ca) -> certificates.Authority:
+        name = desired.AUTHORITIES[path]
+        certificate, key = self.state.pki / f"{path}.crt", self.state.pki / f"{path}.key"
+        pair = _read_pair(certificate, key)
+        if pair is None:
+            # A key alone is what a run leaves that was killed right here: nothing was signed with it yet.
+            if certificate.exists():
+                raise errors.StateError(
+                    f"the {name} CA in {self.state.pki} lacks its key",
+                    hint=f"restore {key} from a backup, or delete the cluster with: kubeforge down",
+                )
+            authority = certificates.make_authority(
+                name, self.settings.algorithm, self.settings.ca_lifetime, self.now
+            )
+            self._write(key, authority.pair.key)
+            self._write(certificate, authority.pair.certificate)
+            self._note(OPERATOR, f"pki/{path}.crt", "create", "missing")
+        else:
+            try:
+                authority = certificates.load_authority(pair)
+            except ValueError as error:
+                raise errors.StateError(
+                    f"the {name} CA in {self.state.pki} is damaged: {error}", hint="restore it from a backup"
+                ) from error
+            self._check_life(name, authority)
+        self.shared[f"{path}.crt"] = authority.pair.certificate
+        self.shared[f"{path}.key"] = authority.pair.key
+        return authority
+
+    def _check_life(self, name: str, authority: certificates.Authority) -> None:
+        end = authority.certificate.not_valid_after_utc
+        if end <= self.now:
+            raise errors.StateError(
+                (
+                    f"the {name} CA expired on {end:%Y-%m-%d}, so clients reject all certificates that "
+                    "it signed"
+                ),
+                hint=(
+                    "an expired CA cannot be rotated; recreate the cluster with kubeforge down and "
+                    "kubeforge up"
+                ),
+            )
+        if end <= self.now + self.settings.renew_before:
+            self.warnings.append(
+                f"the {name} CA expires on {end:%Y-%m-%d}, and all its certificates with it; rotate "
+                "it with: kubeforge rotate all"
+            )
+
+    def _service_account_key(self) -> None:
+        path = self.state.pki / "sa.key"
+        try:
+            pem = path.read_bytes()
+        except FileNotFoundError:
+            pem = certificates.key_pem(certificates.make_key(self.settings.algorithm))
+            self._write(path, pem)
+            self._note(OPERATOR, "pki/sa.key", "create", "missing")
+        try:
+            trusted = (pem, *rotation.ServiceAccounts(self.state).trusted())
+            public = b"".join(certificates.public_pem(certificates.load_key(key)) for key in trusted)
+        except ValueError as error:
+            raise errors.StateError(f"{path} is damaged: {error}", hint="restore it from a backup") from error
+        self._write(self.state.pki / "sa.pub", public)
+        self.shared |= {"sa.key": pem, "sa.pub": public}
+
+    def _encryption(self, *, fresh: bool) -> None:
+        """Made when it is asked for; kept after, as long as there may be data that it reads."""
+        path = self.state.pki / encryption.KEY_PATH
+        wanted = hardening.encryption(self.inventory.settings, self.state)
+        existed = path.exists()
+        if existed:
+            keys = rotation.Encryption(self.state).keys()
+        elif wanted == "none":
+            return
+        else:
+            keys = (encryption.make_key(),)
+            self._write(path, encryption.write(keys))
+            self._note(OPERATOR, f"pki/{encryption.KEY_PATH}", "create", "missing")
+        first = wanted if existed or fresh else "none"
+        if first != wanted:
+            self.warnings.append(
+                "encryption at rest: this run distributes the key; run kubeforge up once more to "
+                "start encrypting"
+            )
+        text = encryption.render(keys, first)
+        self._write(self.state.encryption, text)
+        self.shared[self.state.encryption.name] = text.encode()
+
+    def _unfinished(self) -> frozenset[str]:
+        trees = {machine.name: self.state.machines / machine.name for machine in self.inventory.cluster}
+        return frozenset(
+            name
+            for name, tree in trees.items()
+            if not tree.exists() or (tree / states.BOOTSTRAP_KUBECONFIG).exists()
+        )
+
+    def _bootstrap_token(self) -> str:
+        path = self.state.bootstrap_token
+        if not self.fresh_token and path.exists() and _TOKEN.match(text := path.read_text().strip()):
+            return text
+        token = ".".join("".join(secrets.choice(_TOKEN_ALPHABET) for _ in range(n)) for n in (6, 16))
+        self._write(path, token + "\n")
+        self._note(OPERATOR, "pki/bootstrap-token", "create", "missing")
+        return token
+
+    def _machine(
+        self, machine: model.Machine, cas: dict[desired.Ca, certificates.Authority], token: str
+    ) -> None:
+        tree = self.state.machines / machine.name
+        want = desired.wanted(self.inventory, machine)
+        keep: set[Path] = set()
+        # Machines that have etcd alone run nothing that could renew: theirs last as long as the authority.
+        renews = machine in self.inventory.cluster
+        link = rotation.link(self.state)
+        shared = want.shared
+        if machine in self.inventory.control_plane and self.state.encryption.name in self.shared:
+            shared = (*shared, self.state.encryption.name)
+        if machine in self.inventory.control_plane:
+            adopted = {name: (self.state.pki / name).read_bytes() for name in self.state.adopted_files()}
+            self.shared |= adopted
+            shared = (*shared, *adopted)
+        for name in shared:
+            path = tree / "pki" / name
+            keep.add(path)
+            self._file(path, machine.name, f"pki/{name}", self.shared[name])
+        for leaf in want.leaves:
+            certificate, key = tree / "pki" / f"{leaf.path}.crt", tree / "pki" / f"{leaf.path}.key"
+            keep |= {certificate, key}
+            pair = _read_pair(certificate, key)
+            reason = self._reason(pair, leaf.subject, cas[leaf.ca], renews=renews)
+            if reason:
+                self._note(machine.name, f"pki/{leaf.path}.crt", _action(reason), reason)
+                if not self.dry_run:
+                    made = self._issue(leaf.subject, cas[leaf.ca], renews=renews)
+                    states.write_atomic(key, made.key)
+                    states.write_atomic(
+                        certificate, made.certificate + (link if leaf.is_asked_by_all else b"")
+                    )
+        for config in want.kubeconfigs:
+            keep.add(tree / config.path)
+            self.kubeconfig(tree, machine.name, config, cas["ca"])
+        if machine in self.inventory.cluster:
+            path = tree / desired.KUBELET_KUBECONFIG
+            keep.add(path)
+            store = desired.kubelet_certificate(self.inventory)
+            text = self._render("default-auth", None, cas["ca"], file=store)
+            self._file(path, machine.name, path.name, text.encode())
+        if machine.name in self.joining:
+            path = tree / states.BOOTSTRAP_KUBECONFIG
+            keep.add(path)
+            text = self._render("tls-bootstrap-token-user", None, cas["ca"], token)
+            self._file(path, machine.name, path.name, text.encode())
+        for path in sorted(tree.rglob("*")):
+            if path.is_file() and path not in keep:
+                self._note(
+                    machine.name, str(path.relative_to(tree)), "remove", "the machine does not need it"
+                )
+                if not self.dry_run:
+                    path.unlink()
+
+    def _issue(
+        self, subject: certificates.Subject, authority: certificates.Authority, *, renews: bool = True
+    ) -> certificates.Pair:
+        lifetime = self.settings.leaf_lifetime if renews else self.settings.ca_lifetime
+        return certificates.issue(subject, authority, self.settings.algorithm, lifetime, self.now)
+
+    def _reason(
+        self,
+        pair: certificates.Pair | None,
+        subject: certificates.Subject,
+        authority: certificates.Authority,
+        *,
+        renews: bool = True,
+    ) -> str:
+        return certificates.reason_to_replace(
+            pair,
+            subject,
+            authority,
+            self.now,
+            algorithm=self.settings.algorithm,
+            renew_before=self.settings.renew_before if renews else self.settings.ca_lifetime / 2,
+        )
+
+    def _file(self, path: Path, machine: str, shown: str, data: bytes) -> None:
+        old = path.read_bytes() if path.exists() else None
+        if old == data:
+            return
+        self._note(
+            machine, shown, *(("create", "missing") if old is None else ("replace", "content changed"))
+        )
+        self._write(path, data)
+
+    def kubeconfig(
+        self, folder: Path, machine: str, config: desired.Kubeconfig, authority: certificates.Authority
+    ) -> None:
+        path = folder / config.path
+        old = path.read_text() if path.exists() else ""
+        pair = certificate_files.client_pair(old) if old else None
+        reason = self._reason(pair, config.subject, authority)
+        if not reason and old == self._render(config.user, pair, authority):
+            return
+        self._note(machine, config.path, _action(reason), reason or "the API's address or CA changed")
+        if self.dry_run:
+            return
+        if reason:
+            pair = self._issue(config.subject, authority)
+        states.write_atomic(path, self._render(config.user, pair, authority))
+
+    def _render(
+        self,
+        user: str,
+        pair: certificates.Pair | None,
+        authority: certificates.Authority,
+        token: str = "",
+        file: str = "",
+    ) -> str:
+        return kubeconfig.render(
+            cluster=self.inventory.settings.name,
+            server=self.inventory.api_url,
+            ca=authority.pair.certificate,
+            user=user,
+            pair=pair,
+            token=token,
+            file=file,
+        )
+
+    def _remove_strangers(self) -> None:
+        """Forget machines that left the inventory; their keys must not lie around."""
+        if not self.state.machines.is_dir():
+            return
+        known = {machine.name for machine in self.inventory.machines}
+        for tree in sorted(self.state.machines.iterdir()):
+            if tree.name in known:
+                continue
+            self._note(tree.name, "", "remove", "the machine was removed from the inventory")
+            if not self.dry_run:
+                states.remove_tree(tree)
+
+
+def _read_pair(certificate: Path, key: Path) -> certificates.Pair | None:
+    try:
+        return certificates.Pair(certificate.read_bytes(), key.read_bytes())
+    except FileNotFoundError:
+        return None
+
+
+def _action(reason: str) -> str:
+    return "create" if reason == "missing" else "renew"

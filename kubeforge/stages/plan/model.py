@@ -1,0 +1,112 @@
+"""A plan as values, and how check-mode events become one; pure."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Iterable
+from typing import Literal, get_args
+
+import msgspec
+
+from kubeforge.operations.upgrade.upgrade import Upgrade
+from kubeforge.operations.upgrade.waves import lines
+from kubeforge.stages.converge import events
+
+Kind = Literal[
+    "machine", "certificate", "package", "file", "service", "image", "other", "object", "add-on", "risk"
+]
+KINDS: tuple[Kind, ...] = get_args(Kind)
+_PACKAGE = re.compile(r"^package (\S+): (.+)$")
+_IMAGE = re.compile(r"^image (\S+): (.+)$")
+_SERVICE = re.compile(r"^(\S+): (start|restart|reload|enable|stop|disable)$")
+_LINES = 400
+"""A file's diff is cut after so many lines; the whole log has all of it."""
+
+
+class Item(msgspec.Struct, frozen=True, kw_only=True):
+    """One thing that would be done; `diff` are a file's changed lines."""
+
+    kind: Kind
+    text: str
+    diff: str = ""
+
+
+class MachinePlan(msgspec.Struct, frozen=True, kw_only=True):
+    """All that would be done on one machine."""
+
+    name: str
+    items: tuple[Item, ...]
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """The whole plan; `cluster` are things that concern no single machine, `upgrade` the order in which
+    machines are changed that run another release."""
+
+    machines: tuple[MachinePlan, ...]
+    cluster: tuple[Item, ...] = ()
+    upgrade: Upgrade | None = None
+
+    @property
+    def order(self) -> list[str]:
+        """The waves of an upgrade, each with what restarts in it."""
+        services = {
+            machine.name: [
+                item.text for item in machine.items if item.text.startswith(("restart ", "reload "))
+            ]
+            for machine in self.machines
+        }
+        return lines(self.upgrade.waves, services) if self.upgrade else []
+
+    @property
+    def empty(self) -> bool:
+        return not self.cluster and not any(machine.items for machine in self.machines)
+
+
+def from_events(seen: Iterable[events.Event]) -> dict[str, list[Item]]:
+    """Return what check mode found for each machine, in the order it would happen."""
+    found: dict[str, list[Item]] = {}
+    for event in seen:
+        if event.event == "result" and event.status == "changed":
+            items = found.setdefault(event.host, [])
+            items += [item for item in _items(event) if item not in items]
+    return found
+
+
+def _items(event: events.Event) -> list[Item]:
+    items: list[Item] = []
+    for diff in event.diff:
+        if diff.prepared:
+            items += _prepared(diff)
+        elif diff.before or diff.after:
+            path = diff.after_header or diff.before_header or diff.path or event.task
+            items.append(Item(kind="file", text=path, diff=_unified(diff)))
+    if not items:
+        names = f" ({', '.join(event.names)})" if event.names else ""
+        items.append(Item(kind="other", text=f"{event.task}{names}"))
+    return items
+
+
+def _prepared(diff: events.Diff) -> list[Item]:
+    path = diff.after_header or diff.before_header
+    if path:
+        return [Item(kind="file", text=path, diff="")]
+    items = []
+    for line in diff.prepared.splitlines():
+        if match := _PACKAGE.match(line):
+            items.append(Item(kind="package", text=f"{match[1]} {match[2]}"))
+        elif match := _IMAGE.match(line):
+            items.append(Item(kind="image", text=f"{match[1]} {match[2]}"))
+        elif match := _SERVICE.match(line):
+            items.append(Item(kind="service", text=f"{match[2]} {match[1]}"))
+        elif line.strip():
+            items.append(Item(kind="other", text=line.strip()))
+    return items
+
+
+def _unified(diff: events.Diff) -> str:
+    before, after = str(diff.before or ""), str(diff.after or "")
+    lines = list(difflib.unified_diff(before.splitlines(), after.splitlines(), lineterm="", n=2))[2:]
+    if len(lines) > _LINES:
+        lines = [*lines[:_LINES], f"... {len(lines) - _LINES} lines more"]
+    return "\n".join(lines)

@@ -1,0 +1,215 @@
+"""Whether machines are fit for what the inventory wants of them; pure, one line for each fault."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from kubeforge.config import kubelets, network_plugins
+from kubeforge.inventory import model
+from kubeforge.stages.preflight import facts, immutable_settings, listeners, ownership
+from kubeforge.stages.software import installed
+from kubeforge.state import identity
+
+MIB = 1024 * 1024
+GIB = 1024 * MIB
+ARCHITECTURES = ("x86_64", "aarch64")
+MEMORY = {"control_plane": 900 * MIB, "etcd": 450 * MIB, "workers": 450 * MIB, "load_balancer": 200 * MIB}
+DISK = {"control_plane": 3 * GIB, "etcd": 2 * GIB, "workers": 2 * GIB, "load_balancer": GIB // 2}
+CGROUPS = ("cpu", "memory", "pids")
+"""Controllers that pods' limits need; the kernel of Raspberry Pi OS starts without `memory`."""
+MOUNTS = {
+    "/var/lib/etcd": ("etcd", GIB),
+    "/var/lib/containerd": ("workers", GIB),
+    "/var/lib/kubelet": ("workers", GIB // 8),
+}
+"""Folders that may be file systems of their own: whose role fills them, and what must be free."""
+_SIGNALS = {"/var/lib/kubelet": "nodefs.available", "/var/lib/containerd": "imagefs.available"}
+"""What the kubelet calls the disks that it watches."""
+_REMOVERS = {
+    "kubeadm": "kubeadm reset",
+    "k3s": "k3s-uninstall.sh or k3s-agent-uninstall.sh",
+    "RKE2": "rke2-uninstall.sh",
+    "MicroK8s": "snap remove --purge microk8s",
+    "k0s": "k0s reset",
+}
+CLOCK_TOLERANCE = 60
+"""Seconds; certificates and etcd leases do not forgive much more."""
+
+
+def problems(
+    inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own = identity.NOBODY
+) -> list[str]:
+    """Return every fault of the machines whose facts were found; `own` tells which are in this cluster."""
+    lines: list[str] = []
+    for machine in inventory.machines:
+        if machine.name in found:
+            fact = found[machine.name]
+            whose = ownership.problem(fact, own)
+            checks = [whose] if whose else _machine(inventory, machine, fact)
+            lines += [f"{machine.name}: {text}" for text in checks]
+            if not whose:
+                ours = ownership.is_ours(fact, own)
+                further = (
+                    immutable_settings.problems(inventory, fact) if ours else _new(inventory, machine, fact)
+                )
+                lines += [f"{machine.name}: {text}" for text in further]
+    return lines
+
+
+def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+    if fact.uid != 0 and not fact.sudo and not machine.variables.get("ansible_become_password"):
+        yield (
+            f"user {machine.ssh_user} is not root and cannot become root without a password; "
+            "use ansible_user: root or allow passwordless sudo"
+        )
+    if not fact.python:
+        yield (
+            f"{fact.os or 'an unknown system'} {fact.os_version} is not supported; "
+            f"use {', '.join(f'{name} {version}' for name, version in facts.PYTHONS)}"
+        )
+    if fact.arch not in ARCHITECTURES:
+        yield f"CPU {fact.arch} is not supported; use {' or '.join(ARCHITECTURES)}"
+    if not fact.systemd:
+        yield "systemd is not running as process 1; KubeForge's services are systemd units"
+    roles = roles_of(inventory, machine)
+    memory = max(MEMORY[role] for role in roles)
+    if fact.memory < memory:
+        yield f"it has {fact.memory // MIB} MiB of memory, but needs {memory // MIB} MiB; add memory"
+    disk = max(DISK[role] for role in roles)
+    if fact.disk < disk:
+        yield f"{fact.disk // MIB} MiB free in /var/lib, but {disk // MIB} MiB are needed; free some space"
+    for path, free in fact.mounts.items():
+        role, least = MOUNTS.get(path, ("", 0))
+        if free < least and (role in roles or (role == "workers" and machine in inventory.cluster)):
+            yield f"{free // MIB} MiB free in {path}, but {least // MIB} MiB are needed; free some space"
+    lacking = [name for name in CGROUPS if name not in fact.cgroups]
+    if machine in inventory.cluster and lacking:
+        yield (
+            f"the kernel runs without the cgroup controller {' and '.join(lacking)}; boot it with "
+            f"cgroup_enable={','.join(lacking)} (on a Raspberry Pi in /boot/firmware/cmdline.txt)"
+        )
+    if fact.nftables_error and machine in inventory.cluster and _needs_nftables(inventory):
+        yield (
+            f"nftables does not work ({fact.nftables_error}); reboot if the kernel was updated, "
+            "or install the kernel's netfilter modules"
+        )
+    if abs(fact.clock_offset) > CLOCK_TOLERANCE:
+        yield f"its clock is {abs(fact.clock_offset):.0f} s off from this computer's; start an NTP service"
+    if fact.addresses and machine.address not in fact.addresses:
+        yield (
+            f"no interface has the address {machine.address}; set kubeforge_address to the address "
+            "at which the other machines reach it"
+        )
+    runs_containerd = machine in inventory.cluster and not inventory.settings.container_runtime.endpoint
+    for name, is_used in (("etcd", "etcd" in roles and fact.has_etcd_data), ("containerd", runs_containerd)):
+        if is_used and name in fact.programs:
+            yield from installed.downgrade(inventory.settings.software, name, fact.programs[name])
+    yield from _second(inventory, machine, fact)
+    yield from dict.fromkeys(listeners.conflicts(listeners.bindings(inventory, machine), fact.listeners))
+
+
+def _needs_nftables(inventory: model.Inventory) -> bool:
+    settings = inventory.settings
+    return not network_plugins.is_foreign(settings) or (
+        settings.kube_proxy and settings.proxy_mode != "iptables"
+    )
+
+
+def with_second_addresses(inventory: model.Inventory, found: Mapping[str, facts.Facts]) -> model.Inventory:
+    """Return the inventory with the second address of each machine, where pods have two."""
+    if inventory.settings.pod_cidr.second is None:
+        return inventory
+    machines = tuple(
+        msgspec.structs.replace(one, second=one.second or found[one.name].beside.get(one.address, ""))
+        for one in inventory.machines
+    )
+    return msgspec.structs.replace(inventory, machines=machines)
+
+
+def _second(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+    """Machines need both where they send each other pods' packets of both without a tunnel, and where they
+    tell each other who has a Service's address."""
+    if machine.second and fact.addresses and machine.second not in fact.addresses:
+        yield f"no interface has the address {machine.second}; correct kubeforge_address"
+    settings = inventory.settings
+    second = settings.pod_cidr.second
+    if second is None or machine not in inventory.cluster or machine.second or machine.address in fact.beside:
+        return
+    if settings.network.mode == "routes":
+        yield (
+            f"the interface of {machine.address} has no IPv{second.version} address, which other "
+            "machines need to reach its pods; add one, or set network.mode: vxlan"
+        )
+    elif not settings.network.bgp.has_load_balancers and settings.metal_load_balancer.has(second.version):
+        yield (
+            f"the interface of {machine.address} has no IPv{second.version} address, which "
+            "keepalived needs to announce metal_load_balancer addresses; add one, or remove the "
+            f"IPv{second.version} addresses from that setting"
+        )
+
+
+def _new(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+    """What is in the way on a machine that has not been in the cluster before: nothing of it is touched."""
+    for other in fact.foreign:
+        yield (
+            f"{other.what} is or was installed here: {other.path}; uninstall it first "
+            f"({_REMOVERS.get(other.what, 'with its own tools')}), or use another machine"
+        )
+    if machine in inventory.cluster:
+        yield from _full_disk(inventory, machine, fact)
+    roles = roles_of(inventory, machine)
+    used = {"etcd": "etcd" in roles, "haproxy": "load_balancer" in roles}
+    used["keepalived"] = used["haproxy"] and bool(inventory.settings.api.vip)
+    for setting in fact.settings:
+        if used.get(setting.what):
+            yield (
+                f"{setting.path} belongs to an existing {setting.what}, and KubeForge needs to run "
+                "its own; use another machine, or move it away if it is unused"
+            )
+    if machine in inventory.cluster and network_plugins.hides(inventory.settings, fact.network):
+        yield (
+            f"/etc/cni/net.d/{fact.network} would put pods on a different network than the "
+            "cluster's; move it away if it is unused"
+        )
+    memory = max(MEMORY[role] for role in roles) // 2
+    if fact.memory_free and fact.memory_free < memory:
+        yield (
+            f"{fact.memory_free // MIB} MiB of its memory are free, but {memory // MIB} MiB are "
+            "needed; stop other programs"
+        )
+
+
+def _full_disk(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+    is_local = inventory.settings.provider == "local"
+    least = max(
+        (
+            kubelets.least_free(machine.kubelet, signal, fact.disk_size, is_local=is_local)
+            for path, signal in _SIGNALS.items()
+            if path not in fact.mounts
+        ),
+        default=0,
+    )
+    if fact.disk < least:
+        yield (
+            f"{fact.disk / GIB:.0f} of {fact.disk_size / GIB:.0f} GiB are free in /var/lib, and the "
+            f"kubelet rejects pods below {least / GIB:.0f} GiB; free some space, or set kubelet: "
+            "eviction_hard"
+        )
+
+
+def roles_of(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
+    """Return the parts a machine plays, stacked ones included."""
+    members = {
+        "control_plane": inventory.control_plane,
+        "etcd": inventory.etcd,
+        "workers": inventory.workers,
+        "load_balancer": inventory.load_balancer,
+    }
+    return tuple(role for role, machines in members.items() if machine in machines) or ("workers",)
+
+
+def ports(inventory: model.Inventory, machine: model.Machine) -> dict[int, str]:
+    """Return the TCP ports that a machine's services will listen on, with their units."""
+    return {binding.port: binding.unit for binding in listeners.bindings(inventory, machine)}

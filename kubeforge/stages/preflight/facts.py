@@ -1,0 +1,290 @@
+"""What a machine says about itself, by one small shell script that changes nothing and needs no Python
+there."""
+
+from __future__ import annotations
+
+import msgspec
+
+from kubeforge.stages.software import end_of_life, installed
+from kubeforge.state import identity
+
+PYTHONS = {
+    ("debian", "12"): "3.11",
+    ("debian", "13"): "3.13",
+    ("ubuntu", "22.04"): "3.11",
+    ("ubuntu", "24.04"): "3.12",
+}
+"""Supported systems and the Python each runs the services with (installed by the role where it is not the
+default)."""
+
+SCRIPT = r"""
+export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin"
+[ -r /etc/os-release ] && . /etc/os-release
+echo "uid=$(id -u)"
+echo "sudo=$({ [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; } && echo yes || echo no)"
+echo "os=$ID"
+echo "os_version=$VERSION_ID"
+echo "arch=$(uname -m)"
+echo "kernel=$(uname -r)"
+echo "hostname=$(uname -n)"
+echo "systemd=$([ -d /run/systemd/system ] && echo yes || echo no)"
+echo "memory=$(awk '/^MemTotal/ {print $2 * 1024}' /proc/meminfo)"
+echo "cpus=$(grep -c ^processor /proc/cpuinfo)"
+echo "disk=$(df -Pk /var/lib | awk 'END {print $4 * 1024}')"
+echo "disk_size=$(df -Pk /var/lib | awk 'END {print $2 * 1024}')"
+echo cgroups=$(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null || awk '$4 == 1 {print $1}' /proc/cgroups)
+echo "swap=$(awk 'NR > 1' /proc/swaps | wc -l)"
+echo "time=$(date +%s)"
+echo "memory_free=$(awk '/^MemAvailable/ {print $2 * 1024}' /proc/meminfo)"
+echo "addresses=$(ip -o addr show 2>/dev/null | awk '{sub("/.*", "", $4); printf "%s ", $4}')"
+# Those that last, with their interfaces.
+echo "interfaces=$(ip -o addr show scope global 2>/dev/null |
+  awk '!/ (temporary|deprecated) / {printf "%s,%s,%s ", $2, $4, / dynamic /}')"
+[ "$(id -u)" = 0 ] && as= || as="sudo -n"
+echo "identity=$($as cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\n')"
+echo "former=$($as ls /opt/kubeforge/releases 2>/dev/null | head -n 1)"
+echo authorities=$(for file in /etc/kubernetes/pki/ca.crt /etc/kubernetes/pki/etcd/ca.crt \
+  /etc/haproxy/kubernetes-ca.crt; do $as sha256sum $file 2>/dev/null | cut -d ' ' -f 1; done)
+for kind in client server; do
+  # Without its kubeconfig the kubelet does not know where to go with the certificate.
+  [ $kind = client ] && ! $as test -e /etc/kubernetes/kubelet.conf && continue
+  echo "kubelet_$kind=$($as sed -n '/BEGIN CERT/,/END CERT/p; /END CERT/q' \
+    /var/lib/kubelet/pki/kubelet-$kind-current.pem 2>/dev/null | grep -v CERT | tr -d '\n')"
+done
+# What the cluster runs with and cannot change.
+fixed='cluster-cidr|service-cluster-ip-range|cluster-domain|datastore|etcd-servers'
+units=/etc/systemd/system
+echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserver.service \
+  $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u
+  $as sed -nE -e 's/^clusterDomain: /cluster-domain=/p' -e '/^clusterDNS:$/{n;s/^ *- /cluster-dns=/p}' \
+    /var/lib/kubelet/config.yaml 2>/dev/null)
+# What another Kubernetes leaves where it runs or ran.
+while read -r name path; do
+  $as test -e "$path" && echo "foreign=$name $path"
+done <<END
+kubeadm /etc/kubernetes/manifests/kube-apiserver.yaml
+kubeadm /var/lib/kubelet/kubeadm-flags.env
+k3s /var/lib/rancher/k3s
+RKE2 /var/lib/rancher/rke2
+MicroK8s /var/snap/microk8s
+k0s /var/lib/k0s
+END
+# Somebody's settings of services that we would set up: neither ours nor as their package has them.
+while read -r path package; do
+  $as test -s "$path" || continue
+  $as grep -q 'Written by KubeForge' "$path" && continue
+  sum=$($as md5sum "$path" | cut -d ' ' -f 1)
+  dpkg-query -W -f='${Conffiles}\n' $package 2>/dev/null | grep -qF " $path $sum" && continue
+  echo "settings=$package $path"
+done <<END
+/etc/haproxy/haproxy.cfg haproxy
+/etc/keepalived/keepalived.conf keepalived
+END
+$as test -e /var/lib/etcd/member && echo "settings=etcd /var/lib/etcd"
+for path in /var/lib/etcd /var/lib/containerd /var/lib/kubelet; do
+  mountpoint -q $path 2>/dev/null && echo "mount=$path $(df -Pk $path | awk 'END {print $4 * 1024}')"
+done
+network=$(ls /etc/cni/net.d 2>/dev/null | grep -E '[.](conf|conflist|json)$' | head -n 1)
+[ -n "$network" ] && echo "network=$network"
+# Whose network the pods of a machine in a cluster have.
+plugin=$($as cat /etc/kubeforge/network-plugin 2>/dev/null)
+[ -z "$plugin" ] && $as test -e $units/kube-network.service && plugin=kubeforge
+[ -n "$plugin" ] && echo "network_plugin=$plugin"
+# Why nftables does not work. `--check` asks the kernel and changes nothing.
+if [ "$(id -u)" != 0 ]; then
+  :
+elif command -v nft >/dev/null; then
+  echo "nftables_error=$(nft --check 'add table ip kubeforge-probe;
+    add chain ip kubeforge-probe c { type nat hook postrouting priority 100; };
+    add rule ip kubeforge-probe c ct state new masquerade' 2>&1 | grep -m 1 -io 'error.*')"
+elif ! systemd-detect-virt --quiet --container && [ ! -d /sys/module/nf_tables ] &&
+  ! grep -qw nf_tables_newtable /proc/kallsyms && ! modprobe --quiet --dry-run nf_tables; then
+  echo "nftables_error=there is no module nf_tables for kernel $(uname -r)"
+fi 2>/dev/null
+$as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
+  pid= name= unit=
+  case $users in *pid=*) pid=${users##*pid=}; pid=${pid%%[!0-9]*} ;; esac
+  case $users in *'(("'*) name=${users#*'(("'}; name=${name%%'"'*} ;; esac
+  [ -n "$pid" ] && for unit in $($as grep -o '[^/]*\.service' "/proc/$pid/cgroup" 2>/dev/null); do :; done
+  # One that ended meanwhile listens no more.
+  [ -n "$pid" ] && [ ! -e "/proc/$pid" ] && continue
+  echo "port=$local ${unit:--} ${name:--}"
+done
+"""
+SCRIPT += end_of_life.SCRIPT + installed.SCRIPT
+
+
+class Listener(msgspec.Struct, frozen=True):
+    """A listening TCP socket. `unit` is its systemd unit, or "" when it has none."""
+
+    port: int
+    unit: str
+    process: str
+    address: str = ""
+
+
+class Found(msgspec.Struct, frozen=True):
+    """Something that was there: `what` it belongs to, and where."""
+
+    what: str
+    path: str
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine as it is; sizes in bytes, `time` in seconds since 1970, `clock_offset` in seconds.
+
+    `disk` is what is free of `disk_size`.
+
+    `identity` and `authorities` (checksums of their certificates) tell whose cluster it is in, `former` is
+    the release that it could go back to, `foreign` what of another Kubernetes lies there, `settings` what
+    somebody else's services use, `network` the first CNI configuration, `network_plugin` whose it is by the
+    settings, `mounts` the bytes that are free on file systems of their own, `kubelet_client` and
+    `kubelet_server` its kubelet's certificates (base64), `flags` what a control plane there runs with,
+    `beside` by address the one of the other IP family on the same interface, `versions` the minor
+    versions of etcd and containerd if they are installed.
+    """
+
+    uid: int = -1
+    sudo: bool = False
+    os: str = ""
+    os_version: str = ""
+    arch: str = ""
+    kernel: str = ""
+    hostname: str = ""
+    systemd: bool = False
+    memory: int = 0
+    cpus: int = 0
+    disk: int = 0
+    disk_size: int = 0
+    cgroups: tuple[str, ...] = ()
+    swap: int = 0
+    time: int = 0
+    clock_offset: float = 0.0
+    addresses: tuple[str, ...] = ()
+    beside: dict[str, str] = {}
+    listeners: tuple[Listener, ...] = ()
+    memory_free: int = 0
+    identity: identity.Machine | None = None
+    former: str = ""
+    authorities: frozenset[str] = frozenset()
+    foreign: tuple[Found, ...] = ()
+    settings: tuple[Found, ...] = ()
+    network: str = ""
+    network_plugin: str = ""
+    kubelet_client: str = ""
+    kubelet_server: str = ""
+    mounts: dict[str, int] = {}
+    flags: dict[str, str] = {}
+    nftables_error: str = ""
+    versions: dict[str, str] = {}
+    programs: dict[str, installed.Program] = {}
+
+    @property
+    def has_etcd_data(self) -> bool:
+        return any(found.what == "etcd" for found in self.settings)
+
+    @property
+    def python(self) -> str:
+        """The Python that runs the services there, "" where the system is not supported."""
+        return PYTHONS.get((self.os, self.os_version), "")
+
+
+def clock_offset(told: float, asked: float, answered: float) -> float:
+    """Return how far a machine's clock is off at least.
+
+    It told its time somewhere between question and answer, which lie far apart where the machine is slow.
+    """
+    return told - min(max(told, asked), answered)
+
+
+def parse(text: str) -> Facts:
+    """Read the script's output; lines that mean nothing to us are left out."""
+    values: dict[str, str] = {}
+    listeners: list[Listener] = []
+    found: dict[str, list[Found]] = {"foreign": [], "settings": []}
+    mounts: dict[str, int] = {}
+    for line in text.splitlines():
+        key, separator, value = line.partition("=")
+        if not separator:
+            continue
+        if key == "port":
+            local, unit, process = (*value.split(" ", 2), "-", "-")[:3]
+            host, _, port = local.rpartition(":")
+            if port.isdigit():
+                # ss prints 127.0.0.53%lo:53, [::1]:53 and [::ffff:127.0.0.1]:53.
+                address = host.partition("%")[0].strip("[]").removeprefix("::ffff:")
+                listeners.append(Listener(int(port), "" if unit == "-" else unit, process, address))
+            continue
+        what, _, path = value.partition(" ")
+        if key in found:
+            found[key].append(Found(what, path))
+        elif key == "mount":
+            mounts[what] = int(float(path or 0))
+        else:
+            values[key] = value.strip()
+
+    def number(key: str) -> int:
+        try:
+            return int(float(values.get(key, "")))
+        except ValueError:
+            return 0
+
+    return Facts(
+        uid=number("uid") if values.get("uid") else -1,
+        sudo=values.get("sudo") == "yes",
+        os=values.get("os", ""),
+        os_version=values.get("os_version", ""),
+        arch=values.get("arch", ""),
+        kernel=values.get("kernel", ""),
+        hostname=values.get("hostname", ""),
+        systemd=values.get("systemd") == "yes",
+        memory=number("memory"),
+        cpus=number("cpus"),
+        disk=number("disk"),
+        disk_size=number("disk_size"),
+        cgroups=tuple(values.get("cgroups", "").split()),
+        swap=number("swap"),
+        time=number("time"),
+        addresses=tuple(values.get("addresses", "").split()),
+        beside=_beside(values.get("interfaces", "").split()),
+        listeners=tuple(dict.fromkeys(listeners)),
+        memory_free=number("memory_free"),
+        identity=_identity(values.get("identity", "")),
+        former=values.get("former", ""),
+        authorities=frozenset(values.get("authorities", "").split()),
+        foreign=tuple(found["foreign"]),
+        settings=tuple(found["settings"]),
+        network=values.get("network", ""),
+        network_plugin=values.get("network_plugin", ""),
+        kubelet_client=values.get("kubelet_client", ""),
+        kubelet_server=values.get("kubelet_server", ""),
+        mounts=mounts,
+        nftables_error=values.get("nftables_error", ""),
+        versions=end_of_life.parse(text.splitlines()),
+        programs=installed.parse(text.splitlines()),
+        flags=dict(word.split("=", 1) for word in values.get("flags", "").split() if "=" in word),
+    )
+
+
+def _beside(words: list[str]) -> dict[str, str]:
+    """Return for each address that of the other IP family on its interface. A single one (/128, /32), as of
+    DHCP or a virtual one, comes after others, and one that is there for a time after those that stay."""
+    known = [word.split(",") for word in words if word.count(",") == 2]
+    found = {}
+    for interface, own, _ in known:
+        beside = sorted(
+            (address.endswith(("/128", "/32")), is_dynamic == "1", address)
+            for other, address, is_dynamic in known
+            if other == interface and (":" in address) != (":" in own)
+        )
+        if beside:
+            found[own.partition("/")[0]] = beside[0][2].partition("/")[0]
+    return found
+
+
+def _identity(text: str) -> identity.Machine | None:
+    """A damaged file says nothing; the CA's checksum still does."""
+    try:
+        return msgspec.json.decode(text, type=identity.Machine) if text else None
+    except msgspec.DecodeError:
+        return None

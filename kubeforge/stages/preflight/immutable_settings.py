@@ -1,0 +1,86 @@
+"""What a running cluster cannot change: its machines' services say what they run with; pure."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+
+from kubeforge.config import network_plugins
+from kubeforge.inventory import model
+from kubeforge.stages.preflight import facts
+
+_NETWORKS = ("pod_cidr", "service_cidr")
+_REASONS = {
+    "pod_cidr": "existing pods have addresses in it",
+    "service_cidr": "existing Services have addresses in it",
+    "cluster_domain": "existing pods use it to resolve each other's names",
+    "datastore": "etcd's data cannot be moved back into SQLite",
+}
+
+
+def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
+    """One line for each setting that differs from what a machine of the control plane runs with.
+
+    Flags that the inventory sets by `component_flags` are the operator's own business.
+    """
+    settings = inventory.settings
+    wanted = {
+        "pod_cidr": str(settings.pod_cidr),
+        "service_cidr": str(settings.service_cidr),
+        "cluster_domain": settings.cluster_domain,
+        "datastore": settings.datastore,
+    }
+    if machine_has := network_plugins.kept(settings, fact.network_plugin, fact.network):
+        yield machine_has
+    own = {name for flags in settings.component_flags.values() for name in flags}
+    if "cluster-dns" not in own and _moves_dns_service(
+        inventory, address := fact.flags.get("cluster-dns", "")
+    ):
+        yield (
+            f"cluster DNS has the address {address}, not {inventory.dns_address}, and cannot change it "
+            f"because existing pods use it; set dns.address: {address}, or create a new cluster"
+        )
+    for name, runs in _running(fact, own).items():
+        if name in _NETWORKS and wanted[name].startswith(f"{runs},"):
+            continue  # The second IP family joins the first.
+        if name in _NETWORKS and runs.startswith(f"{wanted[name]},"):
+            yield (
+                f"the cluster runs with {name}: {runs}, and cannot return to one IP family, because "
+                f"pods and Services have addresses of both; put {runs} back into the inventory, or "
+                "create a new cluster"
+            )
+        elif runs != wanted[name] and not (name == "datastore" and moves(inventory, fact)):
+            yield (
+                f"the cluster runs with {name}: {runs}, not {wanted[name]}, and cannot change it: "
+                f"{_REASONS[name]}; put {runs} back into the inventory, or create a new cluster"
+            )
+
+
+def _moves_dns_service(inventory: model.Inventory, running: str) -> bool:
+    settings = inventory.settings
+    try:
+        address = ipaddress.ip_address(running)
+    except ValueError:
+        return False
+    is_managed = settings.dns.provider != "external" and address in settings.service_cidr.first
+    return is_managed and address != inventory.dns_address
+
+
+def moves(inventory: model.Inventory, fact: facts.Facts) -> bool:
+    """Tell whether the machine has the embedded store, whose data `up` takes into etcd."""
+    return inventory.settings.datastore == "etcd" and fact.flags.get("datastore", "").startswith("sqlite:")
+
+
+def _running(fact: facts.Facts, own: set[str]) -> dict[str, str]:
+    flags = {name: value for name, value in fact.flags.items() if name not in own}
+    found = {
+        "pod_cidr": flags.get("cluster-cidr"),
+        "service_cidr": flags.get("service-cluster-ip-range"),
+        "cluster_domain": flags.get("cluster-domain"),
+        "datastore": None,
+    }
+    if "etcd-servers" in flags:
+        found["datastore"] = "etcd"
+    elif flags.get("datastore", "").startswith("sqlite:"):
+        found["datastore"] = "sqlite"
+    return {name: value for name, value in found.items() if value is not None}

@@ -1,0 +1,41 @@
+"""Whether a machine is this cluster's, another one's, or nobody's; pure."""
+
+from __future__ import annotations
+
+from kubeforge.stages.preflight import facts
+from kubeforge.state import identity
+
+
+def is_ours(fact: facts.Facts, own: identity.Own) -> bool:
+    """By the cluster's id; where either has none, by its authorities, which several clusters may share."""
+    if fact.identity and own.id:
+        return fact.identity.cluster.id == own.id
+    return bool(fact.authorities & own.authorities)
+
+
+def problem(fact: facts.Facts, own: identity.Own) -> str:
+    """One line for a machine that is in another cluster, "" for any other."""
+    if is_ours(fact, own):
+        return ""
+    if fact.identity:
+        cluster = fact.identity.cluster
+        return (
+            f"it belongs to the cluster {cluster.name} that {cluster.operator} created on "
+            f"{cluster.created[:10]}; to manage that cluster, use its inventory, and its state is "
+            f"fetched from its control plane; {_REMEDY}"
+        )
+    if fact.authorities and any(other.what == "kubeadm" for other in fact.foreign):
+        return (
+            "it belongs to a kubeadm cluster; take that cluster over with kubeforge adopt, or remove the "
+            "machine from it (kubeadm reset)"
+        )
+    if fact.authorities:
+        return (
+            "it belongs to a cluster whose keys are not in this state directory; to manage that "
+            "cluster, run kubeforge up where it was created, which copies its state to its control "
+            f"plane; {_REMEDY}"
+        )
+    return ""
+
+
+_REMEDY = "to use the machine here, first remove it from that cluster (kubeforge remove, or down)"

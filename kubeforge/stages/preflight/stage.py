@@ -1,0 +1,92 @@
+"""The stage: asks all machines at once, judges what they say, and reports every fault together."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Callable
+from concurrent import futures
+from pathlib import Path
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import connection, example_addresses, model
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.preflight import checks, facts, sudo
+from kubeforge.state import identity
+
+Progress = Callable[[str, str], None]
+
+
+def run(
+    inventory: model.Inventory, known_hosts: Path, progress: Progress, own: identity.Own = identity.NOBODY
+) -> dict[str, facts.Facts]:
+    """Return the facts of every machine by name; `own` tells which are in this cluster already.
+
+    Raises: errors.MachineError with one line for each fault of each machine.
+    """
+    example_addresses.refuse(inventory)
+    found, unreachable = ask_all(inventory, known_hosts, progress)
+    problems = [str(error) for error in sorted(unreachable, key=lambda e: e.machine)]
+    problems += checks.problems(inventory, found, own)
+    if problems:
+        hint = (
+            unreachable[0].hint
+            if unreachable
+            else "nothing was changed; fix the machines and run the command again"
+        )
+        raise errors.MachineError(problems, hint=hint)
+    return {machine.name: found[machine.name] for machine in inventory.machines}
+
+
+def ask_all(
+    inventory: model.Inventory, known_hosts: Path, progress: Progress
+) -> tuple[dict[str, facts.Facts], list[ssh.Unreachable]]:
+    """Return the facts of those that answer, and why others do not."""
+    found: dict[str, facts.Facts] = {}
+    unreachable: list[ssh.Unreachable] = []
+    with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.machines))) as pool:
+        asked = {pool.submit(ask, machine, known_hosts): machine for machine in inventory.machines}
+        for done in futures.as_completed(asked):
+            machine = asked[done]
+            try:
+                found[machine.name] = done.result()
+                progress(machine.name, "answers")
+            except ssh.Unreachable as error:
+                unreachable.append(error)
+    return found, unreachable
+
+
+def ask(machine: model.Machine, known_hosts: Path) -> facts.Facts:
+    """Return one machine's facts.
+
+    Raises: ssh.Unreachable.
+    """
+    with ssh.connect(machine, known_hosts) as client:
+        try:
+            script = f"sh -c {shlex.quote(facts.SCRIPT)}"
+            as_root, password = connection.as_root(machine, script)
+            # One sudo for the whole script. Without sudo it still runs, so that every problem is reported.
+            may = machine.ssh_user == "root" or sudo.is_passwordless(client, machine) or bool(password)
+            asked = time.time()
+            output = ssh.run(client, as_root if may else script, password)
+        except (OSError, EOFError, paramiko.SSHException) as error:
+            raise ssh.Unreachable(
+                machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
+            ) from error
+    if password and output.code and not output.stdout:
+        raise ssh.Unreachable(
+            machine.name,
+            f"sudo refuses {machine.ssh_user}: {output.stderr.strip() or 'the password is wrong'}",
+            "correct ansible_become_password",
+        )
+    if output.code and not output.stdout:
+        raise ssh.Unreachable(
+            machine.name,
+            output.stderr.strip() or f"commands exit with code {output.code}",
+            f"check that {machine.ssh_user} has a working shell, or set another ansible_user",
+        )
+    found = facts.parse(output.stdout)
+    return msgspec.structs.replace(found, clock_offset=facts.clock_offset(found.time, asked, time.time()))

@@ -1,0 +1,33 @@
+"""Finds out whether a user's sudo works without a password, and whether it hangs on name resolution."""
+
+from __future__ import annotations
+
+import paramiko
+
+from kubeforge.inventory import model
+from kubeforge.ssh import client as ssh
+
+_SLOW_SECONDS = 4
+# sudo may not be killed by its caller, so only the wait for it is limited.
+PROBE = f"""
+timeout {_SLOW_SECONDS} sh -c 'sudo -n true </dev/null >/dev/null 2>&1 & wait $!'
+code=$?
+if [ $code = 124 ]; then
+  timeout {_SLOW_SECONDS} getent hosts "$(uname -n)" >/dev/null || {{ echo "unresolved $(uname -n)"; exit; }}
+  sudo -n true 2>/dev/null
+  code=$?
+fi
+[ $code = 0 ] && echo passwordless || echo no
+"""
+
+
+def is_passwordless(client: paramiko.SSHClient, machine: model.Machine) -> bool:
+    """Raises: ssh.Unreachable when every sudo waits for a name server; OSError, paramiko.SSHException."""
+    verdict, _, hostname = ssh.run(client, PROBE).stdout.strip().partition(" ")
+    if verdict == "unresolved":
+        raise ssh.Unreachable(
+            machine.name,
+            f"sudo is slow because the machine's own hostname {hostname} does not resolve",
+            f"add the line `127.0.1.1 {hostname}` to /etc/hosts on {machine.name}, or fix its name servers",
+        )
+    return verdict == "passwordless"

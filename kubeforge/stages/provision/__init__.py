@@ -1,0 +1,31 @@
+"""Machines come to exist here: the pipeline's first stage; see `kubeforge.stages.provision.interface`."""
+
+from __future__ import annotations
+
+from kubeforge.config import providers
+from kubeforge.stages.provision import interface
+
+
+def provider_for(settings: interface.ProvisionSettings) -> interface.Provider | None:
+    """Return the provider the settings name, or None where the machines are just there.
+
+    Raises: interface.ProvisionError for a provider that is unknown.
+    """
+    match settings.provider:
+        case "none":
+            return None
+        case "local":
+            from kubeforge.stages.provision.local import provider
+
+            return provider.LocalProvider(settings)
+        case "libvirt":
+            from kubeforge.stages.provision.libvirt import provider as libvirt
+
+            return libvirt.LibvirtProvider(settings)
+        case name if name in providers.CLOUDS:
+            from kubeforge.stages.provision.stacks import provider as stacks
+
+            return stacks.StackProvider(settings)
+        case name:
+            known = ", ".join(sorted((*providers.CLOUDS, "libvirt", "local", "none")))
+            raise interface.ProvisionError(f"provider {name!r} is unknown", hint=f"valid providers: {known}")

@@ -1,0 +1,62 @@
+"""Waits for a VM to finish booting."""
+
+from __future__ import annotations
+
+import time
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.libvirt import documents
+from kubeforge.stages.provision.libvirt.hypervisor import Hypervisor
+from kubeforge.stages.provision.local import command
+
+TIMEOUT = {True: 300, False: 1800}
+"""Seconds for a boot, by whether the hypervisor has KVM."""
+_POLL = 2.0
+_FIRST_BOOT = (
+    "timeout 60 sh -c 'until [ -e /run/cloud-init/result.json ]; do sleep 1; done' && sudo -n sync"
+    " || { echo cloud-init has not finished >&2; false; }"
+)
+
+
+def wait(hypervisor: Hypervisor, machine: interface.Machine, *, first: bool, kvm: bool) -> None:
+    """Wait for SSH. On the `first` boot, also wait until cloud-init's changes are on the disk.
+
+    Raises: interface.ProvisionError.
+    """
+    options = (
+        *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes", "ControlPath=none"),
+        *("ConnectTimeout=20", f'UserKnownHostsFile="{machine.known_hosts}"'),
+    )
+    ssh = [
+        "ssh",
+        *(f"-o{one}" for one in options),
+        f"-i{machine.ssh_key}",
+        f"{machine.ssh_user}@{machine.address}",
+    ]
+    deadline = time.monotonic() + TIMEOUT[kvm]
+    while True:
+        try:
+            command.run([*ssh, _FIRST_BOOT if first else "true"], stdin=b"")
+        except interface.ProvisionError as error:
+            if isinstance(error.__cause__, FileNotFoundError):
+                raise
+            state = hypervisor.command("domstate", machine.name, "--reason").strip()
+            if not state.startswith("running"):
+                problem = f"the VM stopped while it was booting, and is now {state}"
+                break
+            if time.monotonic() > deadline:
+                problem = f"the VM was not ready after {TIMEOUT[kvm]} s: {error.problem}"
+                if first:  # so that the next run recreates it, with corrected settings
+                    hypervisor.command("destroy", machine.name)
+                break
+            time.sleep(_POLL)
+        else:
+            return
+    raise interface.ProvisionError(
+        problem,
+        machine=machine.name,
+        hint=(
+            f"read {documents.console_log(hypervisor.owner, machine.name)} on the hypervisor; the image must "
+            f"boot with BIOS and have cloud-init, and this computer must reach {machine.address}"
+        ),
+    )

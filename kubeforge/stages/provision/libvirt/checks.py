@@ -1,0 +1,123 @@
+"""Checks that run before anything is created or changed. Each raises interface.ProvisionError."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.libvirt import model, virsh
+from kubeforge.stages.provision.libvirt.hypervisor import Hypervisor
+from kubeforge.stages.provision.local import command
+
+
+def capabilities(hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> bool:
+    """Check that the hypervisor can run the VMs, and return whether it has KVM."""
+    (found,) = hypervisor.virsh.documents("capabilities")
+    types = {one.get("type") for one in found.iterfind("guest/arch[@name='x86_64']/domain")}
+    if not types:
+        raise interface.ProvisionError(
+            f"libvirt at {hypervisor.virsh.uri} has no QEMU for x86_64 VMs",
+            hint=f"run on the hypervisor: {virsh.INSTALL}",
+        )
+    memory = sum(int(one.text or 0) for one in found.iterfind("host/topology/cells/cell/memory")) * 1024
+    for vm in vms:
+        if 0 < memory < vm.memory:
+            raise interface.ProvisionError(
+                f"its size is {vm.size}, but the hypervisor has {memory / model.GIB:.1f} GiB of memory",
+                machine=vm.name,
+                hint="choose a smaller size",
+            )
+    return "kvm" in types
+
+
+def names_are_free(hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> None:
+    wanted = {hypervisor.owner.domain(vm.name) for vm in vms}
+    if used := wanted.intersection(hypervisor.virsh.lines("list", "--all", "--name")):
+        raise interface.ProvisionError(
+            f"these VMs exist already and do not belong to this cluster: {', '.join(sorted(used))}",
+            hint="rename this cluster, or use the inventory and state directory that created them",
+        )
+
+
+def change_is_possible(present: model.Vm, wanted: model.Vm) -> None:
+    if (present.address, present.network) != (wanted.address, wanted.network):
+        raise interface.ProvisionError(
+            f"the VM has {present.address} in {present.network}, and cannot move to {wanted.address} in "
+            f"{wanted.network}",
+            machine=wanted.name,
+            hint="undo the change; another address needs a new machine, and another network a new cluster",
+        )
+    if wanted.disk < present.disk:
+        raise interface.ProvisionError(
+            f"a disk cannot shrink, so the size cannot change from {present.size} to {wanted.size}",
+            machine=wanted.name,
+            hint="restore the disk size in libvirt.sizes",
+        )
+
+
+def image_fits(size: int, vms: Sequence[model.Vm]) -> None:
+    for vm in vms:
+        if vm.disk < size:
+            raise interface.ProvisionError(
+                f"its size is {vm.size}, but the image needs a disk of {size / model.GIB:.1f} GiB",
+                machine=vm.name,
+                hint="choose a larger disk",
+            )
+
+
+def bridge_exists(hypervisor: Hypervisor, bridge: str, *, is_remote: bool) -> None:
+    if is_remote:
+        try:
+            exists = bridge in [line.split()[0] for line in hypervisor.virsh.lines("iface-list", "--all")]
+        except interface.ProvisionError:
+            return  # libvirt's interface driver is optional; starting the VM reports a missing bridge
+    else:
+        exists = Path("/sys/class/net", bridge, "bridge").exists()
+    if not exists:
+        raise interface.ProvisionError(
+            f"the hypervisor has no bridge {bridge}",
+            hint="set libvirt.bridge to one of those that `ip link show type bridge` lists there",
+        )
+
+
+def subnets_are_free(hypervisor: Hypervisor, network: model.Network) -> None:
+    """A NAT network is always on this computer, and must not take over one of its routes."""
+    own = hypervisor.owner.bridge if hypervisor.has_network(active=True) else None
+    for subnet in network.subnets.all:
+        for route in json.loads(command.run(["ip", "-json", f"-{subnet.version}", "route"]) or "[]"):
+            if route["dst"] == "default" or route.get("dev", "") == own:
+                continue
+            routed = ipaddress.ip_network(route["dst"], strict=False)
+            # VPN clients replace the default route with two halves.
+            if routed.prefixlen > 1 and routed.overlaps(subnet):
+                raise interface.ProvisionError(
+                    f"libvirt.network {subnet} overlaps this computer's route to {routed}",
+                    hint="choose another network, or set libvirt.bridge to join that one",
+                )
+
+
+def address_is_free(vm: model.Vm) -> None:
+    """On a bridge, a new VM would disrupt a server that already has its address."""
+    try:
+        socket.create_connection((vm.address, 22), timeout=1).close()
+    except OSError:
+        return
+    raise interface.ProvisionError(
+        f"another machine already responds at {vm.address}", machine=vm.name, hint="choose a free address"
+    )
+
+
+def addresses_are_unassigned(present: Sequence[model.Vm], new: Sequence[model.Vm]) -> None:
+    """A VM that has left the inventory runs until its replacement has joined."""
+    owners = {vm.address: vm.name for vm in present}
+    for vm in new:
+        if vm.address in owners:
+            raise interface.ProvisionError(
+                f"the VM {owners[vm.address]} still has the address {vm.address}",
+                machine=vm.name,
+                hint="choose another address, or remove that machine first",
+            )

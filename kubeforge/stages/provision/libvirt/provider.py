@@ -1,0 +1,236 @@
+"""The libvirt provider; see `kubeforge.stages.provision.interface` for what it promises.
+
+What exists is read from the hypervisor each time. The state directory holds only the cluster's ID and keys.
+"""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from kubeforge.config import libvirt
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.libvirt import boot, checks, documents, image, model, seed
+from kubeforge.stages.provision.libvirt.hypervisor import Domain, Hypervisor
+from kubeforge.stages.provision.libvirt.virsh import Virsh
+from kubeforge.stages.provision.local import keys
+from kubeforge.state import identity
+from kubeforge.state import local as states
+
+
+class _Work(msgspec.Struct, frozen=True, kw_only=True):
+    """The checked difference between the inventory and the hypervisor."""
+
+    present: Mapping[str, Domain]
+    create: Sequence[model.Vm]
+    resize: Sequence[model.Vm]
+    start: Sequence[model.Vm]
+    kvm: bool
+
+
+class LibvirtProvider:
+    """Creates, starts, resizes and removes one cluster's VMs."""
+
+    def __init__(self, settings: interface.ProvisionSettings) -> None:
+        self._cluster = settings.cluster_name
+        self._settings = settings.libvirt
+        self._state = states.ClusterState(settings.state_dir)
+        self._directory = settings.state_dir / "machines"
+        self._cache = (settings.cache_dir or self._directory) / "cloud-images"
+        self._network = model.Network.of(settings.libvirt)
+        self._image = image.Source.of(settings.libvirt)
+
+    def _hypervisor(self) -> Hypervisor:
+        cluster = identity.read(self._state)
+        return Hypervisor(
+            Virsh(self._settings.uri), model.Owner(self._cluster, cluster.id if cluster else "")
+        )
+
+    def _vm(self, spec: interface.MachineSpec) -> model.Vm:
+        return model.Vm(
+            name=spec.name,
+            address=spec.address or "",
+            network=str(self._network),
+            cpus=int(spec.cpus or 0),
+            memory=(spec.memory or 0) // model.MIB * model.MIB,
+            disk=(spec.disk or 0) // model.MIB * model.MIB,
+        )
+
+    def _machine(self, vm: model.Vm) -> interface.Machine:
+        return interface.Machine(
+            name=vm.name,
+            address=vm.address,
+            ssh_user=libvirt.USER,
+            ssh_key=self._directory / "id_ed25519",
+            known_hosts=self._directory / "known_hosts",
+        )
+
+    def _host_key(self, vm: model.Vm) -> keys.KeyPair:
+        return keys.load_or_generate(self._directory / "host_keys" / vm.name)
+
+    def _compare(self, hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> _Work:
+        kvm = checks.capabilities(hypervisor, vms)
+        present = hypervisor.domains()
+        usable = {name: one for name, one in present.items() if not one.is_unfinished}
+        kept, create = [vm for vm in vms if vm.name in usable], [vm for vm in vms if vm.name not in usable]
+        for vm in kept:
+            checks.change_is_possible(present[vm.name].vm, vm)
+        if create:
+            checks.names_are_free(hypervisor, [vm for vm in create if vm.name not in present])
+            checks.addresses_are_unassigned([one.vm for one in usable.values()], create)
+            if self._network.bridge:
+                checks.bridge_exists(hypervisor, self._network.bridge, is_remote=self._settings.is_remote)
+                for vm in create:
+                    checks.address_is_free(vm)
+            elif not usable:
+                checks.subnets_are_free(hypervisor, self._network)
+            if not self._image.is_url:
+                checks.image_fits(image.virtual_size(Path(self._image.location)), create)
+        return _Work(
+            present=present,
+            create=create,
+            resize=[vm for vm in kept if present[vm.name].vm.size != vm.size],
+            start=[vm for vm in kept if present[vm.name].state != "running"],
+            kvm=kvm,
+        )
+
+    def ensure(
+        self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
+    ) -> tuple[interface.Machine, ...]:
+        """Make `specs` exist, run and accept SSH connections. Other VMs are left alone."""
+        vms = [self._vm(spec) for spec in specs]
+        work = self._compare(self._hypervisor(), vms)
+        image_key = self._provide_image(work.create, progress) if work.create else ""
+        hypervisor = self._hypervisor()
+        hypervisor.pool.ensure(self._settings.storage_directory)
+        if all(one.is_unfinished for one in work.present.values()):
+            hypervisor.remove_network()  # a failed run may have had other settings
+        hypervisor.ensure_network(self._network)
+        known = keys.known_hosts({vm.address: self._host_key(vm).public for vm in vms})
+        states.write_atomic(self._directory / "known_hosts", known)
+        for vm in work.resize:
+            hypervisor.resize(work.present[vm.name], vm)
+            progress(vm.name, f"has the size {vm.size} from its next start")
+        for vm in work.start:
+            progress(vm.name, "starting")
+            hypervisor.start(work.present[vm.name])
+        for vm in work.create:
+            progress(vm.name, "creating the VM")
+            if vm.name in work.present:
+                hypervisor.remove_domain(work.present[vm.name])
+            self._create(hypervisor, vm, image_key, kvm=work.kvm)
+        # They all boot at once, so waiting for them in turn takes no longer.
+        for vm in vms:
+            first = vm.name not in work.present or work.present[vm.name].vm.new
+            if first or vm in work.start:
+                progress(vm.name, "booting" if work.kvm else "booting slowly: the hypervisor has no KVM")
+                boot.wait(hypervisor, self._machine(vm), first=first, kvm=work.kvm)
+                progress(vm.name, "running")
+            if first:
+                hypervisor.command("autostart", vm.name)
+                hypervisor.record(vm)
+        return tuple(map(self._machine, vms))
+
+    def _provide_image(self, vms: Sequence[model.Vm], progress: interface.Progress) -> str:
+        """Put the image on the hypervisor, and return its key."""
+        key = self._image.key()
+        if size := self._hypervisor().pool.image_size(key):
+            checks.image_fits(size, vms)
+            return key
+        file = image.fetch(self._image, self._cache, progress)
+        checks.image_fits(image.virtual_size(file), vms)
+        # All checks have passed. The ID is saved before the first object that carries it exists.
+        identity.ensure(self._state, self._cluster, datetime.datetime.now(datetime.UTC))
+        pool = self._hypervisor().pool
+        pool.ensure(self._settings.storage_directory)
+        progress("", f"copying the image to the hypervisor ({file.stat().st_size // model.MIB} MiB)")
+        pool.add_image(key, file)
+        return key
+
+    def _create(self, hypervisor: Hypervisor, vm: model.Vm, image_key: str, *, kvm: bool) -> None:
+        owner, admin = hypervisor.owner, keys.load_or_generate(self._directory / "id_ed25519")
+        content = seed.build(owner, vm, self._network, admin.public, self._host_key(vm))
+        disk, iso = hypervisor.pool.add_disks(vm, image_key, content)
+        new = msgspec.structs.replace(vm, new=True)
+        document = documents.domain(owner, new, disk=disk, seed=iso, bridge=self._network.bridge, kvm=kvm)
+        hypervisor.virsh.send("define", document=document, machine=vm.name)
+        hypervisor.command("start", vm.name)
+
+    def exists(self) -> bool:
+        """Tell whether any VM of this cluster exists, running or not."""
+        return bool(self.describe())
+
+    def describe(self) -> tuple[interface.MachineState, ...]:
+        """Return the VMs that exist now, by name."""
+        return tuple(
+            interface.MachineState(name=name, address=one.vm.address, running=one.state == "running")
+            for name, one in self._hypervisor().domains().items()
+        )
+
+    def preview(
+        self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
+    ) -> tuple[interface.Change, ...]:
+        """Return what `ensure` would do, after all of its checks that need no download."""
+        hypervisor = self._hypervisor()
+        work = self._compare(hypervisor, [self._vm(spec) for spec in specs])
+        changes = []
+        if not hypervisor.pool.exists():
+            where = f"in {self._settings.storage_directory}"
+            changes.append(interface.Change(action="create", kind="storage pool", name=where))
+        if not self._network.bridge and not hypervisor.has_network(active=False):
+            changes.append(interface.Change(action="create", kind="network", name=str(self._network)))
+        mode = "KVM" if work.kvm else "emulated, because the hypervisor has no KVM"
+        changes += [_change("create", vm, f"{vm.address}; {vm.size}; {mode}") for vm in work.create]
+        changes += [_change("update", vm, f"{vm.size} from its next start") for vm in work.resize]
+        changes += [_change("update", vm, "start it") for vm in work.start]
+        return tuple(changes)
+
+    def retire(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
+        """Delete the VMs `names` and their disks."""
+        hypervisor = self._hypervisor()
+        present = hypervisor.domains()
+        for name in names:
+            progress(name, "removing")
+            if name in present:
+                hypervisor.remove_domain(present[name])
+            if hypervisor.pool.exists():
+                hypervisor.pool.ensure(self._settings.storage_directory)
+                hypervisor.pool.remove_disks(name)
+
+    def destroy(self, progress: interface.Progress) -> None:
+        """Remove the VMs, volumes, storage pool and network that carry the cluster's ID."""
+        hypervisor = self._hypervisor()
+        if not hypervisor.owner.id:
+            return
+        for name, domain in hypervisor.domains().items():
+            progress(name, "removing")
+            hypervisor.remove_domain(domain)
+        hypervisor.remove_network()
+        if others := hypervisor.pool.remove():
+            progress("", f"keeping the storage pool {hypervisor.owner.label} for {', '.join(others)}")
+        states.remove_tree(self._directory)
+
+    def power_off(self, name: str) -> None:
+        """Cut the VM's power."""
+        if self._find(name).state != "off":
+            self._hypervisor().command("destroy", name)
+
+    def power_on(self, name: str) -> None:
+        """Start the VM unless it is running, and wait until it accepts SSH connections."""
+        hypervisor, domain = self._hypervisor(), self._find(name)
+        hypervisor.ensure_network(self._network)
+        hypervisor.start(domain)
+        boot.wait(hypervisor, self._machine(domain.vm), first=False, kvm=checks.capabilities(hypervisor, ()))
+
+    def _find(self, name: str) -> Domain:
+        if found := self._hypervisor().domains().get(name):
+            return found
+        raise interface.ProvisionError("there is no such machine", machine=name, hint="run `kubeforge up`")
+
+
+def _change(action: Literal["create", "update"], vm: model.Vm, why: str) -> interface.Change:
+    return interface.Change(action=action, kind="VM", name=vm.name, machine=vm.name, why=why)

@@ -1,0 +1,122 @@
+"""The cluster's storage pool: its base images, and a disk and a cloud-init seed for each VM."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from pathlib import Path
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.libvirt import documents, model
+from kubeforge.stages.provision.libvirt.virsh import Virsh
+
+_UPLOAD_TIMEOUT = 6 * 3600.0
+
+
+class Pool:
+    """Every method raises interface.ProvisionError."""
+
+    def __init__(self, virsh: Virsh, owner: model.Owner) -> None:
+        self._virsh, self._owner, self._uuid = virsh, owner, owner.uuid("/pool")
+
+    def _name(self, stem: str, extension: str) -> str:
+        return f"{stem}-{self._owner.id[:8]}.{extension}"
+
+    def exists(self) -> bool:
+        return self._uuid in self._virsh.lines("pool-list", "--all", "--uuid")
+
+    def _is_active(self) -> bool:
+        return self._uuid in self._virsh.lines("pool-list", "--uuid")
+
+    def ensure(self, directory: str) -> None:
+        """Create and start the pool. An existing pool stays in its directory."""
+        if self._is_active():
+            return
+        is_new = not self.exists()
+        if is_new:
+            self._virsh.send("pool-define", document=documents.pool(self._owner, directory))
+        self._virsh.run("pool-autostart", self._uuid)
+        try:
+            self._virsh.run("pool-start", "--build", self._uuid)
+        except interface.ProvisionError:
+            if is_new:  # so that a corrected directory takes effect
+                self._virsh.run("pool-undefine", self._uuid)
+            raise
+
+    def _volumes(self) -> list[str]:
+        return [line.split()[0] for line in self._virsh.lines("vol-list", self._uuid)]
+
+    def _volume(self, command: str, name: str, *arguments: str, timeout: float = 300) -> str:
+        return self._virsh.run(command, "--pool", self._uuid, "--vol", name, *arguments, timeout=timeout)
+
+    def _path(self, name: str) -> str:
+        return self._volume("vol-path", name).strip()
+
+    def _create(self, name: str, size: int, base: str = "") -> None:
+        self._virsh.send("vol-create", "--pool", self._uuid, document=documents.volume(name, size, base))
+
+    def _upload(self, name: str, file: Path) -> None:
+        self._create(name, file.stat().st_size)
+        self._volume("vol-upload", name, "--file", str(file), timeout=_UPLOAD_TIMEOUT)
+        self._virsh.run("pool-refresh", self._uuid)
+
+    def _delete(self, *names: str) -> None:
+        for name in set(names).intersection(self._volumes()):
+            self._volume("vol-delete", name)
+
+    def _image(self, key: str) -> tuple[str, str]:
+        """The image's volume, and the one that marks its upload as complete. No VM's name has a `_`."""
+        return self._name(f"image_{key}", "qcow2"), self._name(f"image_{key}", "complete")
+
+    def image_size(self, key: str) -> int | None:
+        """Return the virtual size of an image, or None unless it was uploaded completely."""
+        if not self._is_active() or not set(self._image(key)) <= set(self._volumes()):
+            return None
+        (volume,) = self._virsh.documents("vol-dumpxml", "--pool", self._uuid, self._image(key)[0])
+        return int(volume.findtext("capacity", "0"))
+
+    def add_image(self, key: str, file: Path) -> None:
+        if self.image_size(key) is None:
+            image, marker = self._image(key)
+            self._delete(image, marker)
+            self._upload(image, file)
+            self._create(marker, 1)
+
+    def add_disks(self, vm: model.Vm, image_key: str, seed: bytes) -> tuple[str, str]:
+        """Return the paths of a new disk and seed, which replace those of an interrupted run."""
+        disk, iso = self._name(vm.name, "qcow2"), self._name(vm.name, "iso")
+        with tempfile.NamedTemporaryFile() as file:
+            self.remove_disks(vm.name)
+            self._create(disk, vm.disk, self._path(self._image(image_key)[0]))
+            file.write(seed)
+            file.flush()
+            self._upload(iso, Path(file.name))
+            return self._path(disk), self._path(iso)
+
+    def expand_disk(self, vm: model.Vm) -> None:
+        """Expand the disk of a VM that is shut off."""
+        self._volume("vol-resize", self._name(vm.name, "qcow2"), f"{vm.disk}B")
+
+    def remove_disks(self, machine: str) -> None:
+        self._delete(self._name(machine, "qcow2"), self._name(machine, "iso"))
+
+    def remove(self) -> list[str]:
+        """Remove the cluster's volumes and the pool. Return other volumes, for which the pool is kept."""
+        if not self.exists():
+            return []
+        if not self._is_active():
+            try:
+                self._virsh.run("pool-start", self._uuid)
+            except interface.ProvisionError as error:
+                if not re.search("No such file or directory|Not a directory", error.problem):
+                    raise
+                self._virsh.run("pool-undefine", self._uuid)
+                return []
+        self._virsh.run("pool-refresh", self._uuid)
+        endings = tuple(self._name("", extension) for extension in ("qcow2", "iso", "complete"))
+        self._delete(*(name for name in self._volumes() if name.endswith(endings)))
+        if others := self._volumes():
+            return others
+        for command in ("pool-destroy", "pool-delete", "pool-undefine"):
+            self._virsh.run(command, self._uuid)
+        return []

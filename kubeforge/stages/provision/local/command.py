@@ -1,0 +1,57 @@
+"""Runs the programs the local provider is made of; a failure carries what the program said."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Sequence
+
+from kubeforge.stages.provision import interface
+
+COMMAND_TIMEOUT = 120.0
+"""Seconds after which an ordinary command is given up."""
+
+
+def run(
+    arguments: Sequence[str],
+    *,
+    stdin: bytes | None = None,
+    timeout: float = COMMAND_TIMEOUT,
+    machine: str = "",
+    hint: str = "",
+) -> str:
+    """Run a program and return its standard output.
+
+    Raises: interface.ProvisionError when it is missing, fails or takes too long.
+    """
+    try:
+        done = subprocess.run(arguments, input=stdin, capture_output=True, timeout=timeout, check=False)
+    except FileNotFoundError as error:
+        raise interface.ProvisionError(
+            f"{arguments[0]} is not installed", machine=machine, hint=hint
+        ) from error
+    except subprocess.TimeoutExpired as error:
+        raise interface.ProvisionError(
+            f"{arguments[0]} did not finish within {timeout:.0f} s", machine=machine, hint=hint
+        ) from error
+    if done.returncode:
+        output = done.stderr.decode(errors="replace").strip()
+        last = output.splitlines()[-1] if output else f"exit code {done.returncode}"
+        raise interface.ProvisionError(
+            f"{label(arguments)}: {last}", machine=machine, hint=hint, output=output
+        )
+    return done.stdout.decode(errors="replace")
+
+
+def succeeds(arguments: Sequence[str], *, timeout: float = COMMAND_TIMEOUT) -> bool:
+    """Tell whether a program exits with 0; used for questions, so its output is dropped."""
+    try:
+        done = subprocess.run(arguments, capture_output=True, timeout=timeout, check=False)
+    except (FileNotFoundError, subprocess.TimeoutExpired):
+        return False
+    return done.returncode == 0
+
+
+def label(arguments: Sequence[str]) -> str:
+    """Return the program and its subcommand, for messages: options would hide it."""
+    words = [argument for argument in arguments if not argument.startswith("-")]
+    return " ".join(words[:2])

@@ -1,0 +1,189 @@
+"""Machines as podman containers: the calls, and what podman says about them.
+
+Every flag is there for a reason met in practice: `--systemd=false --cgroupns=private` because podman's own
+systemd mode puts PID 1 into the host's root cgroup on cgroup v1; runc because crun refuses a v1 hybrid;
+ulimits because podman asks for more than a computer without CAP_SYS_RESOURCE may give; volumes because
+overlay on overlay is refused (containerd) and for etcd's fsync.
+"""
+
+from __future__ import annotations
+
+import io
+import resource
+import tarfile
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import cgroups, command, network
+
+LABEL_CLUSTER = "io.kubeforge.cluster"
+LABEL_MACHINE = "io.kubeforge.machine"
+LABEL_ADDRESS = "io.kubeforge.address"
+LABEL_IMAGE = "io.kubeforge.image"
+LABEL_KEY = "io.kubeforge.key"
+LABEL_STATE = "io.kubeforge.state"
+PODMAN = ("podman", "--runtime=runc", "--cgroup-manager=cgroupfs")
+VOLUMES = ("/var/lib/containerd", "/var/lib/etcd", "/var/lib/kubelet", "/opt")
+TMPFS = ("/run:exec,mode=755", "/run/lock", "/tmp:exec,mode=1777")
+NOFILE_MAXIMUM = 1048576
+PID_MAX = Path("/proc/sys/kernel/pid_max")
+"""podman lowers its own process limit to this, and a container cannot have more than podman."""
+
+
+class Container(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine's container as podman lists it; one that has not `begun` was left half-made.
+
+    `key` and `state` tell whose it is: the operator's key it lets in, and the folder that has it. Machines of
+    release 0.1.0 do not tell.
+    """
+
+    id: str
+    machine: str
+    address: str
+    image: str
+    running: bool
+    begun: bool
+    key: str = ""
+    state: str = ""
+
+
+class Listed(msgspec.Struct, frozen=True, rename="pascal"):
+    """The fields read of `podman ps --format json`."""
+
+    id: str
+    state: str
+    labels: dict[str, str] | None = None
+
+
+def container_name(cluster: str, machine: str) -> str:
+    """Return the container's name."""
+    return f"kubeforge-{cluster}-{machine}"
+
+
+def parse_list(text: str) -> tuple[Container, ...]:
+    """Parse `podman ps --all --format json`, machines in order of their names."""
+    listed = msgspec.json.decode(text or "[]", type=list[Listed])
+    containers = [
+        Container(
+            id=entry.id,
+            machine=(entry.labels or {})[LABEL_MACHINE],
+            address=(entry.labels or {})[LABEL_ADDRESS],
+            image=(entry.labels or {}).get(LABEL_IMAGE, ""),
+            running=entry.state == "running",
+            begun=entry.state != "created",
+            key=(entry.labels or {}).get(LABEL_KEY, ""),
+            state=(entry.labels or {}).get(LABEL_STATE, ""),
+        )
+        for entry in listed
+    ]
+    return tuple(sorted(containers, key=lambda container: container.machine))
+
+
+def list_containers(cluster: str) -> tuple[Container, ...]:
+    """Return the cluster's containers."""
+    return parse_list(
+        command.run(
+            [*PODMAN, "ps", "--all", "--format", "json", "--filter", f"label={LABEL_CLUSTER}={cluster}"]
+        )
+    )
+
+
+class Owner(msgspec.Struct, frozen=True):
+    """Whose machines these are: the operator's public key, and the state folder that has it."""
+
+    key: str
+    state: str
+
+
+def create_command(
+    cluster: str,
+    spec: interface.MachineSpec,
+    port: network.Port,
+    image: str,
+    owner: Owner,
+    *,
+    nofile: int,
+    nproc: int,
+) -> list[str]:
+    """Return the podman call that makes a machine's container, not yet started."""
+    arguments = [*PODMAN, "create", "--name", container_name(cluster, spec.name), "--hostname", spec.name]
+    arguments += ["--label", f"{LABEL_CLUSTER}={cluster}", "--label", f"{LABEL_MACHINE}={spec.name}"]
+    arguments += ["--label", f"{LABEL_ADDRESS}={port.address}", "--label", f"{LABEL_IMAGE}={image}"]
+    arguments += ["--label", f"{LABEL_KEY}={owner.key}", "--label", f"{LABEL_STATE}={owner.state}"]
+    arguments += ["--systemd=false", "--privileged", "--cgroupns=private", "--stop-signal=SIGRTMIN+3"]
+    arguments += ["--cgroup-parent", cgroups.parent(container_name(cluster, spec.name))]
+    arguments += ["--env", "container=podman", "--pids-limit=-1"]
+    arguments += [f"--ulimit=nofile={nofile}:{nofile}", f"--ulimit=nproc={nproc}:{nproc}"]
+    arguments += ["--network", f"ns:/run/netns/{port.namespace}", "--no-hosts", "--dns=none"]
+    for path in TMPFS:
+        arguments += ["--tmpfs", path]
+    for path in VOLUMES:
+        arguments += ["--volume", path]
+    if spec.memory is not None:
+        arguments += ["--memory", str(spec.memory)]
+    if spec.cpus is not None:
+        arguments += ["--cpus", str(spec.cpus)]
+    return [*arguments, image, "/sbin/init"]
+
+
+def create(
+    cluster: str,
+    spec: interface.MachineSpec,
+    port: network.Port,
+    image: str,
+    owner: Owner,
+    files: Mapping[str, tuple[int, bytes]],
+) -> None:
+    """Make a machine's container and put `files` (path: mode, content) into it.
+
+    Raises: interface.ProvisionError.
+    """
+    nofile = hard_limit(resource.RLIMIT_NOFILE, NOFILE_MAXIMUM)
+    nproc = hard_limit(resource.RLIMIT_NPROC, int(PID_MAX.read_text()))
+    command.run(
+        create_command(cluster, spec, port, image, owner, nofile=nofile, nproc=nproc), machine=spec.name
+    )
+    command.run(
+        [*PODMAN, "cp", "-", f"{container_name(cluster, spec.name)}:/"],
+        stdin=archive(files),
+        machine=spec.name,
+    )
+
+
+def hard_limit(kind: int, maximum: int) -> int:
+    """Return the most this process may ask for of a resource, at most `maximum`."""
+    limit = resource.getrlimit(kind)[1]
+    return maximum if limit == resource.RLIM_INFINITY else min(limit, maximum)
+
+
+def archive(files: Mapping[str, tuple[int, bytes]]) -> bytes:
+    """Pack files (path: mode, content) owned by root into a tar."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for path, (mode, content) in files.items():
+            entry = tarfile.TarInfo(path.lstrip("/"))
+            entry.mode, entry.size = mode, len(content)
+            tar.addfile(entry, io.BytesIO(content))
+    return buffer.getvalue()
+
+
+def start(cluster: str, machine: str) -> None:
+    """Start the machine's container."""
+    command.run([*PODMAN, "start", container_name(cluster, machine)], machine=machine)
+
+
+def kill(cluster: str, machine: str) -> None:
+    """Stop the machine's container at once, as if its power were cut."""
+    command.run([*PODMAN, "kill", "--signal", "KILL", container_name(cluster, machine)], machine=machine)
+    command.run([*PODMAN, "wait", container_name(cluster, machine)], machine=machine)
+
+
+def remove(container: Container) -> None:
+    """Remove a container and its volumes, running or not."""
+    command.run(
+        [*PODMAN, "rm", "--force", "--time=0", "--volumes", "--ignore", container.id],
+        machine=container.machine,
+    )

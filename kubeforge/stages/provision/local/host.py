@@ -1,0 +1,131 @@
+"""Makes this computer able to run local machines: packages by apt, kernel settings; each only where it is
+missing.
+
+Nothing is undone by `destroy`: packages and a higher inotify limit serve the next cluster too.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import archives, command
+
+PACKAGES = {
+    "podman": "podman",
+    "runc": "runc",
+    "iptables": "iptables",
+    "mmdebstrap": "mmdebstrap",
+    "ip": "iproute2",
+    "ssh": "openssh-client",
+}
+"""The program that must be found, and the Debian or Ubuntu package that has it."""
+
+SYSCTL_MINIMUMS = {
+    "fs/inotify/max_user_instances": 8192,
+    "fs/inotify/max_user_watches": 524288,
+    "net/ipv4/ip_forward": 1,
+}
+"""A systemd takes about seven inotify instances and all machines share root's 128; forwarding leads out of
+the bridge.
+"""
+
+APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-q", "--no-remove")
+KEYRING_RELEASE = "trixie"
+"""The oldest Debian release that has Ubuntu's keys (package ubuntu-keyring)."""
+
+
+def missing_packages(found: frozenset[str], *, keyring: bool) -> tuple[str, ...]:
+    """Return the packages to install where the programs in `found` are there."""
+    lacking = [package for program, package in PACKAGES.items() if program not in found]
+    return (*lacking, *(() if keyring else (archives.DEBIAN.keyring_package,)))
+
+
+def prepare(progress: interface.Progress, release: str) -> None:
+    """Install what is missing for machines of that release and raise kernel limits.
+
+    Raises: interface.ProvisionError on a system that cannot run local machines.
+    """
+    refuse_unfit()
+    found = frozenset(program for program in PACKAGES if shutil.which(program))
+    packages = missing_packages(found, keyring=archives.DEBIAN.keyring.exists())
+    if packages:
+        progress("", f"installing {' '.join(packages)}")
+        install(packages)
+    distribution = archives.RELEASES[release].distribution
+    if not distribution.keyring.exists():
+        progress("", f"installing {distribution.keyring_package}")
+        install_from_debian(distribution.keyring_package)
+    for name, minimum in SYSCTL_MINIMUMS.items():
+        raise_sysctl(Path("/proc/sys") / name, minimum)
+
+
+def refuse_unfit() -> None:
+    """Refuse a computer on which no local machine can run."""
+    if os.uname().sysname != "Linux":
+        raise interface.ProvisionError(
+            "local machines need Linux",
+            hint="use existing machines instead: list their addresses and set provider: none",
+        )
+    if os.geteuid():
+        raise interface.ProvisionError("local machines need root", hint="run it again as root, or with sudo")
+
+
+def install(packages: tuple[str, ...]) -> None:
+    """Install packages by apt; package lists are fetched only if apt does not know a package."""
+    if not shutil.which("apt-get"):
+        raise interface.ProvisionError(
+            f"{', '.join(packages)} must be installed, and this system has no apt",
+            hint="install them, then run the command again",
+        )
+    arguments = [*APT, "install", "-y", "--no-install-recommends", *packages]
+    if command.succeeds([*arguments, "--download-only"], timeout=300):
+        command.run(arguments, timeout=600)
+        return
+    command.run(
+        [*APT, "update"],
+        timeout=300,
+        hint="check that this computer can reach its apt mirror",
+    )
+    command.run(arguments, timeout=600, hint="check that this computer can reach its apt mirror")
+
+
+def install_from_debian(package: str) -> None:
+    """Install a package out of KEYRING_RELEASE, checked by Debian's keys, by an apt folder of its own: the
+    computer's own package sources stay as they are.
+    """
+    source = archives.sources(KEYRING_RELEASE)[0]
+    hint = f"check that this computer can reach {source.uri}"
+    with tempfile.TemporaryDirectory(prefix="kubeforge-apt-") as folder:
+        for name in ("lists/partial", "archives/partial"):
+            (Path(folder) / name).mkdir(parents=True)
+        keyring = archives.DEBIAN.keyring
+        (Path(folder) / "sources.list").write_text(
+            f"deb [signed-by={keyring}] {source.uri} {source.suite} main\n"
+        )
+        settings = {
+            "Dir::Etc::SourceList": f"{folder}/sources.list",
+            "Dir::Etc::SourceParts": "/dev/null",
+            "Dir::State::Lists": f"{folder}/lists",
+            "Dir::Cache": folder,
+            "APT::Sandbox::User": "root",
+        }
+        apt = [*APT, *(f"-o{key}={value}" for key, value in settings.items())]
+        command.run([*apt, "update"], timeout=300, hint=hint)
+        command.run([*apt, "install", "-y", "--no-install-recommends", package], timeout=300, hint=hint)
+
+
+def raise_sysctl(path: Path, minimum: int) -> None:
+    """Raise a kernel setting to `minimum`; a higher one is left alone."""
+    if int(path.read_text()) >= minimum:
+        return
+    try:
+        path.write_text(f"{minimum}\n")
+    except OSError as error:
+        raise interface.ProvisionError(
+            f"cannot raise {path} to {minimum}: {error.strerror}",
+            hint=f"set it yourself: echo {minimum} > {path}",
+        ) from error

@@ -1,0 +1,173 @@
+"""The image local machines start from: a Debian or Ubuntu tree made by mmdebstrap and imported into podman.
+
+An image's tag is a hash of everything it is made from, so it is made once a computer and never goes stale:
+podman's storage is the cache, and a fresh clone of the project finds it there.  "full" has the packages the
+roles would install, "bare" has only what a freshly installed server has.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.resources
+import shutil
+import subprocess
+from pathlib import Path
+
+import msgspec
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import archives, command
+
+REPOSITORY = "localhost/kubeforge-machine"
+BARE_PACKAGES = (
+    *("apt", "systemd", "systemd-sysv", "dbus", "udev", "kmod", "openssh-server", "python3", "python3-apt"),
+    *("ca-certificates", "procps", "sudo", "curl", "iproute2", "iputils-ping"),
+)
+SERVICE_PACKAGES = (
+    *(
+        "containerd",
+        "runc",
+        "containernetworking-plugins",
+        "etcd-server",
+        "etcd-client",
+        "haproxy",
+        "keepalived",
+    ),
+    *("iptables", "nftables", "ipset", "conntrack", "ethtool", "socat", "util-linux", "mount", "e2fsprogs"),
+)
+KINDS = {"full": BARE_PACKAGES + SERVICE_PACKAGES, "bare": BARE_PACKAGES}
+BUILD_TIMEOUT = 1200.0
+"""Seconds for making an image; a slow mirror is no error."""
+
+
+class ImageSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything an image is made from."""
+
+    kind: str
+    release: str
+    packages: tuple[str, ...]
+    sources: tuple[archives.Source, ...]
+    script: str
+    proxy: str = ""
+
+    @property
+    def name(self) -> str:
+        """The image's full name; the tag is the hash of all that decides its content."""
+        content = msgspec.json.encode((self.kind, self.release, self.packages, self.sources, self.script))
+        return f"{REPOSITORY}:{self.release}-{self.kind}-{hashlib.sha256(content).hexdigest()[:12]}"
+
+
+def specify(kind: str, release: str, *, root: Path = Path("/")) -> ImageSpec:
+    """Describe the image of that kind and release, with the apt sources of the computer at `root`.
+
+    Raises: interface.ProvisionError for an unknown kind.
+    """
+    if kind not in KINDS:
+        raise interface.ProvisionError(
+            f"machine image {kind!r} is unknown", hint=f"valid images: {', '.join(KINDS)}"
+        )
+    script = importlib.resources.files(__package__).joinpath("image", "customize.sh").read_text()
+    return ImageSpec(
+        kind=kind,
+        release=release,
+        packages=KINDS[kind] + archives.RELEASES[release].packages,
+        sources=archives.sources(release, root),
+        script=script,
+        proxy=apt_proxy(),
+    )
+
+
+def apt_proxy() -> str:
+    """Return the proxy this computer's apt uses, "" for none; mmdebstrap does not read the computer's
+    configuration.
+    """
+    if not shutil.which("apt-config"):
+        return ""
+    line = command.run(["apt-config", "shell", "proxy", "Acquire::http::Proxy"]).strip()
+    return line.removeprefix("proxy=").strip("'")
+
+
+def build_command(spec: ImageSpec, script: Path) -> list[str]:
+    """Return the mmdebstrap call that writes the image's tar to its standard output."""
+    distribution = archives.RELEASES[spec.release].distribution
+    options = ["--mode=root", "--variant=minbase", "--format=tar", f"--keyring={distribution.keyring}"]
+    options += [
+        '--aptopt=Acquire::Languages "none"',
+        '--aptopt=Acquire::Retries "3"',
+        "--dpkgopt=force-unsafe-io",
+    ]
+    if spec.proxy:
+        options.append(f'--aptopt=Acquire::http::Proxy "{spec.proxy}"')
+    options += [f"--dpkgopt=path-exclude=/usr/share/{path}/*" for path in ("man", "doc", "locale", "info")]
+    options += [f"--include={','.join(spec.packages)}", f'--customize-hook=sh {script} "$1"']
+    components = " ".join(distribution.components)
+    sources = [f"deb {source.uri} {source.suite} {components}" for source in spec.sources]
+    return ["mmdebstrap", *options, spec.release, "-", *sources]
+
+
+def ensure(spec: ImageSpec, progress: interface.Progress, log: Path) -> str:
+    """Make the image if this computer does not have it; return its name.
+
+    The tar goes straight from mmdebstrap into podman and takes no space; the image gets its name only when
+    whole. Raises: interface.ProvisionError.
+    """
+    if command.succeeds(["podman", "image", "exists", spec.name]):
+        return spec.name
+    system = f"{archives.RELEASES[spec.release].distribution.title} {spec.release}"
+    progress("", f"building the machine image ({spec.kind}, {system}; only once on this computer)")
+    script = importlib.resources.files(__package__).joinpath("image", "customize.sh")
+    log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    partial = f"{spec.name}-partial"
+    with importlib.resources.as_file(script) as path, log.open("wb") as output:
+        builder = subprocess.Popen(build_command(spec, path), stdout=subprocess.PIPE, stderr=output)
+        importer = subprocess.Popen(
+            ["podman", "import", "--quiet", "--change", 'CMD ["/sbin/init"]', "-", partial],
+            stdin=builder.stdout,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+        )
+        if builder.stdout:
+            builder.stdout.close()
+        try:
+            _, complaint = importer.communicate(timeout=BUILD_TIMEOUT)
+            built = builder.wait(timeout=10)
+        except subprocess.TimeoutExpired as error:
+            raise interface.ProvisionError(
+                f"building the machine image took over {BUILD_TIMEOUT:.0f} s"
+            ) from error
+        finally:
+            stop(builder)
+            stop(importer)
+    if built or importer.returncode:
+        command.succeeds(["podman", "rmi", "--force", partial])
+        raise interface.ProvisionError(
+            "the machine image could not be built",
+            hint=f"read {log}, and check that this computer can reach {spec.sources[0].uri}",
+            output=log.read_text(errors="replace")[-2000:] + complaint.decode(errors="replace"),
+        )
+    command.run(["podman", "tag", partial, spec.name])
+    command.run(["podman", "untag", partial, partial])
+    remove_older(spec)
+    return spec.name
+
+
+def remove_older(spec: ImageSpec) -> None:
+    """Remove images of this kind and release that nothing can ask for again, unless machines still run from
+    them.
+    """
+    names = command.run(["podman", "images", "--format", "{{.Repository}}:{{.Tag}}", REPOSITORY]).split()
+    family = spec.name.rsplit("-", 1)[0]
+    for name in names:
+        if name.rsplit("-", 1)[0] == family and name != spec.name:
+            command.succeeds(["podman", "rmi", name])
+
+
+def stop(process: subprocess.Popen[bytes]) -> None:
+    """End a program that may still run, asking first: mmdebstrap unmounts what it mounted."""
+    if process.poll() is None:
+        process.terminate()
+        try:
+            process.wait(timeout=20)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()

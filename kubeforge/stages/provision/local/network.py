@@ -1,0 +1,265 @@
+"""The local machines' network: a bridge on this computer, and for each machine a network namespace with one
+port on it.
+
+A network of IPv6, alone or beside one of IPv4, connects machines with each other and this computer, and leads
+nowhere else: this computer would have to forward IPv6, and might lose its own way out by that.
+
+The namespaces are made here and handed to podman, so that no podman network backend is involved: a fixed
+MAC keeps neighbours' ARP entries right over a restart, and there is no masquerade between machines and
+pods.  A namespace lives and dies with its machine's power, else a machine that is off would still answer.
+Only what leaves for other networks is masqueraded, and bridge-to-bridge traffic is accepted (a FORWARD
+policy of DROP, as Docker sets it, would cut pods off).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import command
+
+FIRST_HOST = 11
+"""Offset of the first address given out; those below are left for a virtual address and the like."""
+
+
+class Port(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine's place in the network."""
+
+    machine: str
+    namespace: str
+    interface: str
+    address: str
+    mac: str
+
+
+class Network(msgspec.Struct, frozen=True, kw_only=True):
+    """A cluster's network on this computer."""
+
+    cluster: str
+    subnet: str
+    second: str = ""
+
+    @property
+    def bridge(self) -> str:
+        """The bridge's name; the kernel allows 15 characters."""
+        return f"kf-{digest(self.cluster, 10)}"
+
+    @property
+    def gateway(self) -> str:
+        """This computer's address on the bridge."""
+        return str(next(ipaddress.ip_network(self.subnet).hosts()))
+
+    @property
+    def prefix(self) -> int:
+        """The subnet's prefix length."""
+        return ipaddress.ip_network(self.subnet).prefixlen
+
+    @property
+    def is_ipv6(self) -> bool:
+        return ":" in self.subnet
+
+    def second_of(self, address: str) -> str:
+        """The second address of who has `address`, with its prefix length; "" where there is none."""
+        if not self.second:
+            return ""
+        offset = int(ipaddress.ip_address(address)) - int(ipaddress.ip_network(self.subnet).network_address)
+        network = ipaddress.ip_network(self.second)
+        return f"{network[offset]}/{network.prefixlen}"
+
+    def port(self, machine: str, address: str) -> Port:
+        """Return the machine's port; names and MAC follow from cluster, machine and address."""
+        octets = ipaddress.ip_address(address).packed[-4:]
+        return Port(
+            machine=machine,
+            namespace=f"kubeforge-{self.cluster}-{machine}",
+            interface=f"kf-{digest(f'{self.cluster}/{machine}', 10)}",
+            address=address,
+            mac="02:4b:" + ":".join(f"{octet:02x}" for octet in octets),
+        )
+
+
+def digest(text: str, length: int) -> str:
+    """Return the first characters of a hash, for names the kernel keeps short."""
+    return hashlib.sha256(text.encode()).hexdigest()[:length]
+
+
+def assign(specs: Sequence[interface.MachineSpec], network: Network, taken: dict[str, str]) -> dict[str, str]:
+    """Give every machine an address: the one it asks for, the one it has (`taken`), or the next free one.
+
+    Raises: interface.ProvisionError for an address outside the subnet or asked for twice, or when none is
+    left.
+    """
+    subnet = ipaddress.ip_network(network.subnet)
+    asked: dict[str, str] = {}
+    for spec in specs:
+        if spec.address is None:
+            continue
+        if ipaddress.ip_address(spec.address) not in subnet:
+            raise interface.ProvisionError(
+                f"address {spec.address} is not in the local network {subnet}",
+                machine=spec.name,
+                hint="omit ansible_host, or set local.network",
+            )
+        if spec.address in asked or spec.address == network.gateway:
+            owner = asked.get(spec.address, "this computer")
+            raise interface.ProvisionError(f"address {spec.address} belongs to {owner}", machine=spec.name)
+        asked[spec.address] = spec.name
+    used = set(asked) | {network.gateway}
+    addresses = {name: address for address, name in asked.items()}
+    free = (str(host) for index, host in enumerate(subnet.hosts(), 1) if index >= FIRST_HOST)
+    for spec in specs:
+        kept = taken.get(spec.name)
+        if spec.name not in addresses and kept and kept not in used:
+            addresses[spec.name] = kept
+            used.add(kept)
+    used |= set(taken.values())
+    for spec in specs:
+        if spec.name in addresses:
+            continue
+        address = next((candidate for candidate in free if candidate not in used), None)
+        if address is None:
+            raise interface.ProvisionError(f"no address is left in {subnet}", machine=spec.name)
+        addresses[spec.name] = address
+        used.add(address)
+    return addresses
+
+
+def conflicting_route(network: Network, routes: Iterable[dict[str, object]]) -> str:
+    """Return the route that overlaps a subnet and is not our bridge's, "" if there is none."""
+    subnets = [ipaddress.ip_network(subnet) for subnet in (network.subnet, network.second) if subnet]
+    for route in routes:
+        destination = str(route.get("dst", ""))
+        if destination == "default" or route.get("dev") == network.bridge:
+            continue
+        if any(ipaddress.ip_network(destination, strict=False).overlaps(subnet) for subnet in subnets):
+            return f"{destination} dev {route.get('dev')}"
+    return ""
+
+
+def bridge_commands(network: Network) -> list[str]:
+    """Return the `ip` commands that make the bridge."""
+    bridge = network.bridge
+    return [
+        f"link add {bridge} type bridge",
+        f"address add {network.gateway}/{network.prefix} dev {bridge}{' nodad' if network.is_ipv6 else ''}",
+        f"link set {bridge} up",
+    ]
+
+
+def port_commands(network: Network, port: Port) -> list[str]:
+    """Return the `ip` commands, run on this computer, that give an existing namespace its port."""
+    name = port.interface
+    return [
+        f"link add {name} type veth peer name eth0 address {port.mac} netns {port.namespace}",
+        f"link set {name} master {network.bridge} up",
+    ]
+
+
+def inside_commands(network: Network, port: Port) -> list[str]:
+    """Return the `ip` commands, run in the machine's namespace, that configure its side of the port."""
+    return [
+        "link set lo up",
+        f"address add {port.address}/{network.prefix} dev eth0{' nodad' if network.is_ipv6 else ' brd +'}",
+        "link set eth0 up",
+        f"route add default via {network.gateway}",
+    ]
+
+
+def second_commands(network: Network, port: Port) -> list[str]:
+    """Return the `ip` commands, run in the machine's namespace, that give it its second address."""
+    own = network.second_of(port.address)
+    if not own:
+        return []
+    # Without a way out the kernel would not even begin to send to a Service's address.
+    gateway = network.second_of(network.gateway).partition("/")[0]
+    return [
+        f"address replace {own} dev eth0{' nodad' if ':' in own else ''}",
+        f"route replace default via {gateway} dev eth0",
+    ]
+
+
+def firewall_rules(network: Network, *, ipv6: bool = False) -> list[tuple[str, str, list[str]]]:
+    """Return (table, chain, rule) for iptables, or ip6tables; each rule carries the cluster's name as a
+    comment."""
+    comment = ["-m", "comment", "--comment", f"kubeforge {network.cluster}"]
+    accepted = [
+        ("filter", "FORWARD", [side, network.bridge, *comment, "-j", "ACCEPT"]) for side in ("-i", "-o")
+    ]
+    subnet = network.second if network.is_ipv6 else network.subnet
+    if ipv6 or not subnet:
+        return accepted
+    outside = ["-s", subnet, "!", "-o", network.bridge, *comment, "-j", "MASQUERADE"]
+    return [*accepted, ("nat", "POSTROUTING", outside)]
+
+
+def ensure_bridge(network: Network) -> None:
+    """Make the bridge and its firewall rules where they are missing.
+
+    Raises: interface.ProvisionError, also when the subnet is in use on this computer.
+    """
+    versions = sorted({":" in subnet for subnet in (network.subnet, network.second) if subnet})
+    routes: list[dict[str, object]] = []
+    for is_ipv6 in versions:
+        family = "-6" if is_ipv6 else "-4"
+        routes += msgspec.json.decode(command.run(["ip", "-json", family, "route", "show"]))
+    if route := conflicting_route(network, routes):
+        raise interface.ProvisionError(
+            f"network {network.subnet} is in use on this computer ({route})",
+            hint=(
+                "set local.network to an unused subnet, or run `kubeforge down` for the cluster that uses it"
+            ),
+        )
+    if not exists(network):
+        batch(bridge_commands(network))
+    if own := network.second_of(network.gateway):
+        batch([f"address replace {own} dev {network.bridge}{' nodad' if ':' in own else ''}"])
+    for program in ("ip6tables" if is_ipv6 else "iptables" for is_ipv6 in versions):
+        for table, chain, rule in firewall_rules(network, ipv6=program == "ip6tables"):
+            if not command.succeeds([program, "-w", "-t", table, "-C", chain, *rule]):
+                command.run([program, "-w", "-t", table, "-I", chain, *rule])
+
+
+def exists(network: Network) -> bool:
+    """Tell whether the bridge is there."""
+    return command.succeeds(["ip", "link", "show", "dev", network.bridge])
+
+
+def remove_bridge(network: Network) -> None:
+    """Remove the bridge and its firewall rules."""
+    for program in ("iptables", "ip6tables"):
+        for table, chain, rule in firewall_rules(network, ipv6=program == "ip6tables"):
+            while command.succeeds([program, "-w", "-t", table, "-D", chain, *rule]):
+                pass
+    if exists(network):
+        command.run(["ip", "link", "delete", network.bridge])
+
+
+def connect(network: Network, port: Port) -> None:
+    """Make the machine's namespace and port anew: the machine is off, so whatever is there is a leftover."""
+    disconnect(port)
+    command.run(["ip", "netns", "add", port.namespace], machine=port.machine)
+    batch(port_commands(network, port), machine=port.machine)
+    batch(inside_commands(network, port), machine=port.machine, namespace=port.namespace)
+    ensure_second(network, port)
+
+
+def ensure_second(network: Network, port: Port) -> None:
+    """Give a machine its second address, also while it runs: the cluster may have got IPv6 since it began."""
+    if network.second:
+        batch(second_commands(network, port), machine=port.machine, namespace=port.namespace)
+
+
+def disconnect(port: Port) -> None:
+    """Remove the machine's namespace and port, if they are there."""
+    command.succeeds(["ip", "link", "delete", port.interface])
+    command.succeeds(["ip", "netns", "delete", port.namespace])
+
+
+def batch(commands: Sequence[str], *, machine: str = "", namespace: str = "") -> None:
+    """Run `ip` commands in one process."""
+    prefix = ["ip", "-n", namespace] if namespace else ["ip"]
+    command.run([*prefix, "-batch", "-"], stdin="\n".join(commands).encode(), machine=machine)

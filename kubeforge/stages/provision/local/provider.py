@@ -1,0 +1,261 @@
+"""The local provider: machines on this computer, all made at once.
+
+What exists is read from podman each time; the state folder holds only keys and the image's log.  Source:
+the promises in `kubeforge.stages.provision.interface`.
+"""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent import futures
+from pathlib import Path
+from typing import TypeVar
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import archives, cgroups, engine, host, image, keys, network
+
+SSH_TIMEOUT = 60.0
+"""Seconds a machine may take from start to SSH; usual is two."""
+SSH_POLL = 0.05
+Item = TypeVar("Item")
+
+
+class LocalProvider:
+    """Makes, stops, starts and removes one cluster's local machines."""
+
+    def __init__(self, settings: interface.ProvisionSettings) -> None:
+        self.cluster = settings.cluster_name
+        self.settings = settings.local
+        self.folder = settings.state_dir / "machines"
+        self.network = network.Network(
+            cluster=self.cluster, subnet=settings.local.network, second=settings.local.network_second
+        )
+
+    def ensure(
+        self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
+    ) -> tuple[interface.Machine, ...]:
+        """Make `specs` exist, running and reachable; machines that are no longer in `specs` are left
+        alone.
+        """
+        self._refuse_others()
+        host.prepare(progress, self.settings.release)
+        spec = image.specify(self.settings.image, self.settings.release)
+        image_name = image.ensure(spec, progress, self.folder / "image.log")
+        present = {container.machine: container for container in engine.list_containers(self.cluster)}
+        taken = {name: container.address for name, container in present.items()}
+        addresses = network.assign(specs, self.network, taken)
+        network.ensure_bridge(self.network)
+        operator = keys.load_or_generate(self.folder / "id_ed25519")
+        host_keys = {name: keys.load_or_generate(self.folder / "host_keys" / name) for name in addresses}
+        known = {addresses[name]: pair.public for name, pair in host_keys.items()}
+        (self.folder / "known_hosts").write_text(keys.known_hosts(known))
+
+        def make(spec: interface.MachineSpec) -> None:
+            port = self.network.port(spec.name, addresses[spec.name])
+            container = present.get(spec.name)
+            if container and not container.begun:
+                engine.remove(container)
+                container = None
+            if container and container.address != port.address:
+                raise interface.ProvisionError(
+                    f"exists with address {container.address}, not {port.address}",
+                    machine=spec.name,
+                    hint="run `kubeforge down`, then `kubeforge up`",
+                )
+            if container and container.running:
+                network.ensure_second(self.network, port)
+                progress(spec.name, "running")
+                return
+            progress(spec.name, "starting")
+            network.connect(self.network, port)
+            if not container:
+                files = machine_files(spec.name, port.address, operator, host_keys[spec.name])
+                files |= name_servers(archives.RELEASES[self.settings.release].distribution, resolver())
+                owner = engine.Owner(operator.public, str(self.folder.parent))
+                engine.create(self.cluster, spec, port, image_name, owner, files)
+            engine.start(self.cluster, spec.name)
+            wait_for_ssh(spec.name, port.address)
+            progress(spec.name, "running")
+
+        in_parallel(make, specs)
+        return tuple(
+            interface.Machine(
+                name=spec.name,
+                address=addresses[spec.name],
+                ssh_key=self.folder / "id_ed25519",
+                known_hosts=self.folder / "known_hosts",
+            )
+            for spec in specs
+        )
+
+    def _refuse_others(self) -> None:
+        """A name is for people: two folders can each have a cluster `local`.
+
+        Raises: interface.ProvisionError when the machines of this name are not this state folder's.
+        """
+        if not shutil.which("podman"):
+            return
+        key = self.folder / "id_ed25519"
+        own = keys.load_or_generate(key).public if key.exists() else ""
+        for container in engine.list_containers(self.cluster):
+            if not own or container.key not in ("", own):
+                folder = container.state or "another directory"
+                raise interface.ProvisionError(
+                    (
+                        f"another cluster named {self.cluster} is running on this computer; its state "
+                        f"is in {folder}"
+                    ),
+                    hint=(
+                        "rename this cluster, or manage that one with its own inventory; if its "
+                        "state directory is lost, remove its machines with: podman rm --force "
+                        "--volumes $(podman ps --all --quiet --filter "
+                        f"label={engine.LABEL_CLUSTER}={self.cluster})"
+                    ),
+                )
+
+    def exists(self) -> bool:
+        """Tell whether any machine of this cluster exists, running or not."""
+        return bool(self.describe())
+
+    def describe(self) -> tuple[interface.MachineState, ...]:
+        """Return the machines that exist now, by name."""
+        if not shutil.which("podman"):
+            return ()
+        return tuple(
+            interface.MachineState(
+                name=container.machine, address=container.address, running=container.running
+            )
+            for container in engine.list_containers(self.cluster)
+        )
+
+    def preview(
+        self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
+    ) -> tuple[interface.Change, ...]:
+        """Return the machines that would be made or started."""
+        running = {machine.name: machine.running for machine in self.describe()}
+        return tuple(
+            interface.Change(
+                action="update" if spec.name in running else "create",
+                kind="machine",
+                name=spec.name,
+                machine=spec.name,
+            )
+            for spec in specs
+            if not running.get(spec.name)
+        )
+
+    def retire(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
+        """Delete the machines `names`; others stay, whether they are in the inventory or not."""
+        self._refuse_others()
+        in_parallel(
+            lambda container: self._remove(container, progress),
+            [container for container in engine.list_containers(self.cluster) if container.machine in names],
+        )
+
+    def destroy(self, progress: interface.Progress) -> None:
+        """Remove the cluster's machines, volumes, network, rules and keys; the machine image stays for the
+        next one.
+        """
+        self._refuse_others()
+        if shutil.which("podman"):
+            containers = engine.list_containers(self.cluster)
+            in_parallel(lambda container: self._remove(container, progress), containers)
+        if shutil.which("ip"):
+            network.remove_bridge(self.network)
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def _remove(self, container: engine.Container, progress: interface.Progress) -> None:
+        progress(container.machine, "removing")
+        engine.remove(container)
+        network.disconnect(self.network.port(container.machine, container.address))
+        cgroups.remove(engine.container_name(self.cluster, container.machine))
+
+    def power_off(self, name: str) -> None:
+        """Cut the machine's power."""
+        container = self._find(name)
+        if container.running:
+            engine.kill(self.cluster, name)
+        network.disconnect(self.network.port(name, container.address))
+
+    def power_on(self, name: str) -> None:
+        """Start a stopped machine and wait until it answers over SSH."""
+        container = self._find(name)
+        if container.running:
+            return
+        network.ensure_bridge(self.network)
+        network.connect(self.network, self.network.port(name, container.address))
+        engine.start(self.cluster, name)
+        wait_for_ssh(name, container.address)
+
+    def _find(self, name: str) -> engine.Container:
+        for container in engine.list_containers(self.cluster):
+            if container.machine == name:
+                return container
+        raise interface.ProvisionError("there is no such machine", machine=name, hint="run `kubeforge up`")
+
+
+def machine_files(
+    name: str, address: str, operator: keys.KeyPair, host_key: keys.KeyPair
+) -> dict[str, tuple[int, bytes]]:
+    """Return the files that make a machine of the image: its names and its keys (path: mode, content)."""
+    hosts = f"127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n{address} {name}\n"
+    return {
+        "/etc/hosts": (0o644, hosts.encode()),
+        "/etc/ssh/ssh_host_ed25519_key": (0o600, host_key.private),
+        "/etc/ssh/ssh_host_ed25519_key.pub": (0o644, f"{host_key.public}\n".encode()),
+        "/root/.ssh/authorized_keys": (0o600, f"{operator.public} kubeforge\n".encode()),
+    }
+
+
+def name_servers(distribution: archives.Distribution, resolver: bytes) -> dict[str, tuple[int, bytes]]:
+    """Return the file that tells a machine its name servers (path: mode, content), where its distribution has
+    it.
+    """
+    if not distribution.resolved:
+        return {"/etc/resolv.conf": (0o644, resolver)}
+    lines = [line.split() for line in resolver.decode().splitlines()]
+    servers = [line[1] for line in lines if len(line) > 1 and line[0] == "nameserver"]
+    domains = [domain for line in lines if line[:1] == ["search"] for domain in line[1:]]
+    content = f"[Resolve]\nDNS={' '.join(servers)}\nDomains={' '.join(domains)}\n"
+    return {"/etc/systemd/resolved.conf.d/machine.conf": (0o644, content.encode())}
+
+
+def resolver(
+    own: Path = Path("/etc/resolv.conf"), upstream: Path = Path("/run/systemd/resolve/resolv.conf")
+) -> bytes:
+    """Return this computer's resolver settings; systemd-resolved's loopback stub is no use on another
+    machine.
+    """
+    content = own.read_bytes() if own.exists() else b""
+    return upstream.read_bytes() if b"nameserver 127." in content and upstream.exists() else content
+
+
+def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
+    """Wait until an SSH server greets on the address.
+
+    Raises: interface.ProvisionError after SSH_TIMEOUT.
+    """
+    deadline = time.monotonic() + SSH_TIMEOUT
+    while time.monotonic() < deadline:
+        try:
+            with socket.create_connection((address, port), timeout=1) as connection:
+                if connection.recv(4) == b"SSH-":
+                    return
+        except OSError:
+            pass  # not up yet is what is waited for; the deadline tells of anything else
+        time.sleep(SSH_POLL)
+    raise interface.ProvisionError(
+        f"SSH on {address} did not respond within {SSH_TIMEOUT:.0f} s",
+        machine=machine,
+        hint=f"check `podman ps --all` and `podman logs` for {machine}",
+    )
+
+
+def in_parallel(function: Callable[[Item], None], items: Iterable[Item]) -> None:
+    """Call the function for all items at once; every call ends before the first failure is raised."""
+    with futures.ThreadPoolExecutor(max_workers=16) as pool:
+        for result in [pool.submit(function, item) for item in items]:
+            result.result()

@@ -1,0 +1,181 @@
+"""The pipeline's side of `kubeforge.stages.provision`: from inventory to machine specs and back to a complete
+inventory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.config import families, libvirt
+from kubeforge.config import machines as sizes
+from kubeforge.inventory import clouds, example_addresses, hybrid, model, source
+from kubeforge.stages import provision
+from kubeforge.stages.bundle import cache
+from kubeforge.stages.provision import interface
+from kubeforge.state import local as states
+
+
+def provider(inventory: model.Inventory, state: states.ClusterState) -> interface.Provider | None:
+    """Return the inventory's provider, None where the machines are just there.
+
+    Raises: errors.ProvisionFailed.
+    """
+    local = inventory.settings.local
+    settings = interface.ProvisionSettings(
+        cluster_name=inventory.settings.name,
+        state_dir=state.root,
+        provider=inventory.settings.provider,
+        local=interface.LocalSettings(
+            network=str(local.network.first),
+            network_second=str(
+                families.for_machines(local.network, is_dual=inventory.settings.pod_cidr.second is not None)
+                or ""
+            ),
+            image=local.image,
+            release=local.release,
+        ),
+        libvirt=_libvirt(inventory),
+        cache_dir=cache.default_root(),
+        cloud=inventory.settings.cloud,
+        backup_target=inventory.settings.backup.role_target if inventory.settings.provider == "aws" else "",
+    )
+    try:
+        return provision.provider_for(settings)
+    except interface.ProvisionError as error:
+        raise failed(error) from error
+
+
+def _libvirt(inventory: model.Inventory) -> libvirt.LibvirtSettings:
+    """The settings with the image's absolute path, and with both subnets of a dual-stack cluster."""
+    settings = inventory.settings.libvirt
+    image = settings.image
+    if image and "://" not in image:
+        image = str(inventory.path.parent / os.path.expanduser(image))
+    second = families.for_machines(settings.network, is_dual=inventory.settings.pod_cidr.second is not None)
+    network = families.Networks(settings.network.first, second)
+    return msgspec.structs.replace(settings, image=image, network=network)
+
+
+def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
+    """One line about what a cloud's machines cost, before a change and after; nothing for machines of one's
+    own."""
+    if not clouds.is_cloud(inventory.settings):
+        return ""
+    from kubeforge.stages.provision.stacks import prices
+
+    outputs = clouds.read_outputs(state)
+    present = outputs.machines if outputs else ()
+    return prices.estimate(inventory.settings.provider, inventory.settings.cloud, present)
+
+
+def specs(inventory: model.Inventory) -> tuple[interface.MachineSpec, ...]:
+    """Of all machines that the provider makes."""
+    return tuple(_spec(inventory, machine) for machine in inventory.machines if not hybrid.is_own(machine))
+
+
+def _spec(inventory: model.Inventory, machine: model.Machine) -> interface.MachineSpec:
+    if inventory.settings.provider == "libvirt":
+        size = inventory.settings.libvirt.size(machine.groups, machine.size)
+    else:
+        size = sizes.parse_size(machine.size)
+    return interface.MachineSpec(
+        name=machine.name,
+        address=machine.address,
+        groups=machine.groups,
+        memory=size.memory,
+        cpus=size.cpu,
+        disk=size.disk,
+    )
+
+
+def complete(
+    inventory: model.Inventory, machines: tuple[interface.Machine, ...], state: states.ClusterState
+) -> model.Inventory:
+    """Return the inventory with how each machine is reached; note their host keys for every SSH client of
+    ours."""
+    if clouds.is_cloud(inventory.settings):
+        return clouds.complete(inventory, state, clouds.read_outputs(state))
+    by_name = {machine.name: machine for machine in machines}
+    for known_hosts in {machine.known_hosts for machine in machines if machine.known_hosts}:
+        _merge_known_hosts(known_hosts, state.known_hosts)
+    return msgspec.structs.replace(
+        inventory,
+        machines=tuple(_reached(machine, by_name.get(machine.name)) for machine in inventory.machines),
+    )
+
+
+def _reached(machine: model.Machine, made: interface.Machine | None) -> model.Machine:
+    if made is None:
+        return machine
+    variables = dict(machine.variables) | {"ansible_host": made.address, "ansible_port": made.ssh_port}
+    variables.setdefault("ansible_user", made.ssh_user)
+    if made.ssh_key:
+        variables.setdefault("ansible_ssh_private_key_file", str(made.ssh_key))
+    return msgspec.structs.replace(machine, address=made.address, variables=variables)
+
+
+def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+    """Return the inventory with how machines are reached by what the state has, whether they exist or not;
+    where it has too little, without machines."""
+    if not inventory.settings.is_hosted:
+        return inventory
+    user = libvirt.USER if inventory.settings.provider == "libvirt" else "root"
+    key = state.root / "machines/id_ed25519"
+    if not key.exists():
+        return msgspec.structs.replace(inventory, machines=())
+    return msgspec.structs.replace(
+        inventory,
+        machines=tuple(
+            _reached(one, interface.Machine(name=one.name, address=one.address, ssh_user=user, ssh_key=key))
+            for one in inventory.machines
+        ),
+    )
+
+
+def _merge_known_hosts(source: Path, target: Path) -> None:
+    """The provider's keys replace what was noted for the same addresses."""
+    fresh = [line for line in source.read_text().splitlines() if line.strip()]
+    hosts = {line.split()[0] for line in fresh}
+    old = target.read_text().splitlines() if target.exists() else []
+    kept = [line for line in old if line.strip() and line.split()[0] not in hosts]
+    states.write_atomic(target, "\n".join([*kept, *fresh, ""]))
+
+
+def failed(error: interface.ProvisionError) -> errors.ProvisionFailed:
+    """Turn a provider's error into ours, with the end of the output that tells why."""
+    tail = "\n".join(error.output.strip().splitlines()[-10:])
+    return errors.ProvisionFailed(f"{error}\n{tail}" if tail else str(error), hint=error.hint)
+
+
+def reached(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+    """Return the inventory with how the last `up` reached each machine (the provider's keys and
+    addresses).
+
+    Raises: errors.ConfigError when a machine has an example's address.
+    """
+    example_addresses.refuse(inventory)
+    generated = state.ansible / "inventory.yml"
+    if not generated.exists():
+        if inventory.settings.provider != "none":
+            raise errors.StateError(
+                f"the machines of {inventory.settings.name} have not been created yet",
+                hint="run: kubeforge up",
+            )
+        return inventory
+    hosts = source.read(generated).value["all"]["hosts"]
+    return msgspec.structs.replace(
+        inventory,
+        machines=tuple(
+            msgspec.structs.replace(
+                one,
+                variables={
+                    key: value for key, value in hosts.get(one.name, {}).items() if key.startswith("ansible_")
+                }
+                | dict(one.variables),
+            )
+            for one in inventory.machines
+        ),
+    )

@@ -1,0 +1,101 @@
+"""Downloads a release file into the cache on the admin host, and verifies its checksum.
+
+The checksum is the only thing that is trusted, so a mirror may use plain HTTP.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, cast
+
+from control_plane.lib.tls import trust as tls_trust
+from kubeforge import errors
+from kubeforge.config import software
+from kubeforge.stages.bundle import cache
+
+Progress = Callable[[str], None]
+LIMIT = 2**30
+"""Bytes. The largest file, Kubernetes' server archive, has about 400 MB."""
+_CHUNK = 2**22
+_TIMEOUT = 60.0
+
+
+def locations(release: software.Release, mirror: str, home: Path) -> tuple[str, ...]:
+    """Return where to look. A mirror has the file under its original host and path, or at the top."""
+    if not mirror:
+        return (release.url,)
+    base = mirror.rstrip("/") if "://" in mirror else str(home / Path(mirror).expanduser())
+    return f"{base}/{release.url.partition('://')[2]}", f"{base}/{release.url.rpartition('/')[2]}"
+
+
+def fetch(
+    release: software.Release,
+    settings: software.SoftwareSettings,
+    home: Path,
+    store: cache.Cache,
+    progress: Progress,
+) -> Path:
+    """Return the verified file. A relative mirror directory is relative to `home`.
+
+    Raises: errors.BundleError if the file is unavailable, or its checksum is unknown or wrong.
+    """
+    expected = software.checksum(settings, release)
+    if not expected:
+        raise errors.BundleError(
+            f"KubeForge has no checksum for {release.url}",
+            hint=f"add the published checksum to the inventory: software.checksums: {{{release.key}: ...}}",
+        )
+
+    def download(directory: Path) -> None:
+        failures = []
+        for location in locations(release, settings.mirror, home):
+            try:
+                with _open(location) as source, (directory / "file").open("wb") as target:
+                    found = _copy(source, target, expected, lambda text: progress(f"{release.key}: {text}"))
+            except (OSError, ValueError, http.client.HTTPException) as error:
+                if isinstance(error, urllib.error.HTTPError):
+                    error.close()
+                failures.append(f"{location}: {getattr(error, 'strerror', None) or error}")
+                continue
+            if found != expected:
+                raise errors.BundleError(
+                    f"{location} has the checksum {found}, but {expected} is expected",
+                    hint=(
+                        f"no machine was changed; replace the file with {release.url}, or, if it is your "
+                        f"own build, set software.checksums: {{{release.key}: ...}}"
+                    ),
+                )
+            return
+        raise errors.BundleError(
+            "\n".join([f"cannot download {release.program} {release.version}:", *failures]),
+            hint=f"put {release.url} into a directory or on a server, and name that in software.mirror",
+        )
+
+    return store.entry("downloads", expected, download) / "file"
+
+
+def _open(location: str) -> BinaryIO:
+    if "://" not in location:
+        return Path(location).open("rb")
+    opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=tls_trust.context()))
+    request = urllib.request.Request(location, headers={"User-Agent": "kubeforge"})
+    return cast(BinaryIO, opener.open(request, timeout=_TIMEOUT))
+
+
+def _copy(source: BinaryIO, target: BinaryIO, expected: str, progress: Progress) -> str:
+    """Copy the file, and return its checksum of the same kind as `expected`."""
+    digest = hashlib.sha256() if len(expected) == 64 else hashlib.sha512()
+    while chunk := source.read(_CHUNK):
+        digest.update(chunk)
+        target.write(chunk)
+        if target.tell() > LIMIT:
+            raise ValueError(f"it is larger than {LIMIT // 2**20} MiB")
+        progress(f"{target.tell() // 2**20} MiB downloaded")
+    if missing := getattr(source, "length", 0):
+        raise ValueError(f"the connection closed with {missing} bytes left")
+    return digest.hexdigest()

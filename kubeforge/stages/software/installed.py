@@ -1,0 +1,69 @@
+"""Finds out which packages a machine's units run, and rejects downgrades that would make data unreadable."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from kubeforge.config import software, upstream
+from kubeforge.stages.software import packages
+
+# After an interrupted run, the running process can differ from the unit file. The process counts.
+SCRIPT = rf"""
+for name in etcd containerd {" ".join(upstream.COMPONENTS)}; do
+  path=$(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/$name.service 2>/dev/null)
+  case $path in {packages.ROOT}/*)
+    pid=$(systemctl show --property=MainPID --value $name)
+    case $(readlink /proc/$pid/exe) in */$name) path=$(readlink /proc/$pid/exe) ;; esac
+  esac
+  [ -n "$path" ] && echo "program=$name $path"
+done
+true
+"""
+_PACKAGE = re.compile(rf"{packages.ROOT}/[a-z_-]+-([0-9.]+)-[0-9a-f]+/")
+_ON_PATH = re.compile(r"version-(etcd|containerd)=v?([0-9]+\.[0-9]+\.[0-9]+)")
+
+
+class Program(msgspec.Struct, frozen=True):
+    """What a unit runs. Our own services have no version here."""
+
+    version: str = ""
+    from_archive: bool = False
+
+
+def parse(lines: Iterable[str]) -> dict[str, Program]:
+    """Read the output of `end_of_life.SCRIPT` followed by that of `SCRIPT`."""
+    found: dict[str, Program] = {}
+    for line in lines:
+        if match := _ON_PATH.match(line):
+            found[match[1]] = Program(match[2])
+        elif line.startswith("program="):
+            name, _, path = line.removeprefix("program=").partition(" ")
+            match = _PACKAGE.match(path)
+            found[name] = Program(match[1], True) if match else found.get(name, Program())
+    return found
+
+
+def upstream_versions(programs: Mapping[str, Program]) -> dict[str, str]:
+    """Return the version of each Kubernetes component that runs upstream's binary."""
+    return {
+        name: one.version for name, one in programs.items() if name in upstream.COMPONENTS and one.version
+    }
+
+
+def downgrade(settings: software.SoftwareSettings, name: str, program: Program) -> Iterator[str]:
+    """Yield the reason why etcd or containerd cannot go to the version that the settings ask for."""
+    wanted = getattr(settings.versions, name)
+    if settings.source == "distribution":
+        if program.from_archive:
+            yield (
+                f"it runs {name} {program.version} from a release archive, and the distribution's older "
+                "version may not read its data; set software.source: upstream again"
+            )
+    elif software.numbers(program.version)[:2] > software.numbers(wanted)[:2]:
+        yield (
+            f"it runs {name} {program.version}, and {wanted} may not read its data; "
+            f"set software.versions.{name} to {program.version} or newer"
+        )

@@ -1,0 +1,105 @@
+"""Provides the third-party packages that each machine needs, before any machine is changed."""
+
+from __future__ import annotations
+
+import functools
+import platform
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.config import software, upstream
+from kubeforge.inventory import clouds, model
+from kubeforge.inventory import upstream as selection
+from kubeforge.stages.bundle import cache
+from kubeforge.stages.software import downloads, packages
+from kubeforge.state import local as states
+
+ByMachine = dict[str, dict[str, packages.Package]]
+_FILE = "software.json"
+
+
+def versions(inventory: model.Inventory) -> dict[str, dict[str, str]]:
+    """Return the version of each package, by machine."""
+    settings, members = inventory.settings, {machine.name for machine in inventory.etcd}
+    runtime = () if settings.container_runtime.endpoint else ("containerd", "runc")
+    result = {}
+    for machine in inventory.machines:
+        found = dict.fromkeys(selection.chosen(inventory, machine), settings.upstream.version)
+        if settings.software.source == "upstream":
+            names = ["etcd"] if machine.name in members else []
+            names += ["cni_plugins", *runtime] if selection.components(inventory, machine) else []
+            found |= {name: getattr(settings.software.versions, name) for name in names}
+        result[machine.name] = {name: version.removeprefix("v") for name, version in found.items()}
+    return result
+
+
+def package(
+    inventory: model.Inventory, name: str, version: str, architecture: str, progress: downloads.Progress
+) -> packages.Package:
+    """Return one package from the cache, downloading it if necessary.
+
+    Raises: errors.BundleError.
+    """
+    settings, home, store = inventory.settings, inventory.path.parent, cache.Cache(cache.default_root())
+    is_component = name in upstream.COMPONENTS
+    arch = software.ARCHITECTURES[architecture]
+    release = software.Release("kubernetes" if is_component else name, version, arch)
+    if not (is_component and settings.upstream.path):
+        file = downloads.fetch(release, settings.software, home, store, progress)
+        return packages.build(name, release, file, software.checksum(settings.software, release), store)
+    directory = home / Path(settings.upstream.path).expanduser()
+    file = (directory / arch if (directory / arch).is_dir() else directory) / name
+    try:
+        checksum = cache.file_digest(file)
+    except OSError as error:
+        raise errors.BundleError(
+            f"cannot read {file}: {error.strerror}", hint="set upstream.path to the directory of the binaries"
+        ) from error
+    return packages.build(name, release, file, checksum, store)
+
+
+def prefetch(inventory: model.Inventory, progress: downloads.Progress) -> None:
+    """Verify the downloads before a provider creates machines, which may cost money."""
+    settings = inventory.settings
+    if clouds.is_cloud(settings):
+        architecture: str = settings.cloud.control_plane.architecture
+        others = {pool.architecture for pool in settings.cloud.pools}
+    elif settings.provider != "none" and platform.machine() in software.ARCHITECTURES:
+        architecture, others = platform.machine(), set()
+    else:
+        return
+    for name, version in sorted({item for one in versions(inventory).values() for item in one.items()}):
+        on_workers = name not in ("etcd", *upstream.CONTROL_PLANE)
+        for one in sorted({architecture, *(others if on_workers else ())}):
+            package(inventory, name, version, one, progress)
+
+
+def run(
+    inventory: model.Inventory,
+    architectures: Mapping[str, str],
+    state: states.ClusterState,
+    progress: downloads.Progress,
+) -> None:
+    """Provide all packages, and record them for the generated Ansible inventory."""
+    get = functools.cache(functools.partial(package, inventory, progress=progress))
+    found = {
+        machine: {name: get(name, version, architectures[machine]) for name, version in wanted.items()}
+        for machine, wanted in versions(inventory).items()
+        if wanted
+    }
+    states.write_atomic(state.ansible / _FILE, msgspec.json.encode(found))
+
+
+def read(state: states.ClusterState) -> ByMachine:
+    """Return what `run` has recorded. Every command that installs software calls `run` first."""
+    try:
+        return msgspec.json.decode((state.ansible / _FILE).read_bytes(), type=ByMachine)
+    except FileNotFoundError:
+        return {}
+    except msgspec.DecodeError as error:
+        raise errors.StateError(
+            f"{state.ansible / _FILE} is damaged: {error}", hint="remove it; kubeforge up writes it again"
+        ) from error

@@ -1,0 +1,136 @@
+"""Decides what a switch between our components and upstream's binaries changes and risks. No I/O.
+
+Source: https://kubernetes.io/releases/version-skew-policy/
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from kubeforge.config import node_storage, software, upstream
+from kubeforge.inventory import model
+from kubeforge.inventory import upstream as selection
+from kubeforge.stages.software import installed
+
+Layout = dict[tuple[str, str], str]
+"""Upstream's version by machine and component, or "" for our service."""
+_API, _CONTROLLERS = "kube-apiserver", "kube-controller-manager"
+
+
+class Switch(msgspec.Struct, frozen=True, kw_only=True):
+    """`changes` pairs a machine with a sentence. The user must confirm `risks`."""
+
+    changes: tuple[tuple[str, str], ...] = ()
+    risks: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    nodes_first: bool = False
+
+
+def find(
+    inventory: model.Inventory,
+    programs: Mapping[str, Mapping[str, installed.Program]],
+    *,
+    portable_containers: bool,
+) -> Switch:
+    """Compare the settings with the `programs` on each machine."""
+    version = inventory.settings.upstream.version.removeprefix("v")
+    after = {
+        (machine.name, name): version if name in selection.chosen(inventory, machine) else ""
+        for machine in inventory.cluster
+        for name in selection.components(inventory, machine)
+    }
+    before = {key: programs[key[0]][key[1]].version for key in after if key[1] in programs[key[0]]}
+    if not before and any(after.values()):
+        problem = (
+            "a new cluster needs our control plane to create its roles and approve its kubelets' "
+            "certificates; run kubeforge up without the upstream setting first"
+        )
+        return Switch(problems=(problem,))
+    changed = [key for key in before if before[key] != after[key]]
+    if not changed:
+        return Switch()
+
+    def minors(layout: Layout, component: str) -> set[int]:
+        ours = inventory.settings.kubernetes_version
+        return {software.numbers(one or ours)[1] for (_, name), one in layout.items() if name == component}
+
+    old, new = minors(before, _API), minors(after, _API)
+    risks = list(api_skew(min(old | new), max(old | new)))
+    for name in upstream.COMPONENTS[1:]:
+        risks += _client_skew(name, minors(after, name), new)
+    known = set(_losses(inventory, before))
+    risks += [loss for loss in _losses(inventory, after) if loss not in known]
+    if not portable_containers and any(
+        key[1] in ("kubelet", _CONTROLLERS) and not before[key] for key in changed
+    ):
+        risks.append(
+            "This cluster was created by KubeForge 0.1. Upstream's kubelet restarts the containers "
+            "that were started before upstream.version was set, and its controllers replace the pods of "
+            "older StatefulSets and DaemonSets whose template contains <, > or &. Both happen only once."
+        )
+    return Switch(
+        changes=tuple(
+            (key[0], f"switch {key[1]} from {_title(before[key])} to {_title(after[key])}") for key in changed
+        ),
+        risks=tuple(risks),
+        nodes_first=bool(old) and min(new) < min(old),
+    )
+
+
+def _title(version: str) -> str:
+    return f"upstream {version}" if version else "KubeForge"
+
+
+def api_skew(oldest: int, newest: int) -> Iterator[str]:
+    """Yield the risk of running API servers of these minor versions on the same data."""
+    if newest - oldest > 1:
+        yield (
+            f"API servers 1.{oldest} and 1.{newest} will use the same data, and Kubernetes supports a "
+            f"difference of only one minor version. A 1.{oldest} server drops fields that it does not know "
+            "when it updates an object, and responds with 404 for newer resources. While both run, clients "
+            f"see either one. Do not use features newer than 1.{oldest} meanwhile."
+        )
+
+
+def _client_skew(name: str, minors: set[int], servers: set[int]) -> Iterator[str]:
+    allowed = 1 if name in upstream.CONTROL_PLANE else 3
+    for minor in sorted(minors):
+        if minor > min(servers):
+            yield (
+                f"{name} 1.{minor} would be newer than the API server 1.{min(servers)}, which the version "
+                "skew policy does not allow. It may ask for resources that this server lacks."
+            )
+        elif max(servers) - minor > allowed:
+            yield (
+                f"{name} 1.{minor} would be {max(servers) - minor} minor versions older than the API server "
+                f"1.{max(servers)}, and the version skew policy allows {allowed}. It ignores newer fields."
+            )
+
+
+def _losses(inventory: model.Inventory, layout: Layout) -> Iterator[str]:
+    """Yield the features that do not work in a layout, because only our services have them."""
+    settings = inventory.settings
+    theirs = {name for (_, name), version in layout.items() if version}
+    ours = {name for (_, name), version in layout.items() if not version}
+    if _API in theirs:
+        yield "Upstream's API server rejects the user tokens of `kubeforge kubeconfig --user`."
+    if _API not in ours and _CONTROLLERS in ours:
+        yield (
+            "ResourceQuota usage is not recalculated, because that takes either our API server or upstream's "
+            "controller manager. Switch the controller manager too."
+        )
+    if _CONTROLLERS in theirs:
+        lost = ["VolumeSnapshots", "backup metrics"]
+        lost += ["the status of Ingresses and Gateways"] if settings.gateway.enabled else []
+        if node_storage.is_on(settings.node_storage, settings.provider):
+            lost.append("the placement of local PVCs that bind immediately")
+        yield f"While upstream's controller manager is the leader, these stop: {', '.join(lost)}."
+        yield (
+            "Upstream's controller manager does not approve new or renewed certificates for kubelet serving "
+            "and for our node services. Approve them with `kubectl certificate approve`."
+        )
+    for name in sorted(theirs):
+        for flag in sorted(settings.component_flags.get(name, {}).keys() & selection.own_flags(name)):
+            yield f"Upstream's {name} has no flag --{flag}, so it runs without it."

@@ -1,0 +1,355 @@
+"""The stage: waits for Ready nodes, then has a pod resolve a name and reach a pod on another node by its
+Service.
+
+What it makes is in a namespace of its own, removed whatever happens.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from control_plane.api import errors as api_errors
+from control_plane.api import resources as api_resources
+from control_plane.api.meta import Object
+from control_plane.client import rest
+from kubeforge import errors, resources, waiting
+from kubeforge.config import families
+from kubeforge.inventory import model
+from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.verify import external_cni
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+NAMESPACE = "kubeforge-verify"
+NODES_DEADLINE = 120.0
+"""Like the next two: seconds without any progress; see `kubeforge.waiting`."""
+CLOUD_DEADLINE = 660.0
+"""Of nodes that their cloud has to tell of first: new rights take it up to ten minutes to be known."""
+PODS_DEADLINE = 90.0
+POLL = 0.25
+_UNKNOWN = "node.cloudprovider.kubernetes.io/uninitialized"
+_CHECKS = {
+    "dns": "cluster DNS resolves names",
+    "address": "a pod reaches a pod by Service address",
+    "name": "a pod reaches a pod by name",
+    "address-ipv4": "a pod reaches a pod by IPv4",
+    "name-ipv4": "cluster DNS returns IPv4 addresses",
+    "address-ipv6": "a pod reaches a pod by IPv6",
+    "name-ipv6": "cluster DNS returns IPv6 addresses",
+}
+
+
+class NodeInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A node as the summary shows it. `unknown`: the cloud controller manager has not told of it yet."""
+
+    name: str
+    ready: bool
+    roles: str
+    version: str
+    address: str
+    pod_cidr: str
+    reason: str = ""
+    unknown: bool = False
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True):
+    """The nodes, and what was proven."""
+
+    nodes: tuple[NodeInfo, ...]
+    checks: tuple[str, ...]
+
+
+def run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
+    """Prove that the cluster works.
+
+    Raises: errors.VerifyError naming what does not, and where to look.
+    """
+    try:
+        return asyncio.run(_run(inventory, state, progress))
+    except rest.Unavailable as error:
+        raise errors.VerifyError(
+            f"the API at {inventory.api_url} became unavailable: {addons.reason(error)}",
+            hint="see: kubeforge logs -u kube-apiserver",
+        ) from error
+    except api_errors.StatusError as error:
+        raise errors.VerifyError(
+            f"the API rejected a request during verification: {error.message}"
+        ) from error
+
+
+async def _run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
+    async with addons.client(state) as api:
+        nodes = await _nodes_ready(api, inventory, progress)
+        await _kubelets_reached(api, nodes)
+        if pending := [node.name for node in nodes if not node.ready]:
+            return Result(nodes=nodes, checks=(external_cni.awaited(pending),))
+        checks = await _probe(api, inventory, progress)
+    return Result(nodes=nodes, checks=checks)
+
+
+async def nodes_now(api: rest.Client) -> tuple[NodeInfo, ...]:
+    """Return all nodes as they are."""
+    return tuple(node_info(node) for node in (await api.list(api_resources.NODES)).items)
+
+
+def node_info(node: Object) -> NodeInfo:
+    meta, status = node["metadata"], node.get("status") or {}
+    ready: dict[str, Any] = next((c for c in status.get("conditions") or () if c["type"] == "Ready"), {})
+    prefix = "node-role.kubernetes.io/"
+    roles = sorted(k.removeprefix(prefix) for k in meta.get("labels") or {} if k.startswith(prefix))
+    addresses = {one["type"]: one["address"] for one in reversed(status.get("addresses") or ())}
+    return NodeInfo(
+        name=meta["name"],
+        ready=ready.get("status") == "True",
+        roles=",".join(roles) or "worker",
+        version=(status.get("nodeInfo") or {}).get("kubeletVersion", ""),
+        address=addresses.get("InternalIP", ""),
+        pod_cidr=(node.get("spec") or {}).get("podCIDR", ""),
+        reason=str(ready.get("message") or ("the kubelet has not reported yet" if not ready else "")),
+        unknown=any(taint["key"] == _UNKNOWN for taint in (node.get("spec") or {}).get("taints") or ()),
+    )
+
+
+async def _nodes_ready(
+    api: rest.Client, inventory: model.Inventory, progress: Progress
+) -> tuple[NodeInfo, ...]:
+    started = time.monotonic()
+    wanted = {machine.name for machine in inventory.cluster}
+    told: set[str] = set()
+    wait = waiting.Wait(NODES_DEADLINE, POLL)
+    while True:
+        nodes = [node for node in await nodes_now(api) if node.name in wanted]
+        for node in nodes:
+            if node.ready and not node.unknown and node.name not in told:
+                told.add(node.name)
+                progress(node.name, "Ready")
+        pending = wanted - told
+        bare = external_cni.lack_network(
+            inventory.settings, {node.name: node.reason for node in nodes}, pending
+        )
+        if not pending or (bare and time.monotonic() > started + external_cni.patience(inventory.settings)):
+            return tuple(sorted(nodes, key=lambda node: node.name))
+        unknown = [node.name for node in nodes if node.name in pending and node.ready]
+        cloud = len(unknown) == len(pending)
+        wait.seconds = CLOUD_DEADLINE if cloud else NODES_DEADLINE
+        wait.observe({node.name: (node.ready, node.unknown) for node in nodes})
+        if wait.expired:
+            if cloud:
+                raise errors.VerifyError(
+                    (
+                        "the cloud controller manager has not initialized "
+                        f"{', '.join(sorted(unknown))}, so no pods can run there"
+                    ),
+                    hint="see: kubeforge logs -u cloud-controller-manager",
+                )
+            reasons = {node.name: node.reason for node in nodes}
+            lines = [
+                f"{name} is not Ready: {reasons.get(name, 'it has not joined')}" for name in sorted(pending)
+            ]
+            raise errors.VerifyError(
+                "\n".join(lines), hint=f"see: kubeforge logs -u kubelet -m {min(pending)}"
+            )
+        for name in pending:
+            progress(
+                name, "waiting for the cloud controller manager" if name in unknown else "waiting to be Ready"
+            )
+        await asyncio.sleep(wait.pause)
+
+
+async def _kubelets_reached(api: rest.Client, nodes: tuple[NodeInfo, ...]) -> None:
+    """Wait until API servers reach every kubelet, for logs and exec: one that has just joined gets the
+    certificate that they know it by a moment later.
+
+    Raises: errors.VerifyError.
+    """
+    limit = waiting.Wait(PODS_DEADLINE, POLL)
+    for node in nodes:
+        limit.observe(node.name)
+        while True:
+            try:
+                await api.raw("GET", f"/api/v1/nodes/{node.name}/proxy/healthz")
+                break
+            except api_errors.StatusError as error:
+                if limit.expired:
+                    raise errors.VerifyError(
+                        f"the API server cannot reach the kubelet of {node.name}: {error.message}",
+                        hint=f"see: kubeforge logs -u kubelet -m {node.name}",
+                    ) from error
+            await asyncio.sleep(limit.pause)
+
+
+async def _probe(api: rest.Client, inventory: model.Inventory, progress: Progress) -> tuple[str, ...]:
+    nodes = [machine.name for machine in (inventory.workers or inventory.control_plane)]
+    values = manifests.values(inventory, b"", "", "")
+    values |= {
+        "namespace": NAMESPACE,
+        "server_node": nodes[-1],
+        "client_node": nodes[0],
+        "server_address": "",
+        "server_second": "",
+    }
+    folder = resources.path("templates/verify")
+    namespace, service, server, client = manifests.render(folder, values)
+    try:
+        await _cleanup(api)
+        for obj in (namespace, service):
+            await addons.apply_object(api, obj)
+        await _service_account(api)
+        addresses = (await api.get(api_resources.SERVICES, "server", NAMESPACE))["spec"]["clusterIPs"]
+        values["server_address"] = families.in_url(addresses[0])
+        values["server_second"] = families.in_url(addresses[1]) if len(addresses) > 1 else ""
+        client = manifests.render(folder, values)[-1]
+        progress(nodes[-1], "starting a server pod")
+        progress(nodes[0], "starting a client pod")
+        for pod in (server, client):
+            await api.create(api_resources.PODS, pod, NAMESPACE)
+        text = await _outcome(api, nodes[0], external_cni.hint(inventory.settings))
+        return _checks_of(text)
+    finally:
+        with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
+            await _cleanup(api, wait=False)
+
+
+async def _service_account(api: rest.Client) -> None:
+    """Pods are admitted once the controller manager made the namespace's service account.
+
+    Raises: errors.VerifyError.
+    """
+    limit = waiting.Wait(PODS_DEADLINE, POLL)
+    while True:
+        try:
+            await api.get(api_resources.SERVICE_ACCOUNTS, "default", NAMESPACE)
+            return
+        except api_errors.StatusError as error:
+            if not api_errors.is_not_found(error):
+                raise
+            if limit.expired:
+                raise errors.VerifyError(
+                    ("a new namespace gets no service account, so the controller manager is not working"),
+                    hint="see: kubeforge logs -u kube-controller-manager",
+                ) from error
+        await asyncio.sleep(limit.pause)
+
+
+async def _outcome(api: rest.Client, node: str, hint: str) -> str:
+    """Wait until the client pod ended and return its output; `hint` says where to look if it failed.
+
+    Raises: errors.VerifyError.
+    """
+    limit = waiting.Wait(PODS_DEADLINE, POLL)
+    while True:
+        pods = {pod["metadata"]["name"]: pod for pod in (await api.list(api_resources.PODS, NAMESPACE)).items}
+        for pod in pods.values():
+            _accepted(pod)
+        phase = (pods["client"].get("status") or {}).get("phase") if "client" in pods else "gone"
+        limit.observe({name: _progress(pod) for name, pod in pods.items()})
+        if phase in ("Succeeded", "Failed"):
+            output = await _client_log(api, failed=phase == "Failed")
+            if phase == "Succeeded":
+                return output
+            # A pod that was killed explains a failed check better than the check itself does.
+            reasons = [reason for pod in pods.values() if (reason := failure(pod))]
+            if "FAILED " not in output or failure(pods.get("server") or {}):
+                lines = [*reasons, *output.strip().splitlines()[-3:]] or ["the client pod failed"]
+                raise errors.VerifyError("\n".join(lines), hint=f"see: kubeforge logs -u kubelet -m {node}")
+            line = next((line for line in output.splitlines() if line.startswith("FAILED ")), output.strip())
+            check, _, reason = line.removeprefix("FAILED ").partition(": ")
+            raise errors.VerifyError(
+                f'the cluster is up, but the check "{_CHECKS.get(check, check)}" failed: {reason}',
+                hint=hint,
+            )
+        if limit.expired:
+            raise errors.VerifyError(
+                "\n".join(await _pod_troubles(api, pods)), hint=f"see: kubeforge logs -u kubelet -m {node}"
+            )
+        await asyncio.sleep(limit.pause)
+
+
+async def _client_log(api: rest.Client, *, failed: bool) -> str:
+    try:
+        log = await api.raw("GET", f"/api/v1/namespaces/{NAMESPACE}/pods/client/log")
+    except api_errors.StatusError:
+        if not failed:
+            raise
+        return ""  # a container that never started has no log
+    return log.decode(errors="replace")
+
+
+def _progress(pod: Object) -> object:
+    status = pod.get("status") or {}
+    conditions = {one["type"] for one in status.get("conditions") or () if one["status"] == "True"}
+    return status.get("phase"), conditions
+
+
+def failure(pod: Object) -> str:
+    """Return why a pod or its container stopped or does not start, as its status has it; "" if neither."""
+    status = pod.get("status") or {}
+    causes = [f"{status['reason']}: {status.get('message', '')}"] if status.get("reason") else []
+    for container in status.get("containerStatuses") or ():
+        state = container.get("state") or {}
+        stopped = state.get("terminated") or (container.get("lastState") or {}).get("terminated")
+        if stopped and stopped.get("exitCode"):
+            cause = f"{stopped.get('reason', 'Error')} (exit code {stopped['exitCode']})"
+            causes.append(f"{cause}: {stopped.get('message', '')}")
+        elif (state.get("waiting") or {}).get("message"):
+            causes.append(f"{state['waiting'].get('reason')}: {state['waiting']['message']}")
+    if not causes:
+        return ""
+    where = (pod.get("spec") or {}).get("nodeName") or "no node"
+    return f"pod {pod['metadata']['name']} on {where}: " + "; ".join(one.strip(": \n") for one in causes)
+
+
+def _accepted(pod: Object) -> None:
+    """Raises: errors.VerifyError when a kubelet did not take the pod: it has an end, and no containers."""
+    status = pod.get("status") or {}
+    if status.get("phase") == "Failed" and not status.get("containerStatuses"):
+        node = pod["spec"]["nodeName"]
+        raise errors.VerifyError(
+            f"{node} rejects pods: {status.get('reason')}: {str(status.get('message')).strip()}",
+            hint=f"see: kubectl describe node {node}",
+        )
+
+
+async def _pod_troubles(api: rest.Client, pods: dict[str, Object]) -> list[str]:
+    """Say for each pod of the check what keeps it from running, with its latest event."""
+    events = (await api.list(api_resources.EVENTS, NAMESPACE)).items
+    lines = []
+    for name, pod in sorted(pods.items()):
+        status = pod.get("status") or {}
+        if status.get("phase") == "Running" and name == "server" and not failure(pod):
+            continue
+        node = (pod.get("spec") or {}).get("nodeName") or "no node"
+        own = [e.get("message", "") for e in events if (e.get("involvedObject") or {}).get("name") == name]
+        last = f": {own[-1]}" if own else ""
+        lines.append(failure(pod) or f"pod {name} on {node} is still {status.get('phase', 'Pending')}{last}")
+    return lines or ["the client pod did not finish in time"]
+
+
+def _checks_of(output: str) -> tuple[str, ...]:
+    done = [line.split(" ")[1].rstrip(":") for line in output.splitlines() if line.startswith("OK ")]
+    return tuple(_CHECKS[name] for name in done if name in _CHECKS)
+
+
+async def _cleanup(api: rest.Client, *, wait: bool = True) -> None:
+    """Remove the namespace; with `wait`, until it is gone."""
+    limit = waiting.Wait(PODS_DEADLINE, POLL)
+    try:
+        await api.delete(api_resources.NAMESPACES, NAMESPACE)
+        while wait:
+            await api.get(api_resources.NAMESPACES, NAMESPACE)
+            if limit.expired:
+                raise errors.VerifyError(
+                    f"the namespace {NAMESPACE} of an earlier verification is stuck terminating",
+                    hint="see: kubeforge logs -u kube-controller-manager",
+                )
+            await asyncio.sleep(limit.pause)
+    except api_errors.StatusError as error:
+        if not api_errors.is_not_found(error):
+            raise

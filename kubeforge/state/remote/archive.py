@@ -1,0 +1,137 @@
+"""What of the state folder lies on the cluster too: all that cannot be found out again.
+
+An archive comes from a machine, and whoever is root there could have changed it: only files that belong into
+one are taken out, and none of them is run here. Operators' kubeconfigs are not among them: everybody makes
+new ones. What describes a cloud's resources is only in a sealed archive: nobody changes that without the
+passphrase.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import re
+import tarfile
+from collections.abc import Mapping
+from pathlib import PurePosixPath
+
+import msgspec
+
+from kubeforge import errors
+from kubeforge.state import encryption
+from kubeforge.state import local as states
+
+_SHARED = (
+    "adoption.json",
+    "cluster.json",
+    "members.json",
+    "pools.json",
+    "verify-kubelets",
+    "pki/**",
+    "files/**",
+    "machines/id_ed25519",
+    "machines/host_keys/*",
+    "machines/outputs.json",
+)
+_SEALED = ("machines/passphrase", "machines/backend/.pulumi/meta.yaml", "machines/backend/.pulumi/stacks/**")
+_PASSING = ("pki/bootstrap-token", f"files/*/{states.BOOTSTRAP_KUBECONFIG}")
+"""There only while machines join."""
+_NAME = re.compile(r"(?P<revision>\d{1,9})-(?P<digest>[0-9a-f]{16})\.tar\.gz(?P<sealed>\.vault)?")
+Files = Mapping[str, bytes]
+
+
+class Revision(msgspec.Struct, frozen=True, order=True):
+    """A state of the state; `digest` is of the files in it."""
+
+    number: int
+    digest: str
+    sealed: bool = False
+
+    @property
+    def file(self) -> str:
+        """The name of its archive."""
+        return f"{self.number}-{self.digest}.tar.gz{'.vault' if self.sealed else ''}"
+
+
+def revision_of(file: str) -> Revision | None:
+    """Read an archive's name; None for any other file."""
+    found = _NAME.fullmatch(file)
+    return Revision(int(found["revision"]), found["digest"], bool(found["sealed"])) if found else None
+
+
+def _matches(path: PurePosixPath, patterns: tuple[str, ...]) -> bool:
+    for pattern in patterns:
+        if pattern.endswith("/**"):
+            if str(path).startswith(pattern.removesuffix("**")):
+                return True
+        elif len(path.parts) == pattern.count("/") + 1 and path.match(pattern):
+            return True
+    return False
+
+
+def belongs(name: str, *, sealed: bool) -> bool:
+    """Tell whether a file of the state folder is in an archive."""
+    path = PurePosixPath(name)
+    if path.is_absolute() or ".." in path.parts or str(path) != name or _matches(path, _PASSING):
+        return False
+    return _matches(path, _SHARED + (_SEALED if sealed else ()))
+
+
+def files(state: states.ClusterState, *, sealed: bool) -> dict[str, bytes]:
+    """Return what an archive of the folder has, by name."""
+    # Bundles are large, and nothing of them is wanted.
+    tops = [path for path in state.root.glob("*") if path not in (state.bundle, state.logs, state.ansible)]
+    found = [one for top in tops for one in ([top] if top.is_file() else top.rglob("*")) if one.is_file()]
+    names = {str(path.relative_to(state.root)): path for path in found}
+    return {name: path.read_bytes() for name, path in sorted(names.items()) if belongs(name, sealed=sealed)}
+
+
+def digest(content: Files) -> str:
+    total = hashlib.sha256()
+    for name, data in sorted(content.items()):
+        total.update(f"{name}\0{len(data)}\0".encode() + data)
+    return total.hexdigest()[:16]
+
+
+def lasting(content: Files) -> dict[str, bytes]:
+    """Return what could not be made again: all but the machines' certificates."""
+    return {name: data for name, data in content.items() if not name.startswith("files/")}
+
+
+def pack(content: Files, passphrase: str) -> bytes:
+    """Return the archive; sealed when there is a passphrase."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w:gz") as tar:
+        for name, data in content.items():
+            entry = tarfile.TarInfo(name)
+            entry.mode, entry.size = states.PRIVATE_FILE, len(data)
+            tar.addfile(entry, io.BytesIO(data))
+    return encryption.seal(buffer.getvalue(), passphrase) if passphrase else buffer.getvalue()
+
+
+def unpack(data: bytes, passphrase: str) -> dict[str, bytes]:
+    """Return the files of an archive that belong there.
+
+    Raises: errors.StateError: it is damaged, or the passphrase does not fit.
+    """
+    sealed = encryption.is_sealed(data)
+    plain = encryption.unseal(data, passphrase) if sealed else data
+    found: dict[str, bytes] = {}
+    try:
+        with tarfile.open(fileobj=io.BytesIO(plain), mode="r:gz") as tar:
+            for entry in tar:
+                file = tar.extractfile(entry) if entry.isreg() else None
+                if file is not None and belongs(entry.name, sealed=sealed):
+                    found[entry.name] = file.read()
+    except (tarfile.TarError, OSError, EOFError) as error:
+        raise errors.StateError(f"the archive of the cluster's state is damaged: {error}") from error
+    return found
+
+
+def replace(state: states.ClusterState, content: Files, *, sealed: bool) -> None:
+    """Make the folder's files those of an archive; what no such archive has stays."""
+    state.prepare()
+    for name in files(state, sealed=sealed).keys() - content.keys():
+        (state.root / name).unlink()
+    for name, data in content.items():
+        states.write_atomic(state.root / name, data)

@@ -1,0 +1,227 @@
+"""The state goes to the control plane and comes from it; neither side is overwritten while it has what the
+other lacks."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from concurrent import futures
+from pathlib import Path
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.ssh import client as ssh
+from kubeforge.state import encryption, identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import archive, machines, revisions
+
+
+class Connection(msgspec.Struct, frozen=True):
+    """A control-plane machine that answers."""
+
+    machine: model.Machine
+    client: paramiko.SSHClient
+
+
+@contextlib.contextmanager
+def connected(
+    control_plane: Sequence[model.Machine], state: states.ClusterState
+) -> Iterator[tuple[list[Connection], list[ssh.Unreachable]]]:
+    """Connect to all that answer; nothing is written where there is no state yet."""
+    asked = [machine for machine in control_plane if machine.address]
+    found: list[Connection] = []
+    problems: list[ssh.Unreachable] = []
+    with tempfile.TemporaryDirectory(prefix="kubeforge-") as folder, contextlib.ExitStack() as stack:
+        known_hosts = Path(folder) / "known_hosts"
+        if state.known_hosts.exists():
+            shutil.copyfile(state.known_hosts, known_hosts)
+
+        def connect(machine: model.Machine) -> None:
+            own = contextlib.ExitStack()
+            try:
+                found.append(Connection(machine, own.enter_context(ssh.connect(machine, known_hosts))))
+                stack.push(own)
+            except ssh.Unreachable as error:
+                problems.append(error)
+
+        with futures.ThreadPoolExecutor(max_workers=max(1, len(asked))) as pool:
+            list(pool.map(connect, asked))
+        yield sorted(found, key=lambda one: one.machine.name), problems
+
+
+class Newest(msgspec.Struct, frozen=True):
+    """The cluster's newest revision among what its machines say, and one that has it."""
+
+    revision: archive.Revision | None
+    source: Connection | None
+    found: dict[str, machines.Found]
+
+
+def newest(connections: Sequence[Connection], cluster: identity.Cluster | None, name: str) -> Newest:
+    """Ask the machines; those of another cluster than `cluster`, or than any of this `name`, do not count,
+    nor do those where we cannot become root."""
+
+    def ours(one: machines.Found) -> bool:
+        if one.cluster is None:
+            return True
+        return one.cluster.id == cluster.id if cluster else one.cluster.name == name
+
+    def ask(one: Connection) -> machines.Found | None:
+        try:
+            return machines.look(one.client, one.machine)
+        except ssh.Unreachable:
+            return None
+
+    with futures.ThreadPoolExecutor(max_workers=max(1, len(connections))) as pool:
+        answers = zip(connections, pool.map(ask, connections), strict=True)
+        told = [(one, answer) for one, answer in answers if answer and ours(answer)]
+    having = [(answer.revision, one) for one, answer in told if answer.revision]
+    revision, source = max(having, key=lambda pair: pair[0], default=(None, None))
+    return Newest(revision, source, {one.machine.name: answer for one, answer in told})
+
+
+def fetch(
+    state: states.ClusterState, name: str, connections: Sequence[Connection], *, force: bool = False
+) -> bool:
+    """Replace the folder's files by the cluster's where those are newer; tells whether it did.
+
+    For those who hold the folder's lock.
+
+    Raises: errors.StateError when both have changed, or the archive cannot be read or opened.
+    """
+    top = newest(connections, identity.read(state), name)
+    here, lasting = _digests(state) if has_keys(state) else ("", "")
+    verdict = revisions.compare(here, revisions.read(state), top.revision, lasting)
+    if verdict == "apart" and not force:
+        raise _apart(state, top)
+    if top.revision is None or top.source is None or (verdict != "fetch" and not force):
+        if top.revision is not None and verdict == "same" and here:
+            revisions.note(state, revisions.Seen(top.revision, here, lasting))
+        return False
+    if not top.revision.sealed and (state.root / "machines/backend").exists():
+        raise errors.StateError(
+            (
+                f"the cluster has a newer state (revision {top.revision.number}), but without the "
+                "Pulumi state, which is only shared when it is encrypted"
+            ),
+            hint=(
+                f"on the computer of the last up, run kubeforge state push with {encryption.VARIABLE} set, "
+                f"or copy {state.root} from there"
+            ),
+        )
+    try:
+        data = machines.read(top.source.client, top.source.machine, top.revision)
+    except ssh.Unreachable as error:
+        raise errors.StateError(f"the cluster's state cannot be read: {error}", hint="run again") from error
+    passphrase = encryption.passphrase()
+    if top.revision.sealed and not passphrase:
+        raise errors.StateError(
+            "the cluster's copy of the state is encrypted with a passphrase", hint=encryption.HINT
+        )
+    content = archive.unpack(data, passphrase)
+    _refuse_another(content, name, top.source.machine)
+    if force and here:
+        keep(state, archive.pack(archive.files(state, sealed=True), ""))
+    revisions.note(state, revisions.Seen(top.revision, ""))
+    archive.replace(state, content, sealed=top.revision.sealed)
+    revisions.note(state, revisions.Seen(top.revision, *_digests(state)))
+    return True
+
+
+def publish(
+    state: states.ClusterState,
+    name: str,
+    connections: Sequence[Connection],
+    *,
+    new: bool,
+    force: bool = False,
+) -> archive.Revision | None:
+    """Put the state on every machine that has an older one; None when there is none to put it on.
+
+    Machines that are in no cluster get it only when they are `new` to this one.
+
+    Raises: ssh.Unreachable; errors.StateError: the cluster's is newer, or sealed and there is no passphrase.
+    """
+    top = newest(connections, identity.read(state), name)
+    targets = [one for one in connections if (at := top.found.get(one.machine.name)) and (new or at.cluster)]
+    if not targets:
+        return None
+    passphrase = encryption.passphrase()
+    seen = revisions.read(state)
+    here, lasting = _digests(state)
+    verdict = revisions.compare(here, seen, top.revision, lasting)
+    if verdict in ("apart", "fetch") and not force:
+        raise _apart(state, top)
+    content = archive.files(state, sealed=bool(passphrase))
+    revision = top.revision
+    if force or verdict != "same" or revision is None or (passphrase and not revision.sealed):
+        last = max((one.number for one in (top.revision, seen and seen.revision) if one), default=0)
+        revision = archive.Revision(last + 1, archive.digest(content), bool(passphrase))
+    lacking = [one for one in targets if top.found[one.machine.name].revision != revision]
+    if lacking and top.revision and top.revision.sealed and not passphrase and not force:
+        raise errors.StateError(
+            ("the cluster's copy of the state is encrypted, and no passphrase is set to encrypt the new one"),
+            hint=encryption.HINT,
+        )
+    if force and top.revision and top.source and lacking:
+        keep(state, machines.read(top.source.client, top.source.machine, top.revision))
+    if lacking:
+        data = archive.pack(content, passphrase)
+        with futures.ThreadPoolExecutor(max_workers=len(lacking)) as pool:
+            list(pool.map(lambda one: machines.write(one.client, one.machine, revision, data), lacking))
+    revisions.note(state, revisions.Seen(revision, here, lasting))
+    return revision
+
+
+def _digests(state: states.ClusterState) -> tuple[str, str]:
+    """Return that of all the folder's files, and of those that could not be made again."""
+    files = archive.files(state, sealed=True)
+    return archive.digest(files), archive.digest(archive.lasting(files))
+
+
+def has_keys(state: states.ClusterState) -> bool:
+    return (state.pki / "ca.crt").exists()
+
+
+def is_there(state: states.ClusterState, name: str, connections: Sequence[Connection]) -> bool:
+    """Tell whether the state lies on the cluster."""
+    return newest(connections, identity.read(state), name).revision is not None
+
+
+def keep(state: states.ClusterState, data: bytes) -> None:
+    """Keep what was replaced on purpose, once."""
+    states.write_atomic(state.replaced, data)
+
+
+def _refuse_another(content: archive.Files, name: str, machine: model.Machine) -> None:
+    """Raises: errors.StateError: a machine can be in a cluster of another name."""
+    try:
+        cluster = msgspec.json.decode(content["cluster.json"], type=identity.Cluster)
+    except (KeyError, msgspec.DecodeError) as error:
+        raise errors.StateError(f"the state on {machine.name} does not name its cluster") from error
+    if cluster.name != name:
+        raise errors.StateError(
+            f"{machine.name} belongs to the cluster {cluster.name}, not to {name}",
+            hint=f"to manage that cluster, set `name: {cluster.name}` in the inventory",
+        )
+
+
+def _apart(state: states.ClusterState, top: Newest) -> errors.StateError:
+    where = (
+        f"revision {top.revision.number}, on {top.source.machine.name}" if top.revision and top.source else ""
+    )
+    return errors.StateError(
+        (
+            f"the state in {state.root} and the cluster's copy ({where}) have diverged: each has "
+            "changes that the other lacks"
+        ),
+        hint=(
+            "keep the cluster's copy with `kubeforge state pull --force`, or the local one with "
+            "`kubeforge state push --force`; the replaced copy is saved in replaced.tar.gz"
+        ),
+    )

@@ -1,0 +1,101 @@
+"""One machine's part of the lock: a file there, locked by a process that lives as long as we write to it.
+
+So no clocks are compared and nothing is left to clean up: when the operator's computer ends, loses its
+network or sleeps, the process ends within LEASE, and the kernel gives the file free; so does a reboot.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import connection, model
+from kubeforge.ssh import framing
+
+LEASE = 60
+"""Seconds without a sign of life after which the lock is free."""
+BEAT = 10.0
+ANSWER = 20.0
+FILE = "/run/kubeforge.lock"
+# The first line says who comes; each further one is answered.
+_HOLD = """
+IFS= read -r told
+exec 9<>{file}
+if flock -n 9; then
+  printf '%s\\n' "$told" >{file}
+  echo held
+  while read -r -t {lease} _; do echo held; done
+  : >{file}
+else
+  cat {file}
+fi
+"""
+
+
+def command(file: str = FILE, lease: float = LEASE) -> str:
+    """Return what holds the lock on a machine; by bash, as the standard's `read` knows no -t."""
+    return f"bash -c {shlex.quote(_HOLD.format(file=file, lease=lease))}"
+
+
+class Holder(msgspec.Struct, frozen=True, kw_only=True):
+    """Who works on the cluster: `since` is in UTC, `run` tells one run from another."""
+
+    who: str
+    since: str
+    what: str
+    run: str
+
+    def refusal(self) -> errors.StateError:
+        return errors.StateError(
+            f"{self.who} has been running `kubeforge {self.what}` on this cluster since {self.since}",
+            hint=f"wait for it to finish; if that run has died, its lock expires within {LEASE} s",
+        )
+
+
+class Broken(Exception):
+    """The machine does not answer any more."""
+
+
+class Held:
+    """The lock on one machine, over a connection of its own."""
+
+    def __init__(self, client: paramiko.SSHClient, machine: model.Machine, holder: Holder) -> None:
+        """Raises: Broken; errors.StateError when somebody else holds it."""
+        line, password = connection.as_root(machine, command())
+        try:
+            self._command = framing.Command(client, line, ANSWER)
+            self._command.send(password + json.dumps(msgspec.to_builtins(holder)) + "\n")
+            answer = self._command.stdout.readline().decode(errors="replace").strip()
+        except (OSError, EOFError, paramiko.SSHException) as error:
+            raise Broken(str(error)) from error
+        if answer == "held":
+            return
+        try:
+            other = msgspec.json.decode(answer, type=Holder)
+        except msgspec.DecodeError as error:
+            raise Broken(answer) from error
+        if other.run == holder.run:
+            raise Broken("this run's previous connection is still open")
+        raise other.refusal()
+
+    def beat(self) -> None:
+        """Raises: Broken."""
+        try:
+            self._command.send("\n")
+            answer = self._command.stdout.readline()
+        except (OSError, EOFError, paramiko.SSHException) as error:
+            raise Broken(str(error)) from error
+        if not answer:
+            raise Broken("the lock has expired")
+
+    def release(self) -> None:
+        """End the process there; returns when it has."""
+        try:
+            self._command.channel.shutdown_write()
+            self._command.stdout.read()
+        except (OSError, EOFError, paramiko.SSHException):
+            return  # it ends by itself

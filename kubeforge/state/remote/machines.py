@@ -1,0 +1,83 @@
+"""The archives on control-plane machines, over SSH: `/etc/kubeforge/state/<revision>-<digest>.tar.gz`."""
+
+from __future__ import annotations
+
+import base64
+import shlex
+
+import msgspec
+import paramiko
+
+from kubeforge import errors
+from kubeforge.inventory import connection, model
+from kubeforge.ssh import client as ssh
+from kubeforge.state import identity
+from kubeforge.state.remote import archive
+
+FOLDER = "/etc/kubeforge/state"
+TIMEOUT = 120.0
+_LOOK = f"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo; ls {FOLDER} 2>/dev/null || true"
+# One file at a time is complete; older ones go once a newer one is there.
+_WRITE = """set -e
+umask 077
+mkdir -p {folder}
+base64 -d >{folder}/.new
+sync {folder}/.new
+mv {folder}/.new {folder}/{file}
+for old in {folder}/*.tar.gz*; do [ "$old" = {folder}/{file} ] || rm -f "$old"; done
+"""
+
+
+class Found(msgspec.Struct, frozen=True):
+    """What a machine says: whose it is, and the newest archive there."""
+
+    cluster: identity.Cluster | None = None
+    revision: archive.Revision | None = None
+
+
+def as_root(client: paramiko.SSHClient, machine: model.Machine, script: str, stdin: str = "") -> str:
+    """Run a script as root and return what it prints.
+
+    Raises: ssh.Unreachable.
+    """
+    command, password = connection.as_root(machine, f"sh -c {shlex.quote(script)}")
+    try:
+        output = ssh.run(client, command, password + stdin, timeout=TIMEOUT)
+    except (OSError, EOFError, paramiko.SSHException) as error:
+        raise ssh.Unreachable(
+            machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
+        ) from error
+    if output.code:
+        said = (output.stderr or output.stdout).strip().splitlines() or [f"exit code {output.code}"]
+        raise ssh.Unreachable(
+            machine.name, f"as root: {said[-1]}", "use ansible_user: root or allow passwordless sudo"
+        )
+    return output.stdout
+
+
+def look(client: paramiko.SSHClient, machine: model.Machine) -> Found:
+    """Raises: ssh.Unreachable."""
+    told, *files = as_root(client, machine, _LOOK).splitlines() or [""]
+    revisions = [revision for file in files if (revision := archive.revision_of(file))]
+    try:
+        cluster = msgspec.json.decode(told, type=identity.Machine).cluster if told else None
+    except msgspec.DecodeError:
+        cluster = None
+    return Found(cluster, max(revisions, default=None))
+
+
+def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision) -> bytes:
+    """Raises: ssh.Unreachable; errors.StateError when it is damaged."""
+    text = as_root(client, machine, f"base64 -w0 {FOLDER}/{revision.file}")
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError as error:
+        raise errors.StateError(f"{machine.name}: {FOLDER}/{revision.file} is damaged") from error
+
+
+def write(
+    client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision, data: bytes
+) -> None:
+    """Raises: ssh.Unreachable."""
+    script = _WRITE.format(folder=FOLDER, file=revision.file)
+    as_root(client, machine, script, base64.b64encode(data).decode())

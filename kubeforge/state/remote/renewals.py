@@ -1,0 +1,69 @@
+"""Certificates that machines renewed by themselves come into the state.
+
+Otherwise `up` would find its own copies old, and replace what is new on all machines.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import datetime
+import shlex
+import tempfile
+from concurrent import futures
+from pathlib import Path
+
+from control_plane.lib.tls import certificate_files, certificates
+from kubeforge.inventory import example_addresses, model
+from kubeforge.ssh import client as ssh
+from kubeforge.state import local as states
+from kubeforge.state.remote import machines
+
+_READ = "cd /etc/kubernetes && for file in {}; do [ -f $file ] && echo $file $(base64 -w0 $file); done; true"
+
+
+def take_over(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
+    """Ask machines for what is due by the state; for what they have no better either, new ones are made."""
+    before = inventory.settings.pki.renew_before
+
+    def ask(machine: model.Machine) -> None:
+        tree = state.machines / machine.name
+        due = {one.path: one for one in certificate_files.held(tree) if one.is_due(now, before)}
+        if not due or not machine.address or example_addresses.is_example(inventory, machine):
+            return
+        try:
+            found = _read(machine, state, [file for one in due.values() for file in one.files])
+        except ssh.Unreachable:
+            return  # who needs the machine says so
+        with tempfile.TemporaryDirectory(prefix="kubeforge-") as folder:
+            for file, data in found.items():
+                states.write_atomic(Path(folder) / file, data)
+            for new in certificate_files.held(Path(folder)):
+                if not new.is_due(now, before) and _replaces(new, due[new.path]):
+                    for file in new.files:
+                        states.write_atomic(tree / file, found[file])
+
+    with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.cluster))) as pool:
+        list(pool.map(ask, inventory.cluster))
+
+
+def _replaces(new: certificate_files.Held, old: certificate_files.Held) -> bool:
+    """Whether it is right in all else is judged as for any other, by the stage `pki`."""
+    same = certificates.subject_of(new.certificate) == certificates.subject_of(old.certificate)
+    return same and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc
+
+
+def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
+    """Raises: ssh.Unreachable."""
+    script = _READ.format(" ".join(shlex.quote(file) for file in files))
+    with ssh.connect(machine, state.known_hosts) as client:
+        lines = machines.as_root(client, machine, script).splitlines()
+    found = {}
+    for line in lines:
+        name, _, text = line.partition(" ")
+        if name in files:
+            try:
+                found[name] = base64.b64decode(text, validate=True)
+            except binascii.Error as error:
+                raise ssh.Unreachable(machine.name, f"{name} arrived damaged", "try again") from error
+    return found

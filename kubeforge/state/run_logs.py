@@ -1,0 +1,24 @@
+"""Keeps the logs of earlier runs, which are often the only record of how a cluster got into its state."""
+
+from __future__ import annotations
+
+import datetime
+from pathlib import Path
+
+from kubeforge.state import local as states
+
+HISTORY = "history"
+KEPT = 200
+"""Logs of earlier runs that are kept. One `up` writes one log, or one for each step of a rollout."""
+
+
+def new(state: states.ClusterState, name: str) -> Path:
+    """Return the path for the log `name`, after moving the previous one into the history."""
+    path = states.make_dir(state.logs) / f"{name}.log"
+    if path.exists():
+        history = states.make_dir(state.logs / HISTORY)
+        written = datetime.datetime.fromtimestamp(path.stat().st_mtime, datetime.UTC)
+        path.replace(history / f"{written:%Y%m%d-%H%M%S.%f}-{name}.log")
+        for old in sorted(history.glob("*.log"))[:-KEPT]:
+            old.unlink(missing_ok=True)
+    return path

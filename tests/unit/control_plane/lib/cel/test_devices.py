@@ -1,0 +1,66 @@
+"""Selectors of devices: what upstream's compiler says to them, and what it estimates that they cost."""
+
+from __future__ import annotations
+
+import pytest
+
+from control_plane.lib.cel import devices
+from control_plane.lib.cel.environment import Environment
+from control_plane.lib.cel.errors import CompileError
+
+_OWN = 'device.attributes["dra.example.com"]'
+_TEN = "[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]"
+
+
+@pytest.mark.parametrize(
+    ("expression", "cost"),
+    [
+        ('device.driver == ""', 2),
+        ('"no-such-domain" in device.attributes', 3),
+        ("device.allowMultipleAllocations == true", 3),
+        (f"{_OWN}.name", 4),
+        (f'{_OWN}["name"]', 4),
+        (f"{_OWN}.name > 0", 5),
+        (f"{_OWN}.names.size() == 2", 6),
+        (f'{_OWN}.name.isGreaterThan(semver("0.0.1"))', 6),
+        (f"{_OWN}.a && {_OWN}.b && {_OWN}.c", 12),
+        (f"cel.bind(dra, {_OWN}, dra.name)", 15),
+        (f'{_OWN}.services.matches("[^a]?sym")', 18),
+        (f'{_OWN}.services.split("example").size() >= 2', 19),
+        (f"1 in {_OWN}.names", 68),
+        (f'{_OWN}.exists_one(x, x == "services")', 133),
+        ('device.attributes.exists_one(x, x == "dra.example.com")', 164),
+        ('device.capacity["dra.example.com"].name.isGreaterThan(quantity("1Ki"))', 6),
+    ],
+)
+def test_a_selector_costs_what_upstream_estimates(expression: str, cost: int) -> None:
+    assert devices.compile_selector(expression).cost.max == cost
+
+
+@pytest.mark.parametrize(
+    ("expression", "text"),
+    [
+        ("1", "must evaluate to bool or the unknown type, not int"),
+        ("?!", "compilation failed: ERROR: <input>:1:1: Syntax error"),
+        (f"{_OWN}.ids.exists(id, id == 1)", "expression of type 'any' cannot be range of a comprehension"),
+        (f'{_OWN}.attr.includes("fish")', "undeclared reference to 'includes'"),
+        ("device.color == 1", "undefined field 'color'"),
+    ],
+)
+def test_a_wrong_selector_is_refused_in_upstreams_words(expression: str, text: str) -> None:
+    with pytest.raises(CompileError) as raised:
+        devices.compile_selector(expression)
+    assert text in str(raised.value)
+
+
+def test_a_selector_that_could_cost_too_much_is_refused() -> None:
+    expression = "int('1'.find('[0-9]*')) < 100"
+    for number in range(7):
+        expression = f"{_TEN}.all(v{number}, {expression})"
+    with pytest.raises(devices.TooComplex):
+        devices.compile_selector(expression)
+
+
+def test_bindings_are_there_for_devices_alone() -> None:
+    with pytest.raises(CompileError, match="undeclared reference to 'bind'"):
+        Environment.kubernetes().compile("cel.bind(a, 1, a == 1)")

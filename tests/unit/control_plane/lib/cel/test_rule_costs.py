@@ -1,0 +1,27 @@
+"""What rules of definitions may cost at most: this decides which definitions are accepted.
+
+rule_costs.json has one schema, and for many rules the estimate that upstream's server makes.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control_plane.lib.cel import schemas, types
+from control_plane.lib.cel.environment import Environment
+
+_TABLE: dict[str, Any] = json.loads((Path(__file__).parent / "rule_costs.json").read_text())
+_TYPE = schemas.from_schema(_TABLE["schema"], is_resource_root=True)
+assert _TYPE is not None
+_environment = Environment.kubernetes().extend({"self": _TYPE, "oldSelf": _TYPE}, sized_by=_TYPE)
+
+
+@pytest.mark.parametrize(
+    ("rule", "cost"), [pytest.param(row["rule"], row["cost"], id=row["rule"]) for row in _TABLE["rules"]]
+)
+def test_a_rule_costs_what_upstream_estimates(rule: str, cost: int) -> None:
+    assert _environment.compile(rule, result=types.BOOL).cost.max == cost

@@ -1,0 +1,130 @@
+"""ingress-nginx annotations: isolation between tenants, failing closed, and password hashes."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import subprocess
+
+import bcrypt
+import pytest
+from tests.unit.control_plane.gateway.test_ingress_plan import made, planned, routes, rule, to
+
+from control_plane.api.meta import Object, ObjectKey
+from control_plane.node.gateway import haproxy_config, ingress, limits
+from control_plane.node.gateway.nginx import htpasswd
+from control_plane.node.gateway.nginx.options import PREFIX
+
+SECRETS = {ObjectKey("default", "users"): {"data": {"auth": base64.b64encode(b"ana:{PLAIN}x").decode()}}}
+#: Every annotation whose value is not a number, a boolean or a fixed choice.
+TEXTS = {
+    **dict.fromkeys(("auth-url", "auth-signin", "cors-allow-origin", "permanent-redirect"), "http://a"),
+    **dict.fromkeys(("app-root", "rewrite-target", "x-forwarded-prefix", "session-cookie-path"), "/a"),
+    **dict.fromkeys(("auth-realm", "auth-response-headers", "auth-request-redirect", "upstream-vhost"), "a"),
+    **dict.fromkeys(("auth-signin-redirect-param", "session-cookie-name", "session-cookie-domain"), "a"),
+    **dict.fromkeys(("cors-allow-methods", "cors-allow-headers", "cors-expose-headers", "server-alias"), "a"),
+    **dict.fromkeys(("allowlist-source-range", "denylist-source-range", "limit-allowlist"), "fe80::1"),
+    **dict.fromkeys(("canary-by-header", "canary-by-cookie", "canary-by-header-pattern"), "a"),
+    "canary-by-header-value": "",
+    "auth-secret": "users",
+}
+
+
+def annotated(name: str, path: str = "/", namespace: str = "default", **annotations: str) -> Object:
+    spec = {"rules": [rule("h.example", to("a", path, "ImplementationSpecific"))]}
+    found = made(name, spec, **{PREFIX + key.replace("_", "-"): value for key, value in annotations.items()})
+    found["metadata"]["namespace"] = namespace
+    return found
+
+
+@pytest.mark.parametrize("name", TEXTS)
+def test_no_annotation_adds_syntax_to_the_configuration(name: str) -> None:
+    for sign in (" ", "\n", "\t", '"', "'", "\\", "#", "%[", ")", "}", "${", "/ ", "ü"):
+        values = TEXTS | {name: f"{TEXTS[name]}{sign}zq{sign}zq"}
+        values |= {"auth-type": "basic", "enable-cors": "true", "affinity": "cookie", "limit-rps": "1"}
+        plan = planned(
+            annotated("main", **values), annotated("next", canary="true", **values), secrets=SECRETS
+        )
+        rendered = haproxy_config.render(
+            plan, haproxy_config.placed({}, plan.backends), haproxy_config.Settings(), b""
+        )
+        assert f"{sign}zq".encode() not in rendered.contents[haproxy_config.CONFIG]
+        assert "Refused" not in {fault.reason for fault in plan.faults}
+
+
+def test_another_namespace_cannot_divert_or_reinterpret_a_path() -> None:
+    plan = planned(
+        annotated("main", "/a.b"),
+        annotated("canary", "/a.b", "other", canary="true", canary_weight="100"),
+        annotated("root", "/own", "other", app_root="/own", use_regex="true"),
+    )
+    assert not plan.canaries
+    assert [(one.path, one.pattern) for one in plan.sites[0].routes] == [("/a.b/", ""), ("/own", "/own")]
+    assert [one.about["metadata"]["name"] for one in plan.faults if one.reason == "Conflict"] == [
+        "root",
+        "canary",
+    ]
+
+
+def test_a_secret_of_another_namespace_is_not_read() -> None:
+    other = annotated("one", namespace="other", auth_type="basic", auth_secret="default/users")
+    assert ingress.secrets_of(other) == []
+    assert routes(planned(other, secrets=SECRETS)) == {"h.example": ["/ _forbidden"]}
+
+
+def test_a_canary_with_its_own_restriction_is_not_published_without_it() -> None:
+    canary = annotated("next", canary="true", canary_weight="50", allowlist_source_range="192.0.2.1")
+    plan = planned(annotated("main"), canary)
+    assert (plan.canaries, [one.reason for one in plan.faults]) == ((), ["UnsupportedAccessRestriction"])
+
+
+@pytest.mark.parametrize(
+    ("path", "prefix"), [(r"/admins?/(a)\1", "/admin"), ("/a/[:alpha:]", "/a/"), ("/a|/(?<=b)", "/")]
+)
+def test_an_unsupported_pattern_with_a_restriction_closes_its_prefix(path: str, prefix: str) -> None:
+    (site,) = planned(annotated("one", path, use_regex="true", allowlist_source_range="192.0.2.1")).sites
+    assert [(one.pattern, one.backend) for one in site.routes] == [(prefix, "_forbidden")]
+
+
+def test_too_many_annotated_paths_fail_closed() -> None:
+    large = annotated("one", allowlist_source_range="192.0.2.1")
+    large["spec"]["rules"] = [
+        rule("h.example", *(to("a", f"/{one}") for one in range(limits.ANNOTATED_PATHS + 1)))
+    ]
+    assert [one.name for one in planned(large).backends] == ["_forbidden"]
+
+
+def test_acme_challenges_need_no_password_and_no_https() -> None:
+    solver = annotated(
+        "one", "/.well-known/acme-challenge/x", auth_url="http://a", whitelist_source_range="0.0.0.0/0,::/0"
+    )
+    plan = planned(solver)
+    assert (plan.faults, plan.backends[-1].lines, plan.backends[-1].allows_http) == ((), (), True)
+
+
+@pytest.mark.parametrize("password", ["a", "sixteen-letters!", "pässword: " * 5])
+def test_hashes_of_openssl_verify(password: str) -> None:
+    hashes = [
+        subprocess.check_output(["openssl", "passwd", one, password]) for one in ("-apr1", "-1", "-5", "-6")
+    ]
+    for scheme, salt in ((b"{SHA}", b""), (b"{SSHA}", b"salt")):
+        hashes.append(scheme + base64.b64encode(hashlib.sha1(password.encode() + salt).digest() + salt))
+    data = {str(number): base64.b64encode(one).decode() for number, one in enumerate(hashes)}
+    users, unusable = htpasswd.read(data, is_map=True)
+    assert not unusable
+    for hashed in users.values():
+        assert [htpasswd.verify(password.encode() + end, hashed) for end in (b"", b"x", b"\0")] == [
+            True,
+            False,
+            False,
+        ]
+
+
+def test_a_file_from_windows_is_read_without_slow_or_empty_hashes() -> None:
+    hashed = bcrypt.hashpw(b"U*U", bcrypt.gensalt(5)).decode()
+    text = f"\ufeffana:{hashed}:comment\r\n# comment\r\nslow:{hashed.replace('05', '31')}\r\nempty:\r\n"
+    assert htpasswd.read({"auth": base64.b64encode(text.encode()).decode()}, is_map=False) == (
+        {"ana": hashed},
+        2,
+    )
+    assert htpasswd.verify(b"U*U", hashed)

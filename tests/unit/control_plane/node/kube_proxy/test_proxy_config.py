@@ -1,0 +1,241 @@
+"""kube-proxy's configuration: a generated default one loads, and what is not supported is refused by name."""
+
+from __future__ import annotations
+
+import ipaddress
+from pathlib import Path
+
+import pytest
+
+from control_plane.component_base.flags import UsageError
+from control_plane.node.kube_proxy import conntrack
+from control_plane.node.kube_proxy.config import (
+    FLAG_SET,
+    ConntrackConfiguration,
+    Settings,
+    VirtualServers,
+    settings_of,
+)
+from control_plane.node.kube_proxy.iptables import localhost
+
+# What `kubeadm config print init-defaults --component-configs KubeProxyConfiguration` and a running kubeadm
+# cluster carry.
+KUBEADM = """
+apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+bindAddress: 0.0.0.0
+bindAddressHardFail: false
+clientConnection: {acceptContentTypes: "", burst: 0, contentType: "", kubeconfig: /etc/p.conf, qps: 0}
+clusterCIDR: 10.244.0.0/16
+configSyncPeriod: 0s
+conntrack:
+  maxPerCore: null
+  min: null
+  tcpBeLiberal: false
+  tcpCloseWaitTimeout: null
+  tcpEstablishedTimeout: null
+  udpStreamTimeout: 0s
+  udpTimeout: 0s
+detectLocal: {bridgeInterface: "", interfaceNamePrefix: ""}
+detectLocalMode: ""
+enableProfiling: false
+healthzBindAddress: ""
+hostnameOverride: ""
+iptables:
+  {localhostNodePorts: null, masqueradeAll: false, masqueradeBit: null, minSyncPeriod: 0s, syncPeriod: 0s}
+ipvs: {excludeCIDRs: null, minSyncPeriod: 0s, scheduler: "", strictARP: false, syncPeriod: 0s,
+  tcpFinTimeout: 0s, tcpTimeout: 0s, udpTimeout: 0s}
+logging:
+  flushFrequency: 0
+  options: {json: {infoBufferSize: "0"}, text: {infoBufferSize: "0"}}
+  verbosity: 0
+metricsBindAddress: ""
+mode: ""
+nftables: {masqueradeAll: false, masqueradeBit: null, minSyncPeriod: 0s, syncPeriod: 0s}
+nodePortAddresses: null
+oomScoreAdj: null
+portRange: ""
+showHiddenMetricsForVersion: ""
+winkernel:
+  {enableDSR: false, forwardHealthCheckVip: false, networkName: "", rootHnsEndpointName: "", sourceVip: ""}
+windowsRunAsService: false
+"""
+HEAD = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n"
+
+
+def load(folder: Path, text: str, *flags: str) -> Settings:
+    path = folder / "config.yaml"
+    path.write_text(text)
+    return settings_of(FLAG_SET.parse([f"--config={path}", "--kubeconfig=/k", *flags]))
+
+
+def test_the_configuration_that_kubeadm_generates_loads_with_upstreams_defaults(tmp_path: Path) -> None:
+    settings = load(tmp_path, KUBEADM, "--hostname-override=N1")
+    assert settings.kubeconfig == "/etc/p.conf"
+    assert settings.node_name == "n1"
+    assert settings.healthz_bind_address == "0.0.0.0:10256"
+    assert settings.metrics_bind_address == "127.0.0.1:10249"
+    assert (settings.sync_period, settings.min_sync_period) == (30.0, 1.0)
+    assert (settings.oom_score_adj, settings.masquerade_bit) == (-999, 14)
+
+
+@pytest.mark.parametrize(
+    ("line", "complaint"),
+    [
+        pytest.param("mode: kernelspace", "proxy mode 'kernelspace'", id="another-mode"),
+        pytest.param("mode: ipvs\nipvs: {excludeCIDRs: [here]}", "ipvs.excludeCIDRs", id="excluded"),
+        pytest.param("mode: ipvs\nipvs: {tcpTimeout: -1s}", "ipvs: timeouts must", id="timeout"),
+        pytest.param("bindAddress: nowhere", "bindAddress", id="address"),
+        pytest.param("clusterCIDR: 10.0.0.0/99", "not a CIDR", id="cidr"),
+        pytest.param("clusterCidr: 10.0.0.0/8", "did you mean 'clusterCIDR'", id="misspelt"),
+        pytest.param("detectLocalMode: BridgeInterface", "detectLocal.bridgeInterface", id="no-bridge"),
+        pytest.param("detectLocalMode: Magic", "detectLocalMode 'Magic'", id="detect-mode"),
+        pytest.param("oomScoreAdj: 2000", "oomScoreAdj", id="oom"),
+        pytest.param("configSyncPeriod: often", "configSyncPeriod", id="period"),
+        pytest.param("featureGates: {X: true}", "featureGates", id="gates"),
+        pytest.param("healthzBindAddress: here", "healthzBindAddress", id="healthz"),
+    ],
+)
+def test_what_cannot_be_honoured_is_refused_by_name(tmp_path: Path, line: str, complaint: str) -> None:
+    with pytest.raises(UsageError, match=complaint.replace("(", r"\(")):
+        load(tmp_path, HEAD + line + "\n")
+
+
+def test_local_traffic_is_told_by_interface_when_asked_to(tmp_path: Path) -> None:
+    text = HEAD + "detectLocalMode: InterfaceNamePrefix\ndetectLocal: {interfaceNamePrefix: veth}\n"
+    assert load(tmp_path, text).pod_interface == "veth*"
+
+
+def test_the_section_of_the_mode_counts(tmp_path: Path) -> None:
+    text = HEAD + "iptables: {masqueradeAll: true, masqueradeBit: 5, syncPeriod: 1m, minSyncPeriod: 2s}\n"
+    plain = load(tmp_path, text)
+    assert (plain.mode, plain.masquerade_all, plain.masquerade_bit) == ("nftables", False, 14)
+    assert not plain.node_ports_everywhere
+    found = load(tmp_path, text + "mode: iptables\n")
+    assert (found.mode, found.masquerade_all, found.masquerade_bit) == ("iptables", True, 5)
+    assert (found.sync_period, found.min_sync_period) == (60.0, 2.0)
+    assert found.node_ports_everywhere and localhost.is_asked_for(found)
+
+
+def test_mode_ipvs_masquerades_as_the_section_of_iptables_says(tmp_path: Path) -> None:
+    section = "{excludeCIDRs: [10.0.0.0/8], scheduler: lc, strictARP: true, syncPeriod: 1m, udpTimeout: 5m}"
+    text = f"{HEAD}mode: ipvs\niptables: {{masqueradeAll: true, masqueradeBit: 5}}\nipvs: {section}\n"
+    found = load(tmp_path, text)
+    assert (found.masquerade_all, found.masquerade_bit, found.sync_period) == (True, 5, 60.0)
+    assert found.node_ports_everywhere
+    assert found.virtual_servers == VirtualServers(
+        scheduler="lc",
+        excluded=(ipaddress.ip_network("10.0.0.0/8"),),
+        strict_arp=True,
+        timeouts=(0.0, 0.0, 300.0),
+    )
+    flags = ["--kubeconfig=/k", "--proxy-mode=ipvs", "--iptables-masquerade-bit=5", "--masquerade-all"]
+    flags += ["--ipvs-exclude-cidrs=10.0.0.0/8", "--ipvs-scheduler=lc", "--ipvs-strict-arp"]
+    said = settings_of(FLAG_SET.parse([*flags, "--ipvs-sync-period=1m", "--ipvs-udp-timeout=5m"]))
+    assert said.virtual_servers == found.virtual_servers
+    assert (said.masquerade_all, said.masquerade_bit, said.sync_period) == (True, 5, 60.0)
+    assert len(said.warnings) == 1 and "deprecated" in said.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("iptables: {localhostNodePorts: false}", False),
+        ("nodePortAddresses: [10.0.0.0/8]", False),
+        ("nodePortAddresses: [primary]", False),
+        ("nodePortAddresses: [10.0.0.0/8, 127.0.0.1/32]", True),
+        ("nodePortAddresses: ['fd00::/8']", True),
+    ],
+)
+def test_node_ports_answer_at_localhost_unless_it_is_left_out(
+    tmp_path: Path, lines: str, expected: bool
+) -> None:
+    settings = load(tmp_path, f"{HEAD}mode: iptables\n{lines}\n")
+    assert localhost.is_asked_for(settings) is expected
+    switch = tmp_path / "route_localnet"
+    switch.write_text("0\n")
+    assert localhost.may_answer(settings, switch) is expected
+    assert switch.read_text().strip() == str(int(expected))
+
+
+def test_a_kernel_that_does_not_route_localhost_is_an_error_only_where_that_was_asked_for(
+    tmp_path: Path,
+) -> None:
+    missing = tmp_path / "none" / "route_localnet"
+    assert not localhost.may_answer(load(tmp_path, f"{HEAD}mode: iptables\n"), missing)
+    asked = load(tmp_path, f"{HEAD}mode: iptables\niptables: {{localhostNodePorts: true}}\n")
+    with pytest.raises(UsageError, match="localhostNodePorts: false"):
+        localhost.may_answer(asked, missing)
+
+
+def test_flags_of_iptables_count_in_its_mode_and_are_told_in_another() -> None:
+    flags = [
+        "--kubeconfig=/k",
+        "--iptables-masquerade-bit=3",
+        "--iptables-sync-period=5s",
+        "--masquerade-all",
+    ]
+    settings = settings_of(FLAG_SET.parse([*flags, "--proxy-mode=iptables"]))
+    assert (settings.masquerade_bit, settings.sync_period, settings.masquerade_all) == (3, 5.0, True)
+    assert settings.warnings == ()
+    assert settings_of(FLAG_SET.parse(flags)).warnings == (
+        "--iptables-masquerade-bit has no effect: the mode is nftables",
+        "--iptables-sync-period has no effect: the mode is nftables",
+    )
+
+
+def test_conntrack_settings_are_kernel_settings_by_name(tmp_path: Path) -> None:
+    config = ConntrackConfiguration(
+        max_per_core=1000, min=5000, tcp_established_timeout="24h", udp_timeout="0s", tcp_be_liberal=True
+    )
+    assert conntrack.wanted(config, cores=2) == {
+        "nf_conntrack_max": 5000,
+        "nf_conntrack_tcp_timeout_established": 86400,
+        "nf_conntrack_tcp_timeout_close_wait": 3600,
+        "nf_conntrack_tcp_be_liberal": 1,
+    }
+    unset = {"nf_conntrack_max": 131072, "nf_conntrack_tcp_timeout_close_wait": 3600}
+    assert conntrack.wanted(ConntrackConfiguration(), cores=2) == unset
+    assert conntrack.wanted(ConntrackConfiguration(), cores=8)["nf_conntrack_max"] == 262144
+    nothing = ConntrackConfiguration(max_per_core=0, tcp_close_wait_timeout="0s")
+    assert conntrack.wanted(nothing, cores=2) == {}
+    conntrack.apply(ConntrackConfiguration(max_per_core=10), folder=tmp_path)
+    (tmp_path / "nf_conntrack_max").write_text("5")
+    conntrack.apply(ConntrackConfiguration(max_per_core=1000), folder=tmp_path)
+    assert int((tmp_path / "nf_conntrack_max").read_text()) >= 1000
+    close_wait = tmp_path / "nf_conntrack_tcp_timeout_close_wait"
+    for timeout, expected in ((None, "7200"), ("10m", "600")):
+        close_wait.write_text("7200")
+        conntrack.apply(ConntrackConfiguration(tcp_close_wait_timeout=timeout), folder=tmp_path)
+        assert close_wait.read_text() == expected
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        pytest.param("clusterCIDR: 10.1.0.0/16", {"ip": "10.1.0.0/16"}, id="ipv4"),
+        pytest.param(
+            "clusterCIDR: fd00::/56,10.1.0.0/16", {"ip": "10.1.0.0/16", "ip6": "fd00::/56"}, id="both"
+        ),
+        pytest.param("clusterCIDR: fd00::/56", {"ip6": "fd00::/56"}, id="ipv6"),
+        pytest.param("clusterCIDR: ''", {"ip": ""}, id="untold"),
+        pytest.param("bindAddress: '::'", {"ip": "", "ip6": ""}, id="bound-to-both"),
+    ],
+)
+def test_a_family_is_proxied_where_the_cluster_has_it(
+    tmp_path: Path, lines: str, expected: dict[str, str]
+) -> None:
+    assert load(tmp_path, f"{HEAD}{lines}\n").cluster_cidrs == expected
+
+
+def test_two_networks_of_one_family_are_refused(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="more than one network of an IP family"):
+        load(tmp_path, f"{HEAD}clusterCIDR: 10.1.0.0/16,10.2.0.0/16\n")
+
+
+def test_flags_say_what_the_file_says() -> None:
+    flags = ["--kubeconfig=/k", "--detect-local-mode=BridgeInterface", "--pod-bridge-interface=cni0"]
+    settings = settings_of(FLAG_SET.parse([*flags, "--conntrack-udp-timeout=30s", "--profiling"]))
+    assert settings.pod_interface == "cni0"
+    assert settings.conntrack == ConntrackConfiguration(udp_timeout="30s")
+    assert settings.profiling

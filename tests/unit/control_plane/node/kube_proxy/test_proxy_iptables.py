@@ -1,0 +1,223 @@
+"""From Services to upstream's chains of iptables: its names, comments and verdicts, and what a change writes.
+
+Source: names of chains are those that k8s.io/kubernetes/pkg/proxy/iptables/proxier_test.go expects.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+
+from control_plane.node.kube_proxy.iptables import chains, ruleset
+from control_plane.node.kube_proxy.iptables.installed_rules import standing
+from control_plane.node.kube_proxy.mode import Node
+from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
+
+
+def service(name: str, ip: str, ingress: str = "", port: dict[str, Any] | None = None, **spec: Any) -> Any:
+    """As upstream's tests have them: ns1/svc1 and so on, with a port p80."""
+    ports = [{"name": "p80", "port": 80, **(port or {})}]
+    return {
+        "metadata": {"name": f"svc{name}", "namespace": f"ns{name}"},
+        "spec": {"clusterIP": ip, "ports": ports, **spec},
+        "status": {"loadBalancer": {"ingress": [{"ip": ingress}] if ingress else []}},
+    }
+
+
+def endpoint(ip: str, node: str = "") -> Endpoint:
+    return Endpoint(ip=ip, port=80, node=node)
+
+
+def compiled(obj: Any, *endpoints: Endpoint, ipv6: bool = False, **options: Any) -> ruleset.Part:
+    node = Node(pods="fd00::/56" if ipv6 else "10.0.0.0/8", ip=options.pop("node_ip", ""))
+    compiler = ruleset.Compiler(node=node, masquerade_all=options.pop("masquerade_all", False), **options)
+    ports = service_ports(obj, ipv6=ipv6)
+    return compiler.compile([(port, choose(port, endpoints, "here", "")) for port in ports])
+
+
+def shared(part: ruleset.Part, table: str, chain: str) -> list[str]:
+    return [rule for found, name, rule in part.shared if (found, name) == (table, chain)]
+
+
+def test_a_cluster_ip_leads_by_upstreams_chains_to_its_endpoint() -> None:
+    part = compiled(service("1", "172.30.0.41"), endpoint("10.180.0.1"))
+    match = '-m comment --comment "ns1/svc1:p80 cluster IP" -m tcp -p tcp -d 172.30.0.41 --dport 80'
+    assert part.shared == (("nat", "KUBE-SERVICES", f"{match} -j KUBE-SVC-XPGD46QRK7WJZT7O"),)
+    assert part.own == {
+        "KUBE-SVC-XPGD46QRK7WJZT7O": (
+            f"{match} ! -s 10.0.0.0/8 -j KUBE-MARK-MASQ",
+            '-m comment --comment "ns1/svc1:p80 -> 10.180.0.1:80" -j KUBE-SEP-SXIVWICOYRO3J4NJ',
+        ),
+        "KUBE-SEP-SXIVWICOYRO3J4NJ": (
+            '-m comment --comment "ns1/svc1:p80" -s 10.180.0.1 -j KUBE-MARK-MASQ',
+            '-m comment --comment "ns1/svc1:p80" -m tcp -p tcp -j DNAT --to-destination 10.180.0.1:80',
+        ),
+    }
+
+
+def test_without_endpoints_all_addresses_reject() -> None:
+    obj = service(
+        "6", "172.30.0.46", "1.2.3.4", {"nodePort": 3001}, type="LoadBalancer", externalIPs=["192.168.99.22"]
+    )
+    part = compiled(obj)
+    said = '-m comment --comment "ns6/svc6:p80 has no endpoints"'
+    assert not part.own
+    assert {table for table, _, _ in part.shared} == {"filter"}
+    assert shared(part, "filter", "KUBE-SERVICES") == [
+        f"{said} -m tcp -p tcp -d 172.30.0.46 --dport 80 -j REJECT"
+    ]
+    assert shared(part, "filter", "KUBE-EXTERNAL-SERVICES") == [
+        f"{said} -m tcp -p tcp -d 192.168.99.22 --dport 80 -j REJECT",
+        f"{said} -m tcp -p tcp -d 1.2.3.4 --dport 80 -j REJECT",
+        f"{said} -m addrtype --dst-type LOCAL -m tcp -p tcp --dport 3001 -j REJECT",
+    ]
+
+
+def test_the_policy_local_drops_from_outside_what_has_no_endpoint_here() -> None:
+    obj = service(
+        "2",
+        "172.30.0.42",
+        "1.2.3.4",
+        {"nodePort": 3001},
+        type="LoadBalancer",
+        externalTrafficPolicy="Local",
+        healthCheckNodePort=30000,
+    )
+    part = compiled(obj, endpoint("10.180.0.2"))
+    external, everywhere = "KUBE-EXT-GNZBNJ2PO5MGZ6GT", "KUBE-SVC-GNZBNJ2PO5MGZ6GT"
+    rules = [re.sub(r'-m comment --comment "[^"]*" ', "", rule) for rule in part.own[external]]
+    assert rules == [
+        f"-s 10.0.0.0/8 -j {everywhere}",
+        "-m addrtype --src-type LOCAL -j KUBE-MARK-MASQ",
+        f"-m addrtype --src-type LOCAL -j {everywhere}",
+    ]
+    assert all(rule.endswith("-j DROP") for rule in shared(part, "filter", "KUBE-EXTERNAL-SERVICES"))
+    assert len(shared(part, "filter", "KUBE-EXTERNAL-SERVICES")) == 2
+    assert shared(part, "filter", "KUBE-NODEPORTS") == [
+        '-m comment --comment "ns2/svc2:p80 health check node port" -m tcp -p tcp --dport 30000 -j ACCEPT'
+    ]
+    here = compiled(obj, endpoint("10.180.0.2", "here"))
+    assert here.own[external][-1] == "-j KUBE-SVL-GNZBNJ2PO5MGZ6GT"
+    assert not shared(here, "filter", "KUBE-EXTERNAL-SERVICES")
+
+
+@pytest.mark.parametrize(("node_ip", "more"), [("203.0.113.9", ["5.6.7.8"]), ("10.0.0.1", [])])
+def test_source_ranges_and_affinity(node_ip: str, more: list[str]) -> None:
+    obj = service(
+        "5",
+        "172.30.0.45",
+        "5.6.7.8",
+        type="LoadBalancer",
+        loadBalancerSourceRanges=[" 203.0.113.0/25"],
+        sessionAffinity="ClientIP",
+    )
+    part = compiled(obj, endpoint("10.180.0.3"), node_ip=node_ip)
+    firewall, seen = "KUBE-FW-NUKIZ6OKUXPJNT4C", "KUBE-SEP-I77PXRDZVX7PMWMN"
+    *allowed, last = part.own[firewall]
+    assert [rule.split(" -s ")[1] for rule in allowed] == [
+        f"{source} -j KUBE-EXT-NUKIZ6OKUXPJNT4C" for source in ("203.0.113.0/25", *more)
+    ]
+    assert last.endswith('will be dropped by KUBE-PROXY-FIREWALL"')
+    assert shared(part, "nat", "KUBE-SERVICES")[1].endswith(f"-d 5.6.7.8 --dport 80 -j {firewall}")
+    [dropped] = shared(part, "filter", "KUBE-PROXY-FIREWALL")
+    assert f"traffic not accepted by {firewall}" in dropped and dropped.endswith("-j DROP")
+    assert f"-m recent --name {seen} --set -m tcp -p tcp -j DNAT" in part.own[seen][1]
+    chosen = part.own["KUBE-SVC-NUKIZ6OKUXPJNT4C"][1]
+    assert chosen.endswith(f"-m recent --name {seen} --rcheck --seconds 10800 --reap -j {seen}")
+
+
+def test_each_endpoint_is_as_likely_as_the_others() -> None:
+    part = compiled(service("4", "172.30.0.44"), *(endpoint(f"10.180.0.{last}") for last in (4, 5, 6)))
+    rules = part.own["KUBE-SVC-4SW47YFZTEDKD3PK"][1:]
+    assert [re.findall(r"--probability (\S+)", rule) for rule in rules] == [
+        ["0.3333333333"],
+        ["0.5000000000"],
+        [],
+    ]
+    assert {"KUBE-SEP-UKSFD7AGPMPPLUHC", "KUBE-SEP-C6EBXVWJJZMIWKLZ"} < part.own.keys()
+
+
+def test_ipv6_names_endpoints_in_brackets() -> None:
+    obj = service("1", "fd00:10:96::1")
+    part = compiled(obj, endpoint("fd00::2"), ipv6=True, comments=False, masquerade_all=True)
+    [name] = [name for name in part.own if name.startswith("KUBE-SEP-")]
+    assert name == chains.name("KUBE-SEP-", "ns1/svc1:p80", "tcp", "[fd00::2]:80")
+    assert part.own[name][1] == "-m tcp -p tcp -j DNAT --to-destination [fd00::2]:80"
+    assert part.own["KUBE-SVC-XPGD46QRK7WJZT7O"][0].endswith("--dport 80 -j KUBE-MARK-MASQ")
+
+
+def tables(*parts: ruleset.Part) -> ruleset.Tables:
+    fixed = chains.fixed(mark=1 << 14, drop_invalid=True, localhost_node_ports=True)
+    last = ruleset.node_ports(Node(node_port_addresses=None), ipv6=False, localhost=True)
+    own = {name: rules for part in parts for name, rules in part.own.items()}
+    return ruleset.with_own(ruleset.common(fixed, parts, last), own)
+
+
+def test_only_chains_that_changed_are_written() -> None:
+    one = compiled(service("1", "172.30.0.41"), endpoint("10.180.0.1"))
+    old = tables(one, compiled(service("4", "172.30.0.44"), endpoint("10.180.0.4")))
+    assert ruleset.transaction(old, old) == ""
+    another = compiled(service("4", "172.30.0.44"), endpoint("10.180.0.5"))
+    lines = ruleset.transaction(old, tables(one, another)).splitlines()
+    assert [line for line in lines if line[0] in "*:" or line.startswith("-X")] == [
+        "*nat",
+        ":KUBE-SVC-4SW47YFZTEDKD3PK - [0:0]",
+        ":KUBE-SEP-UKSFD7AGPMPPLUHC - [0:0]",
+        ":KUBE-SEP-C6EBXVWJJZMIWKLZ - [0:0]",
+        "-X KUBE-SEP-UKSFD7AGPMPPLUHC",
+    ]
+    assert lines[-1] == "COMMIT"
+
+
+def test_node_ports_end_the_chain_of_services() -> None:
+    found = tables(compiled(service("1", "172.30.0.41"), endpoint("10.180.0.1")))["nat"]["KUBE-SERVICES"]
+    assert found and found[-1].endswith("-m addrtype --dst-type LOCAL -j KUBE-NODEPORTS")
+    node = Node(node_port_addresses=("127.0.0.1", "10.0.0.7"))
+    [only] = ruleset.node_ports(node, ipv6=False, localhost=False)
+    assert only.endswith("-d 10.0.0.7 -j KUBE-NODEPORTS")
+
+
+SAVED = """# Generated by iptables-save
+*nat
+:PREROUTING ACCEPT [0:0]
+:CNI-HOSTPORT - [0:0]
+:KUBE-MARK-MASQ - [0:0]
+:KUBE-SERVICES - [0:0]
+:KUBE-SVC-OLD - [0:0]
+-A PREROUTING -m comment --comment "kubernetes service portals" -j KUBE-SERVICES
+-A PREROUTING -j CNI-HOSTPORT
+-A CNI-HOSTPORT -j KUBE-MARK-MASQ
+-A KUBE-SERVICES -d 10.96.0.1/32 -j KUBE-SVC-OLD
+-A KUBE-SVC-OLD -j KUBE-MARK-MASQ
+COMMIT
+*filter
+:INPUT ACCEPT [0:0]
+:KUBE-FIREWALL - [0:0]
+-A INPUT -j KUBE-FIREWALL
+COMMIT
+"""
+
+
+def test_what_an_earlier_process_left_is_taken_over() -> None:
+    there = standing(SAVED)
+    assert there.ours["nat"] == ["KUBE-MARK-MASQ", "KUBE-SERVICES", "KUBE-SVC-OLD"]
+    jumps = (*chains.JUMPS, *chains.LOCALHOST_JUMPS)
+    missing = {(jump.table, jump.source, jump.target) for jump in there.missing(jumps)}
+    assert len(missing) == len(jumps) - 2
+    assert ("filter", "INPUT", "KUBE-FIREWALL") not in missing
+    assert ("nat", "PREROUTING", "KUBE-SERVICES") not in missing
+
+
+def test_removal_leaves_what_others_need() -> None:
+    assert standing(SAVED).removal().splitlines() == [
+        "*nat",
+        ":KUBE-SERVICES - [0:0]",
+        ":KUBE-SVC-OLD - [0:0]",
+        '-D PREROUTING -m comment --comment "kubernetes service portals" -j KUBE-SERVICES',
+        "-X KUBE-SERVICES",
+        "-X KUBE-SVC-OLD",
+        "COMMIT",
+    ]
+    assert standing("").removal() == ""

@@ -1,0 +1,223 @@
+"""From Services to the kernel's virtual servers, and from those that are there to those that are wanted."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control_plane.component_base import subprocesses
+from control_plane.component_base.flags import UsageError
+from control_plane.node.kube_proxy.config import VirtualServers
+from control_plane.node.kube_proxy.ipvs import kernel, servers
+from control_plane.node.kube_proxy.ipvs.ruleset import Compiler, Part
+from control_plane.node.kube_proxy.ipvs.servers import Balancing, Listed, Real, Wanted
+from control_plane.node.kube_proxy.ipvs.table import base_table
+from control_plane.node.kube_proxy.mode import Node
+from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
+
+WEB = ("tcp", "10.96.0.1", 80)
+DNS = ("udp", "10.96.0.1", 53)
+ROUND_ROBIN = Balancing("rr")
+#: As ipvsadm 1.31 prints it.
+LISTING = """\
+IP Virtual Server version 1.2.1 (size=4096)
+Prot LocalAddress:Port Scheduler Flags
+  -> RemoteAddress:Port           Forward Weight ActiveConn InActConn
+TCP  10.96.0.1:443 rr persistent 10800
+  -> 10.1.1.1:6443                Masq    1      2          1
+  -> 10.1.1.2:6443                Masq    0      0          0
+UDP  10.96.0.1:53 wrr
+SCTP 10.96.0.1:53 rr
+FWM  1 rr
+  -> 10.1.1.9:0                   Route   1      0          0
+TCP  [fd00::1]:443 mh (mh-port) persistent 20
+  -> [fd00::2]:6443               Masq    1      0          0
+"""
+
+
+def compiled(*endpoints: Endpoint, status: str = "", **spec: Any) -> Part:
+    base = {"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"], "ports": [{"port": 80, "nodePort": 30080}]}
+    service = {"metadata": {"name": "web", "namespace": "default"}, "spec": {**base, **spec}}
+    if status:
+        service["status"] = {"loadBalancer": {"ingress": [{"ip": status}]}}
+    node = Node(ip="192.0.2.1", node_port_addresses=("127.0.0.1", "192.0.2.1"))
+    compiler = Compiler(family="ip", node=node, node_name="n1", scheduler="rr")
+    return compiler.compile([(port, choose(port, endpoints, "n1", "")) for port in service_ports(service)])
+
+
+def endpoint(ip: str, node: str = "n1") -> Endpoint:
+    return Endpoint(ip=ip, port=8080, node=node)
+
+
+def test_a_listing_is_read_family_by_family_without_what_is_no_servers_address() -> None:
+    assert servers.listed(LISTING, ipv6=False) == {
+        ("tcp", "10.96.0.1", 443): Listed(
+            Balancing("rr", 10800), {"10.1.1.1:6443": Real(1, 3), "10.1.1.2:6443": Real(0, 0)}
+        ),
+        ("udp", "10.96.0.1", 53): Listed(Balancing("wrr"), {}),
+        ("sctp", "10.96.0.1", 53): Listed(ROUND_ROBIN, {}),
+    }
+    found = servers.listed(LISTING, ipv6=True)
+    assert found == {("tcp", "fd00::1", 443): Listed(Balancing("mh", 20), {"[fd00::2]:6443": Real(1, 0)})}
+
+
+def test_what_is_missing_is_added_and_what_is_not_wanted_goes_last() -> None:
+    there = {("tcp", "10.96.0.9", 80): Listed(ROUND_ROBIN, {"10.1.1.1:1": Real(1, 5)})}
+    wanted = {
+        WEB: Wanted(Balancing("mh", 60), ("10.1.1.1:8080",)),
+        ("sctp", "fd00::1", 9): Wanted(ROUND_ROBIN, ()),
+    }
+    assert servers.transition(there, wanted) == [
+        "-A -t 10.96.0.1:80 -s mh -b mh-port -p 60",
+        "-a -t 10.96.0.1:80 -r 10.1.1.1:8080 -m -w 1",
+        "-A --sctp-service [fd00::1]:9 -s rr",
+        "-D -t 10.96.0.9:80",
+    ]
+
+
+def test_nothing_is_said_where_all_is_as_it_should_be() -> None:
+    there = {WEB: Listed(ROUND_ROBIN, {"10.1.1.1:8080": Real(1, 5)})}
+    assert servers.transition(there, {WEB: Wanted(ROUND_ROBIN, ("10.1.1.1:8080",))}) == []
+
+
+@pytest.mark.parametrize(
+    ("frontend", "state", "expected"),
+    [
+        pytest.param(WEB, Real(1, 2), "-e -t 10.96.0.1:80 -r 10.1.1.1:1 -m -w 0", id="connections"),
+        pytest.param(WEB, Real(0, 1), "", id="still-connections"),
+        pytest.param(WEB, Real(0, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="all-over"),
+        pytest.param(WEB, Real(1, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="none-at-all"),
+        pytest.param(DNS, Real(1, 2), "-d -u 10.96.0.1:53 -r 10.1.1.1:1", id="datagrams"),
+    ],
+)
+def test_a_real_server_ends_with_its_last_connection(
+    frontend: servers.Frontend, state: Real, expected: str
+) -> None:
+    there = {frontend: Listed(ROUND_ROBIN, {"10.1.1.1:1": state})}
+    lines = servers.transition(there, {frontend: Wanted(ROUND_ROBIN, ())})
+    assert lines == ([expected] if expected else [])
+
+
+def test_a_real_server_that_comes_back_gets_connections_again_and_another_affinity_is_set() -> None:
+    there = {WEB: Listed(ROUND_ROBIN, {"10.1.1.1:1": Real(0, 2)})}
+    assert servers.transition(there, {WEB: Wanted(Balancing("rr", 5), ("10.1.1.1:1",))}) == [
+        "-E -t 10.96.0.1:80 -s rr -p 5",
+        "-e -t 10.96.0.1:80 -r 10.1.1.1:1 -m -w 1",
+    ]
+
+
+def test_each_address_of_a_service_is_a_virtual_server_and_node_ports_are_at_the_nodes() -> None:
+    spec = {"type": "LoadBalancer", "externalIPs": ["198.51.100.7"], "healthCheckNodePort": 32000}
+    part = compiled(endpoint("10.244.0.2"), status="203.0.113.9", **spec)
+    assert list(part.servers) == [
+        WEB,
+        ("tcp", "198.51.100.7", 80),
+        ("tcp", "203.0.113.9", 80),
+        ("tcp", "192.0.2.1", 30080),
+    ]
+    assert {one.real for one in part.servers.values()} == {("10.244.0.2:8080",)}
+    assert part.addresses == {"10.96.0.1", "198.51.100.7", "203.0.113.9"}
+    # Load balancers ask for a Service's health at its address.
+    assert part.rules.elements["services"]["203.0.113.9 . tcp . 32000"] == "accept"
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "spec", "internal", "external"),
+    [
+        pytest.param((), {}, ((), "reject-chain"), ((), "reject-chain"), id="no-endpoints"),
+        pytest.param(
+            ("n1", "n2"),
+            {},
+            (("n1", "n2"), "cluster-ip"),
+            (("n1", "n2"), "mark-for-masquerade"),
+            id="cluster",
+        ),
+        pytest.param(
+            ("n1", "n2"),
+            {"externalTrafficPolicy": "Local"},
+            (("n1", "n2"), "cluster-ip"),
+            (("n1",), "external-local"),
+            id="external-local",
+        ),
+        pytest.param(
+            ("n2",),
+            {"externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local"},
+            ((), "drop"),
+            (("n2",), "external-elsewhere"),
+            id="none-here",
+        ),
+    ],
+)
+def test_policies_choose_endpoints_and_rules(
+    endpoints: tuple[str, ...],
+    spec: dict[str, str],
+    internal: tuple[tuple[str, ...], str],
+    external: tuple[tuple[str, ...], str],
+) -> None:
+    part = compiled(*(endpoint(f"10.244.0.{node[1:]}", node) for node in endpoints), type="NodePort", **spec)
+    for ip, number, (nodes, rules) in (("10.96.0.1", 80, internal), ("192.0.2.1", 30080, external)):
+        assert part.servers["tcp", ip, number].real == tuple(f"10.244.0.{node[1:]}:8080" for node in nodes)
+        assert part.rules.elements["services"][f"{ip} . tcp . {number}"].removeprefix("goto ") == rules
+
+
+def test_pods_are_masqueraded_only_where_they_call_themselves() -> None:
+    part = compiled(endpoint("10.244.0.2"), endpoint("10.244.1.2", "n2"))
+    assert part.rules.elements["hairpins"] == {"10.244.0.2 . tcp . 8080 . 10.244.0.2": ""}
+
+
+@pytest.mark.parametrize(
+    ("node", "masquerade_all", "expected"),
+    [
+        (Node(pods="10.244.0.0/16"), False, "ip saddr != 10.244.0.0/16 goto mark-for-masquerade"),
+        (Node(pods="veth*", by_interface=True), False, 'iifname != "veth*" goto mark-for-masquerade'),
+        # The node's own packets to a Service come from the Service's address, which leads nowhere else.
+        (Node(), False, "fib saddr type local goto mark-for-masquerade"),
+        (Node(pods="10.244.0.0/16"), True, "goto mark-for-masquerade"),
+    ],
+)
+def test_who_is_no_pod_is_masqueraded(node: Node, masquerade_all: bool, expected: str) -> None:
+    text = base_table(family="ip", mark=1 << 14, node=node, masquerade_all=masquerade_all)
+    assert f"chain cluster-ip {{\n    {expected}\n" in text
+
+
+@pytest.mark.parametrize(
+    ("code", "said", "expected"),
+    [
+        pytest.param(127, "", "the program ipvsadm", id="no-program"),
+        pytest.param(255, "Scheduler or persistence engine not found", "module ip_vs_odd", id="scheduler"),
+        pytest.param(2, "Can't initialize ipvs: Protocol not available", "module ip_vs: Can't", id="kernel"),
+    ],
+)
+async def test_a_kernel_that_cannot_do_it_is_told_with_the_cause(
+    monkeypatch: pytest.MonkeyPatch, code: int, said: str, expected: str
+) -> None:
+    async def run(*arguments: str) -> bytes:
+        raise subprocesses.CommandError(arguments, code, said)
+
+    monkeypatch.setattr(subprocesses, "run", run)
+    with pytest.raises(UsageError, match=expected):
+        await kernel.prepare(VirtualServers(scheduler="odd"))
+
+
+async def test_the_kernel_is_set_for_virtual_servers(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    ran: list[str] = []
+
+    async def run(*arguments: str) -> bytes:
+        ran.append(" ".join(arguments[1:]))
+        return b""
+
+    monkeypatch.setattr(subprocesses, "run", run)
+    for folder in ("ipv4/vs", "ipv4/conf/all"):
+        (tmp_path / folder).mkdir(parents=True)
+    files = ["vs/conntrack", "vs/expire_nodest_conn", "vs/expire_quiescent_template", "ip_forward"]
+    for name in (*files, "conf/all/arp_ignore", "conf/all/arp_announce"):
+        (tmp_path / "ipv4" / name).write_text("0\n")
+    await kernel.prepare(VirtualServers(), tmp_path)
+    assert [(tmp_path / "ipv4" / name).read_text() for name in files] == ["1"] * 4
+    assert (tmp_path / "ipv4/conf/all/arp_ignore").read_text() == "0\n"
+    assert ran == ["-A -t 198.51.100.0:20000 -s rr", "-D -t 198.51.100.0:20000"]
+    await kernel.prepare(VirtualServers(strict_arp=True, timeouts=(900.0, 0.0, 1.5)), tmp_path)
+    assert (tmp_path / "ipv4/conf/all/arp_announce").read_text() == "2"
+    assert ran[-1] == "--set 900 0 2"

@@ -1,0 +1,106 @@
+"""The state files. The checksums are those of upstream's own tests (state_checkpoint_test.go)."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.unit.control_plane.kubelet.managers.machines import DUAL, GIB, SINGLE, container, pod
+from tests.unit.control_plane.kubelet.managers.test_cpus import give, manager
+
+from control_plane.node.kubelet import cpuset
+from control_plane.node.kubelet.managers import checkpoint, memory
+from control_plane.node.kubelet.managers.errors import StateMismatch
+
+
+@pytest.mark.parametrize(
+    ("shared", "entries", "checksum"),
+    [
+        ("4-6", {}, 354655845),
+        ("1-3", {"pod": {"container1": "4-6", "container2": "1-3"}}, 3610638499),
+    ],
+)
+def test_checksums_are_upstreams(shared: str, entries: Any, checksum: int) -> None:
+    file = checkpoint._CpuFile(policy_name="none", default_cpu_set=shared, entries=entries)
+    assert checkpoint.checksum(checkpoint._cpu_text(file)) == checksum
+
+
+_MEMORY: dict[str, Any] = {
+    "policyName": "static",
+    "machineState": {
+        "0": {
+            "numberOfAssignments": 0,
+            "memoryMap": {
+                "memory": {
+                    "total": 2048,
+                    "systemReserved": 512,
+                    "allocatable": 1536,
+                    "reserved": 512,
+                    "free": 1024,
+                }
+            },
+            "cells": [],
+        }
+    },
+    "entries": {"pod": {"container1": [{"numaAffinity": [0], "type": "memory", "size": 512}]}},
+    "checksum": 4215593881,
+}
+
+
+def test_checksums_of_memory_are_upstreams(tmp_path: Path) -> None:
+    file = checkpoint.msgspec.convert(_MEMORY, checkpoint._MemoryFile, strict=False)
+    assert checkpoint.checksum(checkpoint._memory_text(file)) == 4215593881
+    path = tmp_path / "state"
+    path.write_text(json.dumps({**_MEMORY, "policyName": "Static"}))
+    with pytest.raises(StateMismatch, match="checkpoint is corrupted"):
+        checkpoint.read_memory(str(path))
+
+
+def test_what_is_written_is_read_again(tmp_path: Path) -> None:
+    made, path = manager(SINGLE), str(tmp_path / "cpu_manager_state")
+    give(made, pod("uid", container("c", "2", "1Gi")))
+    checkpoint.write_cpus(path, made)
+    assert checkpoint.read_cpus(path) == (made.shared, made.given)
+    raw = json.loads(Path(path).read_text())
+    assert raw["entries"] == {"uid": {"c": "1,5"}}
+    assert json.loads(raw["data"]) == {key: raw[key] for key in ("policyName", "defaultCpuSet", "entries")}
+    del raw["data"], raw["dataChecksum"]  # As a kubelet before 1.37 writes it.
+    Path(path).write_text(json.dumps(raw))
+    assert checkpoint.read_cpus(path) == (made.shared, made.given)
+
+    given, path = memory.MemoryManager(DUAL, {0: {"memory": GIB}}), str(tmp_path / "memory_manager_state")
+    given.give("uid", "c", {"memory": GIB}, memory.Hint(None, False), (), lasting=True)
+    checkpoint.write_memory(path, given)
+    assert checkpoint.read_memory(path) == (given.nodes, given.given)
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ('{"policyName":"none","defaultCpuSet":"0-1"}',
+         'configured policy "static" differs from state checkpoint policy "none"'),
+        ('{"policyName":"static","defaultCpuSet":"0-1","checksum":1337}', "checkpoint is corrupted"),
+        ('{"policyName":"static","defaultCpuSet":"0-1","data":"{}","dataChecksum":7}', "is corrupted"),
+        ('{"policyName":"static","defaultCpuSet":"1.3"}', "'1.3' is neither a CPU number"),
+        ("{", "Input data was truncated"),
+    ],
+)  # fmt: skip
+def test_a_file_that_cannot_be_gone_on_with_says_what_to_do(tmp_path: Path, text: str, why: str) -> None:
+    path = tmp_path / "cpu_manager_state"
+    path.write_text(text)
+    with pytest.raises(StateMismatch) as found:
+        checkpoint.read_cpus(str(path))
+    assert why in str(found.value)
+    assert f'please drain this node and delete the CPU manager checkpoint file "{path}"' in str(found.value)
+
+
+def test_no_file_is_no_state(tmp_path: Path) -> None:
+    assert checkpoint.read_cpus(str(tmp_path / "none")) == (frozenset(), {})
+    assert checkpoint.read_memory(str(tmp_path / "none")) == ({}, {})
+
+
+@pytest.mark.parametrize("text", ["", "0", "0-1", "0-3,8,10-11"])
+def test_sets_of_processors(text: str) -> None:
+    assert cpuset.text(cpuset.parse(text)) == text

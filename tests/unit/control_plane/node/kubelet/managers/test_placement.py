@@ -1,0 +1,196 @@
+"""Everything that a pod gets together, on a machine of two nodes that stands in a folder."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.unit.control_plane.kubelet.managers.machines import container, pod
+from tests.unit.control_plane.kubelet.managers.test_topology import write
+
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import config, options, placement
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
+from control_plane.node.kubelet.devices.manager import DeviceManager
+from control_plane.node.kubelet.managers.placement import ManagedPlacement
+
+RESERVED = {"cpu": "500m", "memory": "1Mi"}
+HEAD = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}
+
+
+class Runtime:
+    """Also the cache of what runs."""
+
+    def __init__(self) -> None:
+        self.running: dict[str, str] = {}
+        self.moved: dict[str, str] = {}
+
+    def get(self, uid: str) -> PodRuntimeStatus:
+        found = [
+            ContainerStatus(id=f"{uid}-{name}", name=name, sandbox_id="s", state=State.RUNNING)
+            for one, name in self.running.items()
+            if one == uid
+        ]
+        return PodRuntimeStatus(uid=uid, containers=tuple(found))
+
+    async def update_container_resources(self, container_id: str, linux: cri.LinuxContainerResources) -> None:
+        self.moved[container_id] = linux.cpuset_cpus
+
+
+class Bench:
+    """Two nodes, each with the processors 0-3 or 4-7 and 4 MiB of memory."""
+
+    def __init__(self, folder: Path, reserved: Mapping[str, str] = RESERVED, **fields: Any) -> None:
+        root = folder / "system"
+        files = {"cpu/online": "0-7"}
+        for cpu in range(8):
+            files[f"cpu/cpu{cpu}/topology/physical_package_id"] = str(cpu // 4)
+        for node in range(2):
+            files[f"node/node{node}/cpulist"] = ("0-3", "4-7")[node]
+            files[f"node/node{node}/meminfo"] = f"Node {node} MemTotal: 4096 kB"
+        write(root, files)
+        self.folder, self.runtime = folder, Runtime()
+        given = options.Options(
+            config=config.decode({**HEAD, **fields}, "c"), node_name="n", root_dir=str(folder)
+        )
+        devices = DeviceManager(
+            str(folder), FakeClock(), present=self.present, changed=lambda: None, touched=lambda _: None
+        )
+        fake: Any = self.runtime
+        self.placement = ManagedPlacement(
+            given, devices, fake, fake, FakeClock(), self.present, reserved, str(root)
+        )
+
+    def present(self) -> set[str]:
+        return set(self.runtime.running)
+
+    async def admit(self, one: dict[str, Any]) -> tuple[str, str] | None:
+        refused = await self.placement.admit(one)
+        if refused is None:
+            self.runtime.running[one["metadata"]["uid"]] = one["spec"]["containers"][0]["name"]
+        return refused
+
+
+STATIC = {"cpuManagerPolicy": "static"}
+MEMORY = {"memoryManagerPolicy": "Static", "reservedMemory": [{"numaNode": 0, "limits": {"memory": "1Mi"}}]}
+
+
+def cpu_option(name: str, value: str = "true") -> dict[str, Any]:
+    return {**STATIC, "cpuManagerPolicyOptions": {name: value}}
+
+
+async def test_a_pod_of_one_node_or_none(tmp_path: Path) -> None:
+    bench = Bench(tmp_path, **STATIC, **MEMORY, topologyManagerPolicy="single-numa-node")
+    assert await bench.admit(pod("a", container("c", "3", "1Mi"))) is None
+    assert await bench.admit(pod("b", container("c", "3", "1Mi"))) is None
+    assert (bench.placement.cpus_of("a", "c"), bench.placement.cpus_of("b", "c")) == ({1, 2, 3}, {4, 5, 6})
+    assert [block.nodes for block in bench.placement.memory_of("b", "c")] == [[1]]
+    assert await bench.admit(pod("c", container("c", "2", "1Mi"))) == (
+        "TopologyAffinityError",
+        "Resources cannot be allocated with Topology locality",
+    )
+    assert await bench.admit(pod("d", container("c", "1", "1Mi"))) is None
+
+
+async def test_all_containers_of_a_pod_on_one_node(tmp_path: Path) -> None:
+    pair = container("c", "2", "1Mi"), container("d", "2", "1Mi")
+    for scope, found in (("container", ({1, 2}, {4, 5})), ("pod", ({4, 5}, {6, 7}))):
+        bench = Bench(
+            tmp_path / scope, **STATIC, topologyManagerPolicy="restricted", topologyManagerScope=scope
+        )
+        assert await bench.admit(pod("a", *pair)) is None
+        assert tuple(bench.placement.cpus_of("a", name) for name in "cd") == found
+
+
+async def test_what_a_container_is_made_with(tmp_path: Path) -> None:
+    bench = Bench(tmp_path, **STATIC, **MEMORY)
+    alone, shared = pod("a", container("c", "2", "1Mi")), pod("b", container("c"))
+    assert await bench.admit(alone) is await bench.admit(shared) is None
+    linux = cri.LinuxContainerResources(cpu_quota=200_000)
+    bench.placement.place(alone, "c", linux)
+    assert (linux.cpuset_cpus, linux.cpuset_mems, linux.cpu_quota) == ("1-2", "0", -1)
+    linux = cri.LinuxContainerResources(cpu_quota=200_000)
+    bench.placement.place(shared, "c", linux)
+    assert (linux.cpuset_cpus, linux.cpuset_mems, linux.cpu_quota) == ("0,3-7", "", 200_000)
+    assert [bench.placement.is_exclusive(one) for one in (alone, shared)] == [True, False]
+    text = "Resize is infeasible for Guaranteed Pods alongside CPU Manager static policy"
+    assert [bench.placement.resize_problem(one) for one in (alone, shared)] == [text, ""]
+
+
+async def test_others_make_room_and_come_back_also_after_a_restart(tmp_path: Path) -> None:
+    bench = Bench(tmp_path, **STATIC)
+    await bench.admit(pod("shared", container("c")))
+    await bench.admit(pod("alone", container("c", "2", "1Mi")))
+    await bench.placement._move()
+    assert bench.runtime.moved == {"shared-c": "0,3-7", "alone-c": "1-2"}
+    bench.runtime.moved.clear()
+    await bench.placement._move()
+    assert not bench.runtime.moved
+    again = Bench(tmp_path, **STATIC)
+    assert again.placement.cpus_of("alone", "c") == {1, 2}
+    again.runtime.running = {"shared": "c"}
+    again.placement._collect()
+    await again.placement._move()
+    assert again.runtime.moved == {"shared-c": "0-7"}
+
+
+async def test_a_pod_without_room_leaves_everything_as_it_was(tmp_path: Path) -> None:
+    bench = Bench(tmp_path, **STATIC)
+    refused = await bench.admit(pod("a", container("c", "4", "1Mi"), container("d", "4", "1Mi")))
+    text = "not enough cpus available to satisfy request: requested=4, available=3"
+    assert refused == ("UnexpectedAdmissionError", f"Allocate failed due to {text}, which is unexpected")
+    assert await bench.admit(pod("b", container("c", "7", "1Mi"))) is None
+
+
+@pytest.mark.parametrize(
+    ("fields", "reserved", "why"),
+    [
+        (STATIC, {}, "start cpu manager error: the static policy requires systemreserved.cpu + kubereserved"),
+        (cpu_option("align-by-socket"), RESERVED, "Alpha-level Options not enabled"),
+        (cpu_option("x"), RESERVED, 'unknown CPU Manager Policy option: "x"'),
+        (cpu_option("full-pcpus-only", "maybe"), RESERVED, 'bad value for option "full-pcpus-only"'),
+        (MEMORY, {"memory": "2Mi"}, 'amount "1Mi" of type "memory" is not equal to the value "2Mi"'),
+        ({**MEMORY, "reservedMemory": [{"numaNode": 7, "limits": {"memory": "1Mi"}}]}, {}, "NUMA node 7"),
+        ({"topologyManagerPolicy": "restricted", "topologyManagerPolicyOptions": {"x": "1"}}, {}, "unknown"),
+    ],
+)  # fmt: skip
+def test_a_kubelet_that_cannot_keep_what_is_asked_does_not_start(
+    tmp_path: Path, fields: dict[str, Any], reserved: dict[str, str], why: str
+) -> None:
+    with pytest.raises(UsageError) as found:
+        Bench(tmp_path, reserved, **fields)
+    assert why in str(found.value)
+
+
+def test_another_policy_than_before_needs_a_drained_node(tmp_path: Path) -> None:
+    Bench(tmp_path, **STATIC)
+    file = tmp_path / "cpu_manager_state"
+    plain = options.Options(config=config.KubeletConfiguration(), node_name="n", root_dir=str(tmp_path))
+    fake: Any = None
+
+    def start() -> None:
+        placement.of(plain, fake, fake, fake, FakeClock(), set, RESERVED)
+
+    with pytest.raises(
+        UsageError, match='"none" differs from state checkpoint policy "static", please drain'
+    ):
+        start()
+    with pytest.raises(UsageError, match=f"not all reserved cpus.*delete {file} before"):
+        file.write_text(json.dumps({"policyName": "static", "defaultCpuSet": "1-7"}))
+        Bench(tmp_path, **STATIC)
+    file.unlink()
+    start()
+
+
+def test_without_policies_the_managers_are_not_even_loaded() -> None:
+    script = "import sys, control_plane.node.kubelet.kubelet; "
+        "print('control_plane.node.kubelet.managers' in sys.modules)"
+    answer = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert answer.stdout == "False\n"

@@ -1,0 +1,43 @@
+"""The machine, as the kernel tells of it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from control_plane.node.kubelet.managers import topology
+from control_plane.node.kubelet.managers.topology import Cpu, Node
+
+
+def write(root: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{text}\n")
+
+
+def test_two_nodes_with_hyper_threads_one_of_them_off(tmp_path: Path) -> None:
+    files = {"cpu/online": "0-6"}
+    for cpu in range(8):
+        node = cpu % 4 // 2
+        files[f"cpu/cpu{cpu}/topology/physical_package_id"] = str(node)
+        files[f"cpu/cpu{cpu}/topology/thread_siblings_list"] = f"{cpu % 4},{cpu % 4 + 4}"
+        files[f"cpu/cpu{cpu}/cache/index3/level"] = "3"
+        files[f"cpu/cpu{cpu}/cache/index3/id"] = str(node)
+    for node, cpus in enumerate(("0-1,4-5", "2-3,6")):
+        files[f"node/node{node}/cpulist"] = cpus
+        files[f"node/node{node}/meminfo"] = f"Node {node} MemTotal:       1024 kB\nNode {node} MemFree: 7 kB"
+        files[f"node/node{node}/distance"] = ("10 21", "21 10")[node]
+        files[f"node/node{node}/hugepages/hugepages-2048kB/nr_hugepages"] = str(node)
+    write(tmp_path, files)
+    found = topology.read(0, str(tmp_path))
+    assert found.cpus == {cpu: Cpu(cpu % 4, cpu % 4 // 2, cpu % 4 // 2, cpu % 4 // 2) for cpu in range(7)}
+    assert found.nodes == {
+        0: Node(memory=1 << 20, pages={"hugepages-2Mi": 0}, distances=(10, 21)),
+        1: Node(memory=1 << 20, pages={"hugepages-2Mi": 2 << 20}, distances=(21, 10)),
+    }
+
+
+def test_a_kernel_that_tells_of_no_nodes(tmp_path: Path) -> None:
+    write(tmp_path, {"cpu/online": "0-1"})
+    found = topology.read(4096, str(tmp_path))
+    assert found.cpus == {0: Cpu(0, 0, 0), 1: Cpu(1, 0, 0)}
+    assert found.nodes == {0: Node(memory=4096, distances=(10,))}

@@ -1,0 +1,97 @@
+"""DRA drivers that are absent, or whose rolling update fails."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.manager import ClaimManager
+from control_plane.node.kubelet.volumes.csi import registration
+from tests.component.kubelet.claim_driver import NAME, ClaimDriver
+
+POD = {
+    "metadata": {"name": "p", "namespace": "d", "uid": "u"},
+    "spec": {"resourceClaims": [{"name": "c", "resourceClaimName": "c"}], "containers": []},
+}
+CLAIM = {
+    "metadata": {"name": "c", "namespace": "d", "uid": "claim"},
+    "status": {
+        "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}],
+        "allocation": {"devices": {"results": [{"driver": NAME}]}},
+    },
+}
+
+
+def claim_manager(root: Path) -> ClaimManager:
+    async def get(*_: object) -> dict[str, Any]:
+        return CLAIM
+
+    api: Any = SimpleNamespace(get=get)
+    return ClaimManager(api, FakeClock(), str(root), "n", print)
+
+
+@pytest.mark.parametrize("registered", [False, True], ids=["never-registered", "dead-socket"])
+async def test_pod_whose_driver_was_never_reached_is_released(tmp_path: Path, registered: bool) -> None:
+    claims = claim_manager(tmp_path)
+    if registered:
+        await claims.register(NAME, str(tmp_path / "dead"), ["v1.DRAPlugin"])
+    with pytest.raises(ClaimFault, match=f"DRA driver {NAME}"):
+        await claims.prepare(POD)
+    await claims.release("u")
+    assert not claims.pods()
+
+
+async def test_pod_that_an_earlier_release_left_waiting_for_its_driver_is_released(tmp_path: Path) -> None:
+    claim = {"namespace": "d", "name": "c", "drivers": [NAME], "devices": None, "entries": {"u": ["c"]}}
+    (tmp_path / "resource-claims.json").write_text(json.dumps({"claim": claim}))
+    claims = claim_manager(tmp_path)
+    await claims.release("u")
+    assert not claims.pods()
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Any]:
+    """An old and a new instance of one driver, registered in that order."""
+    with tempfile.TemporaryDirectory() as directory:  # short enough for socket paths
+        root = Path(directory)
+        claims, unused = claim_manager(root), Any
+        watcher = registration.Drivers(directory, unused, FakeClock(), lambda _: 0, {"DRAPlugin": claims})
+        old, new = ClaimDriver(root), ClaimDriver(root)
+        new._socket = new._socket.with_name("new.sock")
+        new._registration = new._registration.with_name("new-reg.sock")
+        for instance in (old, new):
+            instance.start()
+            await watcher.look()
+        yield SimpleNamespace(claims=claims, watcher=watcher, old=old, new=new)
+        await claims.forget(NAME)
+        old.stop()
+        new.stop()
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+@pytest.mark.parametrize(("gone", "left"), [("new", "old"), ("old", "new")])
+async def test_surviving_instance_takes_over(node: Any, gone: str, left: str, noticed: bool) -> None:
+    await node.claims.prepare(POD)
+    assert (node.old.calls, node.new.calls) == ([], [("prepare", "c")])
+    getattr(node, gone).stop()
+    if noticed:
+        await node.watcher.look()
+    await node.claims.release("u")
+    assert getattr(node, left).calls[-1] == ("unprepare", "c")
+
+
+async def test_claim_that_a_driver_has_seen_waits_for_that_driver(node: Any) -> None:
+    node.new.refuses = "half done"
+    with pytest.raises(ClaimFault, match="half done"):
+        await node.claims.prepare(POD)
+    await node.claims.forget(NAME)
+    with pytest.raises(ClaimFault, match="is not registered"):
+        await node.claims.release("u")

@@ -1,0 +1,224 @@
+"""Thresholds, the order of eviction, and local storage limits."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control_plane.component_base.flags import UsageError
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import config, eviction, eviction_thresholds
+from control_plane.node.kubelet.local_storage import Used
+
+GIB = 2**30
+
+
+def pod(uid: str, memory: str = "", priority: int = 0) -> dict[str, Any]:
+    resources = {"requests": {"memory": memory}} if memory else {}
+    return {
+        "metadata": {"name": uid, "uid": uid},
+        "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}]},
+    }
+
+
+def test_amounts_and_shares_of_the_capacity_are_thresholds() -> None:
+    hard = {"memory.available": "100Mi", "nodefs.available": "10%", "pid.available": "0%"}
+    found = eviction_thresholds.parse(hard, {"memory.available": "1Gi"}, {"memory.available": "1m30s"}, {})
+    seen = {
+        "memory.available": eviction_thresholds.Observation(GIB // 2, 4 * GIB),
+        "nodefs.available": eviction_thresholds.Observation(GIB, 5 * GIB),
+    }
+    crossed = eviction_thresholds.met(found, seen)
+    assert [(one.signal, one.hard, one.grace) for one in crossed] == [("memory.available", False, 90.0)]
+
+
+@pytest.mark.parametrize(
+    ("hard", "soft"),
+    [({"memory.free": "1Gi"}, {}), ({"memory.available": "lots"}, {}), ({}, {"memory.available": "1Gi"})],
+)
+def test_thresholds_that_mean_nothing_are_refused(hard: dict[str, str], soft: dict[str, str]) -> None:
+    with pytest.raises(UsageError):
+        eviction_thresholds.parse(hard, soft, {}, {})
+
+
+def test_a_threshold_stays_met_until_the_minimum_is_reclaimed() -> None:
+    found = eviction_thresholds.parse({"memory.available": "1Gi"}, {}, {}, {"memory.available": "1Gi"})
+    seen = {"memory.available": eviction_thresholds.Observation(3 * GIB // 2, 4 * GIB)}
+    assert eviction_thresholds.met(found, seen) == ()
+    assert eviction_thresholds.met(found, seen, found) == found
+    part = eviction_thresholds.parse({"memory.available": "25%"}, {}, {}, {"memory.available": "25%"})
+    assert (eviction_thresholds.met(part, seen), eviction_thresholds.met(part, seen, part)) == ((), part)
+
+
+def test_those_above_their_request_go_first_then_the_unimportant_then_the_greedy() -> None:
+    pods = [pod("within", "2Gi"), pod("important", "1Gi", 10), pod("over", "1Gi"), pod("far-over", "1Gi")]
+    usage = {"within": GIB, "important": 4 * GIB, "over": 2 * GIB, "far-over": 3 * GIB}
+    ranked = [one["metadata"]["uid"] for one in eviction_thresholds.rank(pods, usage, "memory")]
+    assert ranked == ["far-over", "over", "important", "within"]
+
+
+@pytest.mark.parametrize(
+    ("spec", "usage", "message"),
+    [
+        (
+            {"volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Mi"}}], "containers": []},
+            {"volume/v": 2 * 2**20},
+            ("emptydirfs.limit", 'Usage of EmptyDir volume "v" exceeds the limit "1Mi". '),
+        ),
+        (
+            {"containers": [{"name": "c", "resources": {"limits": {"ephemeral-storage": "1Mi"}}}]},
+            {"container/c": 2 * 2**20},
+            (
+                "ephemeralpodfs.limit",
+                "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. ",
+            ),
+        ),
+        ({"volumes": [{"name": "v", "emptyDir": {}}], "containers": []}, {"volume/v": 10**12}, None),
+    ],
+)
+def test_pods_over_their_local_storage_are_told_why(
+    spec: dict[str, Any], usage: dict[str, int], message: tuple[str, str] | None
+) -> None:
+    used = {part: Used(size) for part, size in usage.items()}
+    assert eviction.storage_violation({"metadata": {}, "spec": spec}, used) == message
+
+
+class Node:
+    """Its figures and pods are set by the test; it notes which pods are evicted, and with what grace."""
+
+    def __init__(
+        self,
+        root: Path,
+        pods: list[dict[str, Any]],
+        cgroups: Any = None,
+        image_fs: str = "",
+        **settings: Any,
+    ) -> None:
+        self.used: dict[str, dict[str, Used]] = {}
+        self.seen: dict[str, eviction_thresholds.Observation] = {}
+        self.evicted: list[tuple[str, int]] = []
+        self.disrupted: list[str] = []
+        self.messages: list[str] = []
+        self.reclaimed = False
+        self.clock = FakeClock()
+        effects = eviction.Effects(
+            active=lambda: pods,
+            evict=self._evict,
+            record=lambda *_: None,
+            record_node=lambda *_: None,
+            reclaim_disk=self._reclaim,
+            disk_usage=lambda pod: self.used.get(pod["metadata"]["uid"], {}),
+            running=lambda uid: (),
+            on_pressure=lambda: None,
+        )
+        chosen = config.KubeletConfiguration(**settings)
+        self.manager = eviction.EvictionManager(
+            chosen, str(root), image_fs or str(root), self.clock, cgroups, effects
+        )
+        self.manager.observe = lambda: self.seen  # type: ignore[method-assign]
+
+    async def _reclaim(self) -> None:
+        self.reclaimed = True
+
+    def _evict(self, uid: str, text: str, grace: int, disrupted: bool) -> None:
+        self.evicted.append((uid, grace))
+        self.disrupted += [uid] if disrupted else []
+        self.messages.append(text)
+
+
+async def test_a_pod_over_its_storage_gets_a_second_and_critical_and_static_ones_are_spared(
+    tmp_path: Path,
+) -> None:
+    static = {"annotations": {"kubernetes.io/config.source": "file"}}
+    limited = {"volumes": [{"emptyDir": {"sizeLimit": "1Mi"}, "name": "v"}], "containers": []}
+    pods = [
+        {"metadata": {"name": name, "uid": name, **more}, "spec": {"priority": priority, **limited}}
+        for name, priority, more in (("ordinary", 0, {}), ("critical", 2 * 10**9, {}), ("static", 0, static))
+    ]
+    node = Node(tmp_path, pods)
+    node.used = {name: {"volume/v": Used(2**21)} for name in ("ordinary", "critical", "static")}
+    assert await node.manager.check() == ["ordinary"]
+    assert (node.evicted, node.disrupted) == ([("ordinary", 1)], [])
+
+
+@pytest.mark.parametrize(
+    ("signal", "first", "message"),
+    [
+        ("nodefs.available", "large", "ephemeral-storage. Threshold quantity: 2Gi, available: 1Gi. "),
+        ("nodefs.inodesFree", "many", "inodes. Threshold quantity: 2147483648, available: 1073741824. "),
+    ],
+)
+async def test_the_pod_that_has_most_of_what_is_scarce_goes_first(
+    tmp_path: Path, signal: str, first: str, message: str
+) -> None:
+    node = Node(tmp_path, [pod("large"), pod("many")], eviction_hard={signal: "2Gi"})
+    node.used = {"large": {"logs": Used(2**30, 1)}, "many": {"logs": Used(2**20, 10**6)}}
+    node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
+    assert await node.manager.check() == node.disrupted == [first]
+    assert node.messages == [f"The node was low on resource: {message}"]
+
+
+async def test_each_threshold_waits_for_its_own_grace(tmp_path: Path) -> None:
+    node = Node(
+        tmp_path,
+        [pod("a")],
+        eviction_hard={"memory.available": "1Gi"},
+        eviction_soft={"memory.available": "2Gi"},
+        eviction_soft_grace_period={"memory.available": "1m"},
+        eviction_max_pod_grace_period=20,
+    )
+    available = {"soft": 3 * GIB // 2, "hard": GIB // 2}
+
+    async def check(which: str) -> list[tuple[str, int]]:
+        node.evicted.clear()
+        node.seen = {"memory.available": eviction_thresholds.Observation(available[which], 4 * GIB)}
+        await node.manager.check()
+        return list(node.evicted)
+
+    assert await check("soft") == []
+    assert await check("hard") == [("a", 1)]
+    await node.clock.advance(59)
+    assert await check("soft") == []
+    await node.clock.advance(1)
+    assert await check("soft") == [("a", 20)]
+
+
+def test_of_processes_the_priority_comes_before_the_number() -> None:
+    pods = [pod("few"), pod("many"), pod("important", priority=1)]
+    ranked = eviction_thresholds.rank(pods, {"few": 1, "many": 9, "important": 99}, "pids")
+    assert [one["metadata"]["uid"] for one in ranked] == ["many", "few", "important"]
+
+
+class Cgroups:
+    """All pods together have 1 GiB, of which little is left."""
+
+    v2 = True
+
+    def file(self, name: tuple[str, ...], _: str, file: str) -> str:
+        if name != ("kubepods",):
+            return ""
+        return {"memory.max": f"{GIB}\n", "memory.current": f"{GIB - 10}\n"}.get(file, "inactive_file 5\n")
+
+
+async def test_pods_go_before_the_kernel_kills_them_for_what_they_have_together(tmp_path: Path) -> None:
+    settings = {"eviction_hard": {"memory.available": "1Mi"}}
+    node = Node(tmp_path, [pod("a")], cgroups=Cgroups(), **settings)
+    node.seen = eviction.EvictionManager.observe(node.manager)
+    assert node.seen["allocatableMemory.available"] == eviction_thresholds.Observation(15, GIB)
+    node.seen["memory.available"] = eviction_thresholds.Observation(GIB, 2 * GIB)
+    assert await node.manager.check() == ["a"]
+    spared = Node(tmp_path, [pod("a")], cgroups=Cgroups(), enforce_node_allocatable=(), **settings)
+    spared.seen = node.seen
+    assert await spared.manager.check() == []
+
+
+@pytest.mark.parametrize("signal", ["nodefs.available", "imagefs.available"])
+async def test_images_on_a_disk_of_their_own_are_removed_for_that_disk_alone(
+    tmp_path: Path, signal: str
+) -> None:
+    node = Node(tmp_path, [pod("a")], image_fs="/proc", eviction_hard={signal: "2Gi"})
+    node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
+    await node.manager.check()
+    assert node.reclaimed is (signal == "imagefs.available")

@@ -1,0 +1,73 @@
+"""Which images go when disk is scarce."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from control_plane.component_base import kubelet_configuration as config_form
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet import config, garbage_collection
+from control_plane.node.kubelet.cri.client import RuntimeCallError
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+
+
+class Runtime:
+    def __init__(self) -> None:
+        self.images = [
+            cri.Image(id="pause", repo_tags=["registry/pause:1"], size=1),
+            cri.Image(id="stuck", repo_tags=["stuck:1"], size=10),
+            cri.Image(id="old", repo_tags=["old:1"], size=100),
+        ]
+        self.removed: list[str] = []
+
+    async def list_images(self) -> list[cri.Image]:
+        return self.images
+
+    async def sandbox_image(self) -> str:
+        return "registry/pause:1"
+
+    async def remove_image(self, image: str) -> None:
+        if image == "stuck":
+            raise RuntimeCallError("RemoveImage", "INTERNAL", "device busy")
+        self.removed.append(image)
+
+
+async def test_the_sandbox_image_stays_and_one_that_cannot_go_holds_up_no_other() -> None:
+    runtime, clock = Runtime(), FakeClock()
+    told: list[set[str]] = []
+    collector = garbage_collection.GarbageCollector(
+        runtime,  # type: ignore[arg-type]
+        SimpleNamespace(all=list),  # type: ignore[arg-type]
+        clock,
+        config.KubeletConfiguration(),
+        "/",
+        lambda *_: None,
+        lambda left, _: told.append(set(left)),
+    )
+    await collector.free(0)
+    await clock.advance(3600)
+    assert await collector.free(1 << 40) == 100
+    assert runtime.removed == ["old"]
+    assert told[-1] == {"pause", "stuck"}
+
+
+async def test_images_that_nobody_used_for_long_go_though_there_is_room() -> None:
+    runtime, clock = Runtime(), FakeClock()
+    collector = garbage_collection.GarbageCollector(
+        runtime,  # type: ignore[arg-type]
+        SimpleNamespace(all=list),  # type: ignore[arg-type]
+        clock,
+        config.KubeletConfiguration(
+            image_maximum_gc_age=config_form.Duration(3600), image_gc_high_threshold_percent=100
+        ),
+        "/",
+        lambda *_: None,
+        lambda *_: None,
+    )
+    await collector.collect_images()
+    await clock.advance(3000)
+    await collector.collect_images()
+    assert not runtime.removed
+    await clock.advance(700)
+    await collector.collect_images()
+    assert runtime.removed == ["old"]

@@ -1,0 +1,57 @@
+"""What the kubelet writes of its own Node object, and what it leaves to others."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from tests.unit.control_plane.kubelet.test_node import facts
+
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.node import status, status_updater
+
+
+class Api:
+    """An API server that has one node."""
+
+    def __init__(self, node: dict[str, Any]) -> None:
+        self.node = node
+        self.patches: list[dict[str, Any]] = []
+
+    async def get(self, *_: object) -> dict[str, Any]:
+        return self.node
+
+    async def patch(self, _: object, __: str, change: dict[str, Any], **___: object) -> dict[str, Any]:
+        self.patches.append(change)
+        return self.node
+
+
+async def test_a_clouds_controller_is_told_the_address_and_keeps_what_it_wrote() -> None:
+    found = [{"type": "ExternalIP", "address": "203.0.113.9"}, {"type": "Hostname", "address": "n"}]
+    api = Api({"metadata": {"name": "n", "uid": "u"}, "status": {"addresses": found}})
+
+    async def compute(_: object) -> status.Input:
+        return facts(external_cloud=True)
+
+    one = status_updater.NodeKeeper(
+        api,  # type: ignore[arg-type]
+        FakeClock(),
+        name="n",
+        compute=compute,
+        labels={},
+        taints=(),
+        register=True,
+        update_seconds=10,
+        report_seconds=300,
+        provided_ips=("192.0.2.1",),
+        changed=asyncio.Event(),
+        on_registered=lambda _: None,
+        record=lambda *_: None,
+    )
+    running = asyncio.create_task(one.run())
+    await FakeClock.settle()
+    running.cancel()
+    metadata, told = api.patches
+    assert metadata["metadata"]["annotations"]["alpha.kubernetes.io/provided-node-ip"] == "192.0.2.1"
+    assert "addresses" not in told["status"]
+    assert told["status"]["nodeInfo"]

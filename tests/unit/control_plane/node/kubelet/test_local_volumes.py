@@ -1,0 +1,75 @@
+"""What is run to put a local volume's file system where a pod finds it."""
+
+from __future__ import annotations
+
+import pytest
+
+from control_plane.component_base.subprocesses import CommandError
+from control_plane.node.kubelet.volumes import file_systems
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+
+class Tools:
+    """Stands for the machine's commands; ``found`` is what blkid says of the device, None for nothing."""
+
+    def __init__(self, found: str | None, fsck: int = 0) -> None:
+        self.found = found
+        self.fsck = fsck
+        self.ran: list[str] = []
+
+    async def __call__(self, *command: str, timeout: float = 0) -> bytes:
+        if command[0] == "blkid":
+            if self.found is None:
+                raise CommandError(command, 2, "")
+            return self.found.encode()
+        if command[0] == "blockdev":
+            return b"0\n"
+        self.ran.append(" ".join(command))
+        if command[0] == "fsck" and self.fsck:
+            raise CommandError(command, self.fsck, "bad blocks")
+        return b""
+
+
+@pytest.mark.parametrize(
+    ("found", "kind", "read_only", "ran"),
+    [
+        (None, "ext4", False, ["mkfs.ext4 -F -m0 /dev/x", "mount -t ext4 -o noatime,defaults /dev/x /m"]),
+        (None, "xfs", False, ["mkfs.xfs -f /dev/x", "mount -t xfs -o noatime,defaults /dev/x /m"]),
+        ("TYPE=ext4\n", "ext4", False, ["fsck -a /dev/x", "mount -t ext4 -o noatime,defaults /dev/x /m"]),
+        ("TYPE=ext4\n", "ext4", True, ["mount -t ext4 -o ro,noatime,defaults /dev/x /m"]),
+        ("PTTYPE=gpt\n", "ext4", True, ["mount -t ext4 -o ro,noatime,defaults /dev/x /m"]),
+    ],
+)
+async def test_only_a_device_with_nothing_on_it_is_formatted(
+    found: str | None, kind: str, read_only: bool, ran: list[str]
+) -> None:
+    tools = Tools(found)
+    await file_systems.mount_device("/dev/x", "/m", kind, ["noatime"], tools, read_only=read_only)
+    assert tools.ran == ran
+
+
+async def test_a_device_that_cannot_be_used_is_left_as_it_is() -> None:
+    empty, broken, minor = Tools(None), Tools("TYPE=ext4\n", fsck=4), Tools("TYPE=ext4\n", fsck=1)
+    with pytest.raises(VolumeError, match="cannot mount unformatted disk /dev/x"):
+        await file_systems.mount_device("/dev/x", "/m", "ext4", [], empty, read_only=True)
+    with pytest.raises(VolumeError, match="could not correct them: bad blocks"):
+        await file_systems.mount_device("/dev/x", "/m", "ext4", [], broken, read_only=False)
+    assert (empty.ran, broken.ran) == ([], ["fsck -a /dev/x"])
+    await file_systems.mount_device("/dev/x", "/m", "ext4", [], minor, read_only=False)
+    assert minor.ran[-1] == "mount -t ext4 -o defaults /dev/x /m"
+
+
+@pytest.mark.parametrize(
+    ("found", "ran"),
+    [
+        ("TYPE=ext4\n", "resize2fs /dev/x"),
+        ("TYPE=xfs\n", "xfs_growfs -d /m"),
+        ("TYPE=btrfs\n", "btrfs filesystem resize max /m"),
+    ],
+)
+async def test_a_file_system_grows_by_its_own_tool(found: str, ran: str) -> None:
+    tools = Tools(found)
+    await file_systems.grow("/dev/x", "/m", tools)
+    assert tools.ran == [ran]
+    with pytest.raises(VolumeError, match="resize of format vfat is not supported"):
+        await file_systems.grow("/dev/x", "/m", Tools("TYPE=vfat\n"))

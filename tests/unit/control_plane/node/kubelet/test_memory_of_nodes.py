@@ -1,0 +1,150 @@
+"""Swap and huge pages: how much of them containers get, and what is told of it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control_plane.node.kubelet import huge_pages, machine, memory_qos, resources, swap
+from control_plane.node.kubelet.runtime import cgroups, translate
+from control_plane.node.kubelet.server import stats
+
+GI = 1 << 30
+
+
+def pod(requests: str, limits: str = "", **spec: Any) -> dict[str, Any]:
+    asked = {"requests": {"memory": requests}, "limits": {"memory": limits} if limits else {}}
+    spec = {"containers": [{"name": "c", "resources": asked}], **spec}
+    return {"metadata": {"name": "p", "namespace": "ns"}, "spec": spec}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        pytest.param(pod("2Gi"), GI // 2, id="its-share-of-the-memory"),
+        pytest.param(pod("2Gi", "3Gi"), GI // 2, id="whatever-the-limit"),
+        pytest.param(pod("2Gi", "2Gi"), 0, id="none-where-the-request-is-the-limit"),
+        pytest.param(pod("0"), 0, id="none-without-a-request"),
+        pytest.param(pod("9Gi"), 0, id="none-for-more-than-there-is"),
+        pytest.param(pod("2Gi", priority=2_000_000_000), 0, id="none-for-critical-pods"),
+    ],
+)
+def test_a_containers_swap(given: dict[str, Any], expected: int) -> None:
+    node = translate.Node(
+        name="n",
+        memory_capacity=8 * GI,
+        root_dir="/",
+        cgroup_v2=True,
+        swap_counted=True,
+        swap_for_pods=2 * GI,
+    )
+    [container] = given["spec"]["containers"]
+    made = translate.linux_resources(given, container, node)
+    assert made.unified["memory.swap.max"] == str(expected)
+
+
+def test_no_swap_for_containers_on_cgroup_v1() -> None:
+    node = translate.Node(name="n", memory_capacity=GI, root_dir="/", swap_counted=True)
+    given = pod("1Mi", "2Mi")
+    made = translate.linux_resources(given, given["spec"]["containers"][0], node)
+    assert made.memory_swap_limit_in_bytes == made.memory_limit_in_bytes == 2 << 20
+
+
+def test_whether_the_kernel_counts_swap(tmp_path: Path) -> None:
+    own = tmp_path / "cgroup"
+    own.write_text("0::/system.slice/kubelet.service\n")
+    assert not swap.is_counted(str(tmp_path), str(own))
+    folder = tmp_path / "system.slice/kubelet.service"
+    folder.mkdir(parents=True)
+    (folder / "memory.swap.max").write_text("max\n")
+    assert swap.is_counted(str(tmp_path), str(own))
+
+
+def test_what_containers_use_of_the_swap_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    whole = swap.Swap(5, 95)
+    files = {"memory.swap.current": "3\n", "memory.swap.max": "10\n"}
+    found = swap.of_container(lambda _, file: files[file], whole)
+    assert found == swap.Swap(3, 7)
+    files["memory.swap.max"] = "max\n"
+    assert swap.of_container(lambda _, file: files[file], whole) == swap.Swap(3, 95)
+    assert swap.of_container(lambda _, file: "", whole) is None
+    usage = stats.Usage(
+        pod_uid="u", pod="p", namespace="ns", name="c", id="i", started_at=1, cpu_total=1, cpu_rate=1,
+        working_set=1, usage=1, rss=1, page_faults=0, layer_bytes=0, layer_inodes=0, swap=found,
+    )  # fmt: skip
+    monkeypatch.setattr(swap, "of_machine", lambda: whole)
+    text = stats.resource_metrics([usage], 1, 1, datetime(2026, 1, 1, tzinfo=UTC))
+    lines = {
+        line.split()[0]: line.split()[1] for line in text.splitlines() if "_swap_" in line and line[0] != "#"
+    }
+    labels = '{container="c",namespace="ns",pod="p"}'
+    assert lines == {
+        f"container_swap_usage_bytes{labels}": "3",
+        f"container_swap_limit_bytes{labels}": "10",
+        "node_swap_usage_bytes": "5",
+        'pod_swap_usage_bytes{namespace="ns",pod="p"}': "3",
+    }
+    monkeypatch.setattr(swap, "of_machine", lambda: None)
+    assert "_swap_" not in stats.resource_metrics([usage], 1, 1, datetime(2026, 1, 1, tzinfo=UTC))
+
+
+def test_huge_pages_of_the_machine_and_of_containers(tmp_path: Path) -> None:
+    for size, count in ((2048, 4), (1048576, 0)):
+        folder = tmp_path / f"hugepages-{size}kB"
+        folder.mkdir()
+        (folder / "nr_hugepages").write_text(f"{count}\n")
+    found = machine.huge_pages(str(tmp_path))
+    assert found == {"hugepages-1Gi": 0, "hugepages-2Mi": 8 << 20}
+    asked = {"resources": {"limits": {"hugepages-2Mi": "4Mi"}}}
+    limits = {one.page_size: one.limit for one in huge_pages.limits(asked, found)}
+    assert limits == {"1GB": 0, "2MB": 4 << 20}
+
+
+def test_a_volume_is_made_of_the_pages_that_its_pod_asks_for() -> None:
+    def asking(*sizes: str) -> dict[str, Any]:
+        requests = {f"hugepages-{size}": "1Gi" for size in sizes}
+        return {"spec": {"containers": [{"name": "c", "resources": {"requests": requests}}]}}
+
+    assert huge_pages.page_size(asking("2Mi"), "HugePages") == 2 << 20
+    assert huge_pages.page_size(asking("2Mi", "1Gi"), "HugePages-1Gi") == GI
+    with pytest.raises(ValueError, match="multiple huge page sizes"):
+        huge_pages.page_size(asking("2Mi", "1Gi"), "HugePages")
+    with pytest.raises(ValueError, match="no container requests"):
+        huge_pages.page_size(asking("2Mi"), "HugePages-1Gi")
+
+
+def test_memory_that_the_kernel_leaves_to_containers() -> None:
+    node = translate.Node(
+        name="n", memory_capacity=GI, root_dir="/", cgroup_v2=True, tiered_memory=True, throttling=0.5,
+        allocatable_memory=lambda: GI,
+    )  # fmt: skip
+
+    def files(given: dict[str, Any]) -> dict[str, str]:
+        made = translate.linux_resources(given, given["spec"]["containers"][0], node)
+        return {name: value for name, value in made.unified.items() if name != "memory.oom.group"}
+
+    assert files(pod("256Mi", "512Mi")) == {
+        "memory.min": "0",
+        "memory.low": str(256 << 20),
+        "memory.high": str(384 << 20),
+    }
+    assert files(pod("512Mi"))["memory.high"] == str(768 << 20)
+    same = {"cpu": "1", "memory": "1Mi"}
+    guaranteed = {"containers": [{"name": "c", "resources": {"requests": same, "limits": same}}]}
+    assert files({"metadata": {}, "spec": guaranteed}) == {"memory.min": str(1 << 20), "memory.low": "0"}
+
+
+async def test_what_lies_above_a_pod_protects_as_much(tmp_path: Path) -> None:
+    (tmp_path / "cgroup.controllers").write_text("memory")
+    (tmp_path / "cgroup.subtree_control").write_text("memory")
+    same = {"cpu": "1", "memory": "1Mi"}
+    guaranteed = {"spec": {"containers": [{"name": "c", "resources": {"requests": same, "limits": same}}]}}
+    least, low = memory_qos.of_all([guaranteed, pod("2Mi"), pod("3Mi")])
+    manager = cgroups.CgroupManager("cgroupfs", root=str(tmp_path))
+    limits = resources.CgroupLimits(memory_min=least, memory_low=low)
+    await manager.set_class(("kubepods",), limits)
+    assert (tmp_path / "kubepods/memory.min").read_text() == str(1 << 20)
+    assert (tmp_path / "kubepods/memory.low").read_text() == str(5 << 20)

@@ -1,0 +1,251 @@
+"""What is decided for a pod in every situation that matters."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.node.kubelet import pod_actions
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
+
+NOTHING = pod_actions.Health({}, {})
+
+
+def pod(
+    containers: tuple[str, ...] = ("a",),
+    init: tuple[dict[str, Any], ...] = (),
+    policy: str = "Always",
+    **meta: Any,
+) -> dict[str, Any]:
+    return {
+        "metadata": {"name": "p", "namespace": "n", "uid": "u", **meta},
+        "spec": {
+            "restartPolicy": policy,
+            "containers": [{"name": name, "image": "i"} for name in containers],
+            "initContainers": [{"image": "i", **one} for one in init],
+        },
+    }
+
+
+def container(name: str, state: State = State.RUNNING, code: int = 0, sandbox: str = "s0") -> ContainerStatus:
+    return ContainerStatus(
+        id=f"id-{name}",
+        name=name,
+        sandbox_id=sandbox,
+        state=state,
+        exit_code=code,
+        hash=labels.container_hash({"name": name, "image": "i"}),
+    )
+
+
+def runtime(
+    *containers: ContainerStatus, ready: bool = True, ips: tuple[str, ...] = ("10.0.0.1",)
+) -> PodRuntimeStatus:
+    sandbox = SandboxStatus(id="s0", ready=ready, attempt=2, created_at=1, ips=ips)
+    return PodRuntimeStatus(uid="u", sandboxes=(sandbox,), containers=containers)
+
+
+SIDE = {"name": "side", "restartPolicy": "Always"}
+STARTING_SIDE = {**SIDE, "startupProbe": {"exec": {}}}
+EMPTY = PodRuntimeStatus(uid="u")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "found", "expected"),
+    [
+        pytest.param(
+            pod(("a", "b")),
+            EMPTY,
+            {"create_sandbox": True, "kill_pod": True, "to_start": ("a", "b"), "attempt": 0},
+            id="a-new-pod-gets-a-sandbox-and-all-containers",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"}, {"name": "j"})),
+            EMPTY,
+            {"create_sandbox": True, "init_to_start": ("i",), "to_start": ()},
+            id="a-new-pod-with-init-containers-starts-the-first-only",
+        ),
+        pytest.param(
+            pod(),
+            runtime(container("a"), ready=False),
+            {"create_sandbox": True, "kill_pod": True, "attempt": 3, "to_start": ("a",)},
+            id="a-dead-sandbox-is-replaced",
+        ),
+        pytest.param(
+            pod(),
+            runtime(container("a"), ips=()),
+            {"create_sandbox": True, "attempt": 3},
+            id="a-sandbox-without-address-is-replaced",
+        ),
+        pytest.param(
+            pod(policy="Never"),
+            runtime(container("a", State.EXITED, 1), ready=False),
+            {"create_sandbox": False, "kill_pod": True},
+            id="a-pod-that-never-restarts-gets-no-second-sandbox",
+        ),
+        pytest.param(pod(), runtime(container("a")), {"idle": True}, id="a-running-pod-needs-nothing"),
+        pytest.param(
+            pod(),
+            runtime(container("a", State.EXITED, 0)),
+            {"to_start": ("a",)},
+            id="always-restarts-a-success",
+        ),
+        pytest.param(
+            pod(policy="OnFailure"),
+            runtime(container("a", State.EXITED, 0)),
+            {"to_start": (), "kill_pod": True},
+            id="on-failure-ends-with-a-success",
+        ),
+        pytest.param(
+            pod(policy="OnFailure"),
+            runtime(container("a", State.EXITED, 1)),
+            {"to_start": ("a",), "kill_pod": False},
+            id="on-failure-restarts-a-failure",
+        ),
+        pytest.param(
+            pod(("a", "b"), policy="Never"),
+            runtime(container("a", State.EXITED, 1), container("b")),
+            {"to_start": (), "kill_pod": False},
+            id="never-leaves-the-others-running",
+        ),
+        pytest.param(
+            pod(deletionTimestamp="now"),
+            runtime(container("a", State.EXITED, 1)),
+            {"to_start": ()},
+            id="a-deleted-pod-starts-nothing",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"}, {"name": "j"})),
+            runtime(container("i", State.EXITED, 0)),
+            {"init_to_start": ("j",), "to_start": ()},
+            id="the-next-init-container-follows-a-success",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"},)),
+            runtime(container("i", State.RUNNING)),
+            {"idle": True},
+            id="a-running-init-container-is-waited-for",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"},), policy="Never"),
+            runtime(container("i", State.EXITED, 1)),
+            {"kill_pod": True, "init_to_start": ()},
+            id="a-failed-init-container-ends-a-pod-that-never-restarts",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"},)),
+            runtime(container("i", State.EXITED, 1)),
+            {"kill_pod": False, "init_to_start": ("i",)},
+            id="a-failed-init-container-runs-again",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"},)),
+            runtime(container("i", State.EXITED, 0)),
+            {"init_to_start": (), "to_start": ("a",)},
+            id="main-containers-follow-the-last-init-container",
+        ),
+        pytest.param(
+            pod(init=({"name": "i"},)),
+            runtime(container("i", State.EXITED, 0, sandbox="old")),
+            {"init_to_start": ("i",), "to_start": ()},
+            id="init-containers-of-an-old-sandbox-do-not-count",
+        ),
+        pytest.param(
+            pod(init=(SIDE,)),
+            runtime(container("side")),
+            {"to_start": ("a",), "init_to_start": ()},
+            id="main-containers-start-beside-a-running-sidecar",
+        ),
+        pytest.param(
+            pod(init=(STARTING_SIDE,)),
+            runtime(container("side")),
+            {"to_start": (), "init_to_start": ()},
+            id="a-sidecar-with-a-startup-probe-is-waited-for",
+        ),
+        pytest.param(
+            pod(init=(SIDE,)),
+            runtime(container("side", State.EXITED, 0), container("a")),
+            {"init_to_start": ("side",), "to_start": ()},
+            id="a-sidecar-that-ended-is-restarted-while-the-pod-runs",
+        ),
+        pytest.param(
+            pod(init=(SIDE,), policy="Never"),
+            runtime(container("side"), container("a", State.EXITED, 0)),
+            {"kill_pod": True, "init_to_start": ()},
+            id="sidecars-do-not-keep-a-finished-pod-alive",
+        ),
+    ],
+)
+def test_the_decision_fits_the_situation(
+    wanted: Any, found: PodRuntimeStatus, expected: dict[str, Any]
+) -> None:
+    plan = pod_actions.compute(wanted, found, NOTHING)
+    assert {field: getattr(plan, field) for field in expected} == expected
+
+
+def test_a_container_that_fails_its_liveness_probe_is_killed_and_started_again() -> None:
+    health = pod_actions.Health({"id-a": False}, {})
+    plan = pod_actions.compute(pod(), runtime(container("a")), health)
+    assert [kill.message for kill in plan.to_kill] == ["Container a failed liveness probe, will be restarted"]
+    assert plan.to_start == ("a",)
+
+
+def test_a_pod_that_never_restarts_loses_an_unhealthy_container_for_good() -> None:
+    health = pod_actions.Health({"id-a": False}, {})
+    plan = pod_actions.compute(pod(policy="Never"), runtime(container("a")), health)
+    assert [kill.message for kill in plan.to_kill] == ["Container a failed liveness probe"]
+    assert plan.to_start == ()
+
+
+def test_a_changed_image_replaces_the_container() -> None:
+    wanted = pod()
+    wanted["spec"]["containers"][0]["image"] = "other"
+    plan = pod_actions.compute(wanted, runtime(container("a")), NOTHING)
+    assert [kill.message for kill in plan.to_kill] == ["Container a definition changed, will be restarted"]
+    assert plan.to_start == ("a",)
+
+
+def test_a_changed_image_replaces_the_sidecar() -> None:
+    wanted = pod(init=({**SIDE, "image": "other"},))
+    plan = pod_actions.compute(wanted, runtime(container("side"), container("a")), NOTHING)
+    assert [kill.message for kill in plan.to_kill] == ["Init container side definition changed"]
+    assert (plan.init_to_start, plan.to_start) == (("side",), ())
+
+
+def test_restart_rules_go_before_the_policies() -> None:
+    wanted = pod(policy="Never")
+    wanted["spec"]["containers"][0]["restartPolicyRules"] = [
+        {"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}
+    ]
+    again = pod_actions.compute(wanted, runtime(container("a", State.EXITED, 42)), NOTHING)
+    ended = pod_actions.compute(wanted, runtime(container("a", State.EXITED, 41)), NOTHING)
+    assert (again.to_start, ended.to_start) == (("a",), ())
+
+
+RULE = {"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}
+
+
+@pytest.mark.parametrize(("code", "restarts"), [(42, True), (1, False)])
+def test_a_rule_restarts_all_containers_before_anything_else(code: int, restarts: bool) -> None:
+    wanted = pod(("a", "b"), policy="Never")
+    wanted["spec"]["containers"][0]["restartPolicyRules"] = [RULE]
+    status = runtime(container("a", State.EXITED, code), container("b"))
+    assert pod_actions.compute(wanted, status, NOTHING).restart_all is restarts
+
+
+@pytest.mark.parametrize(("code", "again"), [(42, ("i",)), (1, ())])
+def test_an_init_container_has_rules_too(code: int, again: tuple[str, ...]) -> None:
+    rule = {**RULE, "action": "Restart"}
+    wanted = pod(init=({"name": "i", "restartPolicyRules": [rule]},), policy="Never")
+    plan = pod_actions.compute(wanted, runtime(container("i", State.EXITED, code)), NOTHING)
+    assert (plan.init_to_start, plan.kill_pod) == (again, not again)
+
+
+def test_containers_of_upstreams_kubelet_and_of_older_releases_count_as_unchanged():
+    spec = {"name": "test_container", "image": "foo/image:v1"}
+    assert labels.container_hash(spec) == "8e45cbd0"  # the value in upstream's container_hash_test.go
+    for recorded in ("8e45cbd0", labels.container_hash(spec, legacy=True)):
+        assert not labels.has_changed(spec, recorded)
+        assert labels.has_changed(spec | {"image": "foo/image:v2"}, recorded)

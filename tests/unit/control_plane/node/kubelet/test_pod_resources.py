@@ -1,0 +1,58 @@
+"""Monitoring agents ask whose devices are whose, old ones in the way that they know."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from prometheus_client import REGISTRY
+
+from control_plane.lib.grpc.channel import Channel
+from control_plane.lib.grpc.status import RpcError
+from control_plane.node.kubelet.devices.pod_resources import PodResources
+from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
+from tests.waiting import eventually
+
+POD = {"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": {"containers": [{"name": "c"}]}}
+
+
+def counted(name: str, version: str) -> float:
+    full = f"kubelet_pod_resources_endpoint_{name}"
+    return REGISTRY.get_sample_value(full, {"server_api_version": version}) or 0
+
+
+async def test_agents_of_both_versions_are_answered_and_counted(tmp_path: Path) -> None:
+    nothing: Any = SimpleNamespace(
+        all_devices=dict,
+        given=lambda _: {},
+        of_container=lambda *_: (),
+        cpus_of=lambda *_: (),
+        memory_of=lambda *_: (),
+        allocatable_cpus=(),
+        allocatable_memory=(),
+    )
+    resources = PodResources(str(tmp_path), nothing, nothing, nothing, lambda: [POD])
+    running = asyncio.create_task(resources.run())
+    socket = tmp_path / "pod-resources/kubelet.sock"
+    await asyncio.to_thread(eventually, socket.exists, "the socket")
+    channel = Channel(f"unix://{socket}")
+    try:
+        for version in ("v1alpha1", "v1"):
+            before = counted("requests_list", version)
+            answer = await channel.unary(f"/{version}.PodResourcesLister/List", b"", 10)
+            assert [one.name for one in api.ListPodResourcesResponse.FromString(answer).pod_resources] == [
+                "p"
+            ]
+            assert counted("requests_list", version) == before + 1 <= counted("requests_total", version)
+        with pytest.raises(RpcError, match="not found"):
+            await channel.unary("/v1.PodResourcesLister/Get", b"", 10)
+        assert counted("errors_get", "v1") == counted("requests_get", "v1") == 1
+        with pytest.raises(RpcError):
+            await channel.unary("/v1alpha1.PodResourcesLister/GetAllocatableResources", b"", 10)
+    finally:
+        await channel.close()
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)

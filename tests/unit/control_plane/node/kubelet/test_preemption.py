@@ -1,0 +1,53 @@
+"""A critical pod always finds room: the node ends others for it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.node.kubelet.node import preemption
+
+CRITICAL = 2_000_000_000
+
+
+def pod(name: str, priority: int = 0, *, limited: bool = False, **requests: str) -> dict[str, Any]:
+    resources = {"requests": requests, **({"limits": requests} if limited else {})} if requests else {}
+    return {
+        "metadata": {"name": name, "namespace": "d", "uid": name},
+        "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}]},
+    }
+
+
+BEST_EFFORT = pod("best-effort")
+SMALL = pod("small", cpu="100m", memory="100Mi")
+LARGE = pod("large", cpu="300m", memory="300Mi")
+FULL = pod("full", limited=True, cpu="500m", memory="500Mi")
+IMPORTANT = pod("important", CRITICAL, cpu="1", memory="1Gi")
+ALL = (FULL, LARGE, SMALL, IMPORTANT, BEST_EFFORT)
+ROOM = {"cpu": "2", "memory": "2Gi", "pods": "5"}
+
+
+@pytest.mark.parametrize(
+    ("wanted", "room", "others", "gone"),
+    [
+        pytest.param({"cpu": "100m"}, {"pods": "9"}, ALL, [], id="enough-room"),
+        pytest.param({"cpu": "200m", "memory": "100Mi"}, {}, ALL, ["small"], id="the-smallest"),
+        pytest.param({"cpu": "400m"}, {"pods": "9"}, ALL, ["large"], id="one-rather-than-two"),
+        pytest.param({"cpu": "500m"}, {"pods": "9"}, ALL, ["large", "small"], id="burstable-first"),
+        pytest.param({"cpu": "900m"}, {"pods": "9"}, ALL, ["full", "large"], id="guaranteed-last"),
+        pytest.param({}, {}, ALL, ["best-effort"], id="a-place"),
+    ],
+)  # fmt: skip
+def test_as_few_and_as_unimportant_pods_go_as_will_do(
+    wanted: dict[str, str], room: dict[str, str], others: tuple[dict[str, Any], ...], gone: list[str]
+) -> None:
+    new = pod("new", CRITICAL, **wanted)
+    chosen = preemption.victims(new, others, preemption.missing(new, others, {**ROOM, **room}))
+    assert [one["metadata"]["name"] for one in chosen] == gone
+
+
+def test_no_pod_goes_where_that_would_not_do() -> None:
+    new = pod("new", CRITICAL, cpu="2")
+    with pytest.raises(preemption.NoVictims, match="no set of running pods found to reclaim resources"):
+        preemption.victims(new, ALL, preemption.missing(new, ALL, ROOM))

@@ -1,0 +1,30 @@
+"""Claims that pods have, as the API server tells of them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from control_plane.node.kubelet.pods.references import References
+from control_plane.node.kubelet.volumes.payload import VolumeError
+
+POD = {"metadata": {"name": "p", "namespace": "ns", "uid": "u"}}
+
+
+def references(**metadata: Any) -> References:
+    claim = {"metadata": metadata, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}
+
+    async def get(resource: Any, name: str, namespace: str = "") -> dict[str, Any]:
+        return claim if namespace else {"metadata": {"name": name}}
+
+    return References(cast(Any, SimpleNamespace(get=get)), None, None)
+
+
+async def test_a_claim_that_is_deleted_is_for_pods_that_hold_it_alone() -> None:
+    """While one does, it stays; without the finalizer the volume may go at any moment."""
+    held = references(deletionTimestamp="now", finalizers=["kubernetes.io/pvc-protection"])
+    assert (await held.claim(POD, "c"))[1] == {"metadata": {"name": "v"}}
+    with pytest.raises(VolumeError, match='persistentvolumeclaim "c" is being deleted'):
+        await references(deletionTimestamp="now", finalizers=["a/b"]).claim(POD, "c")

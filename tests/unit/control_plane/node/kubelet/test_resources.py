@@ -1,0 +1,99 @@
+"""QoS, cgroups, shares and OOM scores."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.node.kubelet import pod_util, resources
+
+
+def pod(*containers: dict[str, Any], **spec: Any) -> dict[str, Any]:
+    named = [{"name": f"c{index}", "resources": one} for index, one in enumerate(containers)]
+    return {"metadata": {"uid": "12-34"}, "spec": {"containers": named, **spec}}
+
+
+BOTH = {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1", "memory": "1Gi"}}
+
+
+@pytest.mark.parametrize(
+    ("containers", "expected"),
+    [
+        pytest.param(({},), "BestEffort", id="nothing-asked"),
+        pytest.param((BOTH,), "Guaranteed", id="limits-equal-requests"),
+        pytest.param(({"limits": BOTH["limits"]},), "Guaranteed", id="limits-alone"),
+        pytest.param((BOTH, {}), "Burstable", id="one-without"),
+        pytest.param(({"requests": {"cpu": "100m"}},), "Burstable", id="request-alone"),
+    ],
+)
+def test_the_qos_class_follows_requests_and_limits(
+    containers: tuple[dict[str, Any], ...], expected: str
+) -> None:
+    assert pod_util.qos_class(pod(*containers)) == expected
+
+
+def test_cgroup_names_fit_both_drivers() -> None:
+    name = resources.pod_cgroup(pod({"requests": {"cpu": "1"}}))
+    assert resources.cgroupfs_path(name) == "/kubepods/burstable/pod12-34"
+    assert resources.systemd_path(name) == (
+        "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod12_34.slice"
+    )
+
+
+@pytest.mark.parametrize(("milli", "shares"), [(0, 2), (1, 2), (100, 102), (1000, 1024), (10**9, 262144)])
+def test_cpu_shares_stay_within_the_kernels_bounds(milli: int, shares: int) -> None:
+    assert resources.cpu_shares(milli) == shares
+
+
+def test_a_pods_limit_holds_only_where_every_container_has_one() -> None:
+    all_limited = resources.pod_cgroup_limits(pod(BOTH, BOTH), enforce_cpu=True)
+    assert (all_limited.cpu_quota, all_limited.memory) == (200_000, 2 * 2**30)
+    one_free = resources.pod_cgroup_limits(pod(BOTH, {}), enforce_cpu=True)
+    assert (one_free.cpu_quota, one_free.memory) == (None, None)
+
+
+def test_the_init_phase_counts_where_it_is_larger() -> None:
+    wanted = pod(
+        {"requests": {"cpu": "1"}},
+        initContainers=[
+            {"name": "side", "restartPolicy": "Always", "resources": {"requests": {"cpu": "500m"}}},
+            {"name": "big", "resources": {"requests": {"cpu": "2"}}},
+        ],
+        overhead={"cpu": "100m"},
+    )
+    assert resources.milli(resources.pod_requests(wanted)["cpu"]) == 2600
+
+
+@pytest.mark.parametrize(
+    ("containers", "score"),
+    [
+        ((BOTH,), -997),
+        (({},), 1000),
+        (({"requests": {"memory": "1Gi"}},), 750),
+        (({"requests": {"cpu": "1"}},), 999),
+    ],
+)
+def test_the_oom_score_spares_those_who_asked_for_memory(
+    containers: tuple[dict[str, Any], ...], score: int
+) -> None:
+    wanted = pod(*containers)
+    assert resources.oom_score_adj(wanted, wanted["spec"]["containers"][0], 4 * 2**30) == score
+
+
+@pytest.mark.parametrize(
+    ("spec", "scores"),
+    [
+        pytest.param({"priorityClassName": "system-node-critical"}, [-997, -997, -997], id="of-the-node"),
+        pytest.param({"priorityClassName": "system-cluster-critical"}, [750, 750, 999], id="of-the-cluster"),
+        pytest.param({"resources": {"requests": {"memory": "3Gi"}}}, [500, 500, 500], id="whole-pods"),
+    ],
+)
+def test_sidecars_outlive_main_containers_and_only_the_nodes_critical_pods_are_spared(
+    spec: dict[str, Any], scores: list[int]
+) -> None:
+    """Of a main container with 1Gi, a sidecar without, and an init container before it; the node has 4Gi."""
+    inits = [{"name": "init", "resources": {}}, {"name": "side", "restartPolicy": "Always"}]
+    wanted = pod({"requests": {"memory": "1Gi"}}, initContainers=inits, priority=2_000_000_000, **spec)
+    order = [*wanted["spec"]["containers"], inits[1], inits[0]]
+    assert [resources.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores

@@ -1,0 +1,131 @@
+"""Order and timing of what is done to single containers, with a runtime that only notes it."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from control_plane.component_base import tasks
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
+from control_plane.node.kubelet.runtime import containers, handlers, manager, translate
+
+NODE = translate.Node(name="n", memory_capacity=1, root_dir="/r")
+
+
+class Runtime:
+    """Runtime, cache and hooks in one: what they are asked for, in order."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        self.may_stop = asyncio.Event()
+
+    async def hook(self, hook: dict[str, Any], spec: dict[str, Any], container_id: str, host: str) -> None:
+        self.asked.append(f"hook {container_id}")
+
+    async def stop_container(self, container_id: str, grace: int) -> None:
+        self.asked.append(f"stop {container_id} {grace}")
+        await self.may_stop.wait()
+
+    async def container_changed(self, uid: str, container_id: str, sandbox_id: str) -> None:
+        self.asked.append(f"stopped {container_id}")
+
+    def get(self, uid: str) -> PodRuntimeStatus:
+        return PodRuntimeStatus(uid=uid)
+
+
+def ignore(*_: Any) -> None: ...
+
+
+def runtime_manager(fake: Any, record: containers.Record = ignore) -> manager.RuntimeManager:
+    runner = containers.ContainerRunner(fake, fake, fake, fake, NODE, FakeClock(), record, fake, fake, fake)
+    return manager.RuntimeManager(fake, fake, runner, NODE, record)
+
+
+@pytest.mark.parametrize(("override", "grace"), [(None, 30), (1, 2)])
+async def test_all_hooks_begin_together_and_sidecars_stop_one_after_the_other(
+    override: int | None, grace: int
+) -> None:
+    fake = Runtime()
+    hook = {"lifecycle": {"preStop": {"exec": {"command": ["bye"]}}}}
+    sidecars = [{"name": name, "restartPolicy": "Always", **hook} for name in ("first", "second")]
+    pod = {
+        "metadata": {"name": "p", "uid": "u"},
+        "spec": {"containers": [{"name": "main", **hook}], "initContainers": sidecars},
+    }
+    running = tuple(
+        ContainerStatus(id=name, name=name, sandbox_id="s", state=State.RUNNING)
+        for name in ("first", "second", "main")
+    )
+    killing = asyncio.create_task(
+        runtime_manager(fake).kill_pod(pod, PodRuntimeStatus(uid="u", containers=running), override)
+    )
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert sorted(fake.asked) == ["hook first", "hook main", "hook second", f"stop main {grace}"]
+    fake.may_stop.set()
+    await killing
+    assert fake.asked[4:] == [
+        "stopped main",
+        f"stop second {grace}",
+        "stopped second",
+        f"stop first {grace}",
+        "stopped first",
+    ]
+
+
+async def test_an_event_does_not_tell_what_a_hook_has_heard() -> None:
+    class Refusing(Runtime):
+        async def hook(self, *_: object) -> None:
+            raise handlers.ActionFailed("the password is 12345")
+
+    fake, events = Refusing(), []
+    fake.may_stop.set()
+    main = {"name": "main", "lifecycle": {"preStop": {"exec": {"command": ["bye"]}}}}
+    pod = {"metadata": {"name": "p", "uid": "u"}, "spec": {"containers": [main]}}
+    status = ContainerStatus(id="main", name="main", sandbox_id="s", state=State.RUNNING)
+    killing = runtime_manager(fake, lambda *event: events.append(event[2:4]))
+    await killing.kill_pod(pod, PodRuntimeStatus(uid="u", containers=(status,)))
+    assert events == [("Killing", "Stopping container main"), ("FailedPreStopHook", "PreStopHook failed")]
+
+
+async def test_who_is_cancelled_lets_a_start_come_to_its_end() -> None:
+    may_end, ended = asyncio.Event(), []
+
+    async def start() -> None:
+        await may_end.wait()
+        ended.append(True)
+
+    task = asyncio.create_task(tasks.undisturbed(start(), 60))
+    await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.sleep(0)
+    assert not task.done()
+    may_end.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert ended == [True]
+
+
+async def test_the_folder_of_a_containers_logs_is_there_before_the_runtime_is_asked(tmp_path) -> None:
+    class Starting(Runtime):
+        async def ensure(self, *_):
+            return None
+
+        async def access(self, *_):
+            raise OSError("no further")
+
+    fake, node = Starting(), msgspec.structs.replace(NODE, log_root=str(tmp_path))
+    runner = containers.ContainerRunner(fake, fake, fake, fake, node, FakeClock(), ignore, fake, fake, fake)
+    pod = {
+        "metadata": {"name": "p", "namespace": "n", "uid": "u"},
+        "spec": {"containers": [{"name": "main"}]},
+    }
+    context = SimpleNamespace(pull_secrets=(), volumes={}, runtime_handler="")
+    with pytest.raises(containers.ContainerFault, match="no further"):
+        await runner.start(pod, "main", "s", None, context)
+    assert (tmp_path / "n_p_u/main").is_dir()

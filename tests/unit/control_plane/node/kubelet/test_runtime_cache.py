@@ -1,0 +1,126 @@
+"""What is known of the runtime's pods never goes back in time, however slowly the runtime answers."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.client import RuntimeCallError
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.cri.state import State
+from control_plane.node.kubelet.runtime.cache import RuntimeCache
+
+
+class Runtime:
+    """Pods with one container, both named as the pod. The next answer of the call ``late`` is held back."""
+
+    def __init__(self):
+        self.states = {}
+        self.broken = set()
+        self.late = ""
+        self.holding, self.release = asyncio.Event(), asyncio.Event()
+
+    async def _answer(self, call, answer):
+        if call == self.late:
+            self.late = ""
+            self.holding.set()
+            await self.release.wait()
+        return answer
+
+    def _chosen(self, selector):
+        return [uid for uid in self.states if not selector or selector[labels.POD_UID] == uid]
+
+    async def list_pod_sandboxes(self, selector=None):
+        return [cri.PodSandbox(id=uid, metadata={"uid": uid}) for uid in self._chosen(selector)]
+
+    async def list_containers(self, selector=None):
+        found = [
+            cri.Container(id=uid, pod_sandbox_id=uid, state=self.states[uid], labels={labels.POD_UID: uid})
+            for uid in self._chosen(selector)
+        ]
+        return await self._answer("list", found)
+
+    async def pod_sandbox_status(self, uid):
+        if uid in self.broken:
+            raise RuntimeCallError("PodSandboxStatus", "UNKNOWN", "failed to get sandbox ip")
+        return cri.PodSandboxStatusResponse(status={"id": uid})
+
+    async def container_status(self, uid):
+        return await self._answer("status", cri.ContainerStatus(id=uid, state=self.states[uid]))
+
+
+@pytest.fixture
+def runtime():
+    return Runtime()
+
+
+@pytest.fixture
+def woken():
+    return []
+
+
+@pytest.fixture
+def cache(runtime, woken):
+    return RuntimeCache(runtime, FakeClock(), woken.append, "containerd")
+
+
+def states(cache, uid):
+    return [container.state for container in cache.get(uid).containers]
+
+
+async def overtaken(runtime, slow, quick):
+    """``quick`` gets as far as it can while ``slow`` waits for its answer."""
+    second = asyncio.ensure_future(quick)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    runtime.release.set()
+    await asyncio.gather(slow, second)
+
+
+async def test_a_container_that_was_started_is_not_taken_for_one_that_still_waits(runtime, cache):
+    runtime.states["p"], runtime.late = cri.CONTAINER_CREATED, "status"
+    relist = asyncio.ensure_future(cache.relist())
+    await runtime.holding.wait()
+    runtime.states["p"] = cri.CONTAINER_RUNNING
+    await overtaken(runtime, relist, cache.container_changed("p", "p", "p"))
+    assert states(cache, "p") == [State.RUNNING]
+
+
+async def test_a_pod_that_is_younger_than_a_listing_is_not_taken_for_gone(runtime, cache):
+    runtime.late = "list"
+    relist = asyncio.ensure_future(cache.relist())
+    await runtime.holding.wait()
+    runtime.states["p"] = cri.CONTAINER_RUNNING
+    await overtaken(runtime, relist, cache.sandbox_changed("p", "p"))
+    assert [sandbox.id for sandbox in cache.get("p").sandboxes] == ["p"]
+
+
+async def test_a_pod_that_has_gone_is_forgotten_and_told_of(runtime, cache, woken):
+    runtime.states["p"] = cri.CONTAINER_RUNNING
+    await cache.relist()
+    runtime.states.clear()
+    woken.clear()
+    assert await cache.relist()
+    assert (cache.uids(), woken) == ([], ["p"])
+
+
+async def test_an_end_that_the_worker_itself_reads_by_the_way_wakes_it_too(runtime, cache, woken):
+    runtime.states["p"] = cri.CONTAINER_RUNNING
+    await cache.relist()
+    woken.clear()
+    await cache.refresh("p")
+    assert woken == []
+    runtime.states["p"] = cri.CONTAINER_EXITED
+    await cache.refresh("p")
+    assert woken == ["p"]
+
+
+async def test_a_pod_that_cannot_be_read_hides_the_end_of_no_other(runtime, cache, woken):
+    runtime.states |= {"broken": cri.CONTAINER_RUNNING, "p": cri.CONTAINER_EXITED}
+    runtime.broken.add("broken")
+    with pytest.raises(RuntimeCallError, match="sandbox ip"):
+        await cache.relist()
+    assert (states(cache, "p"), woken) == ([State.EXITED], ["p"])

@@ -1,0 +1,30 @@
+"""What the kubelet knows of its runtime follows the runtime."""
+
+from __future__ import annotations
+
+from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.runtime.health import RuntimeHealth
+
+
+class Runtime:
+    release = "1.7.0"
+
+    async def status(self) -> cri.StatusResponse:
+        conditions = [
+            cri.RuntimeCondition(type=name, status=True) for name in ("RuntimeReady", "NetworkReady")
+        ]
+        return cri.StatusResponse(status=cri.RuntimeStatus(conditions=conditions))
+
+    async def version(self) -> cri.VersionResponse:
+        return cri.VersionResponse(runtime_name="containerd", runtime_version=self.release)
+
+
+async def test_a_runtime_that_was_updated_between_two_looks_is_a_change() -> None:
+    runtime = Runtime()
+    health = RuntimeHealth(runtime, "containerd://1.7.0", FakeClock(), lambda: None)
+    await health.check()
+    assert not await health.check()
+    runtime.release = "2.4.3"
+    assert await health.check()
+    assert (health.version, health.problems) == ("containerd://2.4.3", [])

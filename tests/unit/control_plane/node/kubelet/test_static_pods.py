@@ -1,0 +1,79 @@
+"""Manifests that a kubelet does not take."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from control_plane.node.kubelet.pods import static
+
+HEAD = "apiVersion: v1\nkind: Pod\nmetadata: {name: a}\nspec:\n  containers: [{name: c, image: i}]\n"
+
+
+@pytest.mark.parametrize(
+    ("spec", "kind"),
+    [
+        ("serviceAccountName: a", "serviceaccounts"),
+        ("volumes: [{name: v, secret: {secretName: s}}]", "secrets"),
+        ("volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]", "persistentvolumeclaims"),
+        ("volumes: [{name: v, projected: {sources: [{clusterTrustBundle: {}}]}}]", "clustertrustbundles"),
+        ("resourceClaims: [{name: r}]", "resourceclaims"),
+    ],
+)  # fmt: skip
+def test_static_pods_need_nothing_of_the_api_server(spec: str, kind: str) -> None:
+    text = f"{HEAD}  {spec}\n"
+    with pytest.raises(static.ManifestError, match=f"static pods may not reference {kind}"):
+        static.pod_of(static.load(text.encode()), "/m/a.yaml", "n")
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ("metadata: {name: A}", r'metadata.name: Invalid value: "A-n": a lowercase RFC 1123 subdomain'),
+        ("metadata: {name: a, namespace: ../b}", "metadata.namespace: Invalid value"),
+        ("spec: {containers: [{image: i}]}", r"spec.containers\[0\].name: Required value"),
+        ("spec: {containers: [{name: ../c, image: i}]}", r"spec.containers\[0\].name: Invalid value"),
+        (
+            "spec: {containers: [{name: c, image: i}], initContainers: [{name: c, image: i}]}",
+            r'spec.initContainers\[0\].name: Duplicate value: "c"',
+        ),
+        ("spec: {containers: [{name: c}]}", r"spec.containers\[0\].image: Required value"),
+        (
+            "spec: {containers: [{name: c, image: i, volumeMounts: [{name: v, mountPath: /v}]}]}",
+            r'spec.containers\[0\].volumeMounts\[0\].name: Not found: "v"',
+        ),
+        (
+            "spec: {hostNetwork: true, containers: [{name: c, image: i, ports: [{name: p}]}]}",
+            r"spec.containers\[0\].ports\[0\].containerPort: Required value",
+        ),
+        (
+            "spec: {containers: [{name: c, image: i}], volumes: [{name: ../v, emptyDir: {}}]}",
+            r"spec.volumes\[0\].name: Invalid value",
+        ),
+        (
+            "spec: {containers: [{name: c, image: i}], restartPolicy: Sometimes}",
+            'spec.restartPolicy: Unsupported value: "Sometimes"',
+        ),
+    ],
+)  # fmt: skip
+def test_a_pod_that_could_not_run_takes_no_other_ones_place(changes: str, problem: str) -> None:
+    document = {**static.load(HEAD.encode()), **static.load(changes.encode())}
+    with pytest.raises(static.ManifestError, match=f"^invalid pod: {problem}"):
+        static.pod_of(document, "/m/a.yaml", "n")
+
+
+async def test_a_manifest_that_is_broken_holds_up_no_other(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [x]}\n"
+    )
+    (tmp_path / "b.yaml").write_text("a: &a [*a]\n")
+    (tmp_path / "c.yaml").write_text(HEAD)
+    told: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+    async with asyncio.timeout(10):
+        task = asyncio.create_task(static.Directory(str(tmp_path), "n", 60).run(told.put_nowait))
+        found = await told.get()
+        task.cancel()
+    assert [pod["metadata"]["name"] for pod in found.values()] == ["a-n"]

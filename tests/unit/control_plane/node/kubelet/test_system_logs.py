@@ -1,0 +1,103 @@
+"""Logs of the node itself: what may be asked, and that nothing else is read."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from control_plane.lib.http.server import Response
+from control_plane.node.kubelet.server import system_logs
+
+
+def refusals(**query: str | list[str]) -> list[str]:
+    found: system_logs.Found = []
+    asked = system_logs.parse(
+        {name: value if isinstance(value, list) else [value] for name, value in query.items()}, found
+    )
+    return [str(one) for one in found or (system_logs.validate(asked) if asked else [])]
+
+
+@pytest.mark.parametrize(
+    ("query", "wanted"),
+    [
+        pytest.param({"query": "kubelet", "tailLines": "5", "boot": "0"}, [], id="a-service"),
+        pytest.param({"query": "audit/audit.log"}, [], id="a-file"),
+        pytest.param({}, [], id="nothing"),
+        pytest.param({"query": " "}, ['query: Invalid value: [" "]: may not be empty'], id="blank"),
+        pytest.param(
+            {"boot": "0"}, ["query: Required value: cannot be empty with options"], id="options-alone"
+        ),
+        pytest.param(
+            {"query": "a;b"},
+            ['query: Invalid value: "a;b": input contains unsupported characters'],
+            id="a-command",
+        ),
+        pytest.param(
+            {"query": ["a/b", "kubelet"]},
+            ['query: Invalid value: ["a/b"]: cannot specify a file and service'],
+            id="both",
+        ),
+        pytest.param(
+            {"query": "a/b", "pattern": "x"},
+            ['query: Invalid value: ["a/b"]: cannot specify file with options'],
+            id="a-file-with-options",
+        ),
+        pytest.param(
+            {"query": "kubelet", "boot": "1", "tailLines": "100001"},
+            [
+                "boot: Invalid value: 1: must be less than 1",
+                "tailLines: Invalid value: 100001: must be between 0 and 100000, inclusive",
+            ],
+            id="numbers",
+        ),
+        pytest.param(
+            {"query": "kubelet", "sinceTime": "yesterday"},
+            ['sinceTime: Invalid value: "yesterday": invalid time format'],
+            id="time",
+        ),
+    ],
+)
+def test_a_query_names_a_service_or_a_file(query: dict[str, str | list[str]], wanted: list[str]) -> None:
+    assert refusals(**query) == wanted
+
+
+def test_journalctl_is_asked_in_utc() -> None:
+    since = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    asked = system_logs.Query(services=("kubelet",), since=since, lines=5, pattern="x", boot=-1)
+    assert system_logs.journal_arguments(asked, asked.services) == [
+        *("--utc", "--no-pager", "--output=short-precise", "--since=2026-01-02 03:04:05 UTC", "--lines=5"),
+        *("--unit=kubelet", "--grep=x", "--boot", "-1"),
+    ]
+
+
+async def read(answer: Response) -> tuple[int, str]:
+    body = answer.body if isinstance(answer.body, bytes) else b"".join([data async for data in answer.body])
+    return answer.status, body.decode()
+
+
+async def test_files_are_listed_and_given_but_none_from_outside(tmp_path: Path) -> None:
+    root = tmp_path / "log"
+    (root / "pods").mkdir(parents=True)
+    (root / "syslog").write_text("hello")
+    (tmp_path / "secret").write_text("secret")
+    (root / "link").symlink_to(tmp_path / "secret")
+    logs = system_logs.SystemLogs(enabled=True, queries=False, root=str(root))
+    listing = (
+        '<pre>\n<a href="link">link</a>\n<a href="pods/">pods/</a>\n<a href="syslog">syslog</a>\n</pre>\n'
+    )
+    assert await read(await logs.answer("/", {})) == (200, listing)
+    assert await read(await logs.answer("/syslog", {})) == (200, "hello")
+    for path in ("/link", "/../secret", "/none"):
+        assert (await logs.answer(path, {})).status == 404
+    off = system_logs.SystemLogs(enabled=False, queries=False, root=str(root))
+    assert (await off.answer("/syslog", {})).status == 405
+
+
+async def test_a_service_without_a_journal_is_found_by_its_file(tmp_path: Path) -> None:
+    (tmp_path / "own-agent.log").write_text("from a file")
+    logs = system_logs.SystemLogs(enabled=True, queries=True, root=str(tmp_path))
+    assert await read(await logs.answer("/", {"query": ["own-agent"]})) == (200, "from a file")
+    assert await read(await logs.answer("/", {"query": ["other"]})) == (200, "\nlog not found for other\n")
+    assert (await logs.answer("/x", {"query": ["own-agent"]})).status == 406

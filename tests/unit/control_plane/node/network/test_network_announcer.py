@@ -1,0 +1,154 @@
+"""keepalived is started, reloaded and stopped as what is to be announced changes, and else left alone."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from control_plane.api import address_ranges, meta
+from control_plane.api.resources import ENDPOINT_SLICES, NODES, SERVICES
+from control_plane.client.informer import Lister, SharedInformerFactory
+from control_plane.client.rest import Client
+from control_plane.component_base import subprocesses
+from control_plane.lib.clock import FakeClock
+from control_plane.node.network import keepalived, vrrp
+
+LINKS = [{"ifname": "eth0", "addr_info": [{"local": "192.0.2.1", "prefixlen": 24}]}]
+
+
+class Machine:
+    """Commands are written down; keepalived refuses a configuration when ``refuses`` is set."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.commands: list[str] = []
+        self.running = False
+        self.refuses = False
+        self.factory = SharedInformerFactory(cast(Client, None))
+        settings = keepalived.Settings(
+            node_name="n1",
+            vrrp=vrrp.Settings(ranges=address_ranges.parse_all(["192.0.2.100-192.0.2.109"]), first_id=100),
+            folder=str(folder),
+        )
+        self.announcer = keepalived.Announcer(self.factory, settings, FakeClock())
+        for number in (1, 2):
+            self.nodes.put(
+                {
+                    "metadata": {"name": f"n{number}", "uid": f"n{number}"},
+                    "status": {"addresses": [{"type": "InternalIP", "address": f"192.0.2.{number}"}]},
+                }
+            )
+
+    @property
+    def nodes(self) -> Lister:
+        return self.factory.informer(NODES).lister
+
+    @property
+    def services(self) -> Lister:
+        return self.factory.informer(SERVICES).lister
+
+    @property
+    def slices(self) -> Lister:
+        return self.factory.informer(ENDPOINT_SLICES, label_selector="!service.kubernetes.io/headless").lister
+
+    async def run(self, *words: str, **_: object) -> bytes:
+        if words[0] == "ip":
+            return json.dumps(LINKS).encode()
+        if words[0] == "keepalived":
+            if self.refuses:
+                raise subprocesses.CommandError(words, 1, "no")
+            return b""
+        assert words[0] == "systemctl" and words[-1] == keepalived.UNIT
+        if words[1] == "is-active":
+            if not self.running:
+                raise subprocesses.CommandError(words, 3, "")
+            return b""
+        self.commands.append(words[1])
+        self.running = words[1] != "stop"
+        return b""
+
+    async def reconcile(self) -> list[str]:
+        """The commands that it took."""
+        self.commands.clear()
+        await self.announcer.reconcile("sync")
+        return list(self.commands)
+
+    def file(self, name: str) -> str:
+        return (self.folder / name).read_text().strip()
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    made = Machine(tmp_path / "run")
+    monkeypatch.setattr(subprocesses, "run", made.run)
+    return made
+
+
+def service(name: str, address: str, policy: str = "Cluster") -> dict[str, Any]:
+    return {
+        "metadata": {"name": name, "namespace": "default", "uid": name},
+        "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
+        "status": {"loadBalancer": {"ingress": [{"ip": address}]}},
+    }
+
+
+def endpoints(ready: bool) -> dict[str, Any]:
+    return {
+        "metadata": {
+            "name": "local-1",
+            "namespace": "default",
+            "uid": "s",
+            "labels": {vrrp.SERVICE_NAME: "local"},
+        },
+        "endpoints": [{"nodeName": "n1", "conditions": {"ready": ready}}],
+    }
+
+
+async def test_it_runs_while_there_are_addresses_and_is_reloaded_only_on_change(machine: Machine) -> None:
+    assert await machine.reconcile() == []
+    machine.services.put(service("a", "192.0.2.100"))
+    assert await machine.reconcile() == ["reload-or-restart"]
+    assert await machine.reconcile() == []
+    machine.services.put(service("b", "192.0.2.101"))
+    assert await machine.reconcile() == ["reload-or-restart"]
+    machine.running = False
+    assert await machine.reconcile() == ["start"]
+    for name in "ab":
+        machine.services.remove(meta.key_of(service(name, "")))
+    assert await machine.reconcile() == ["stop"]
+    assert list(machine.folder.iterdir()) == []
+
+
+async def test_readiness_of_pods_changes_a_file_and_needs_no_reload(machine: Machine) -> None:
+    machine.services.put(service("local", "192.0.2.105", "Local"))
+    assert await machine.reconcile() == [], "no pod, no address"
+    machine.slices.put(endpoints(ready=True))
+    assert await machine.reconcile() == ["reload-or-restart"]
+    assert (machine.file("local-105"), machine.file("kube-proxy")) == ("0", "-100")
+    machine.slices.put(endpoints(ready=False))
+    assert await machine.reconcile() == []
+    assert machine.file("local-105") == "1"
+
+
+async def test_a_configuration_that_keepalived_refuses_is_not_put_in_place(machine: Machine) -> None:
+    machine.services.put(service("a", "192.0.2.100"))
+    await machine.reconcile()
+    before = machine.file(keepalived.CONFIG_NAME)
+    machine.refuses = True
+    machine.services.put(service("b", "192.0.2.101"))
+    with pytest.raises(TimeoutError, match="Service addresses are not announced"):
+        await machine.reconcile()
+    assert machine.commands == [] and machine.file(keepalived.CONFIG_NAME) == before
+    assert "exit code 1" in machine.announcer.problem
+
+
+async def test_a_node_that_was_excluded_announces_nothing(machine: Machine) -> None:
+    machine.services.put(service("a", "192.0.2.100"))
+    await machine.reconcile()
+    node = machine.nodes.get("n1")
+    assert node is not None
+    machine.nodes.put({**node, "metadata": {**node["metadata"], "labels": {vrrp.EXCLUDED: ""}}})
+    assert await machine.reconcile() == ["stop"]

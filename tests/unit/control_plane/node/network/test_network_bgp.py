@@ -1,0 +1,96 @@
+"""What a node tells its BGP peers, and in what form BIRD reads it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.api import address_ranges
+from control_plane.lib.clock import RealClock
+from control_plane.node.network import bgp, load_balancer_services, plan, vrrp
+
+RANGES = address_ranges.parse_all(["192.0.2.100-192.0.2.109", "2001:db8::100-2001:db8::109"])
+PEER = bgp.Peer(address="198.51.100.1", asn=64513)
+
+
+def node(**metadata: Any) -> dict[str, Any]:
+    return {
+        "metadata": {"name": "n1", **metadata},
+        "spec": {"podCIDRs": ["10.244.1.0/24", "fd00:10:244:1::/64"]},
+        "status": {"addresses": [{"type": "InternalIP", "address": "198.51.100.11"}]},
+    }
+
+
+def service(*addresses: str, policy: str = "Cluster", **spec: Any) -> dict[str, Any]:
+    return {
+        "metadata": {"name": "web", "namespace": "default"},
+        "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy, **spec},
+        "status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses]}},
+    }
+
+
+def slices(*, ready: bool, on: str = "n1") -> dict[str, list[dict[str, Any]]]:
+    return {"default/web": [{"endpoints": [{"nodeName": on, "conditions": {"ready": ready}}]}]}
+
+
+def settings(*announce: bgp.Announced, peer: bgp.Peer = PEER) -> bgp.Configuration:
+    return bgp.Configuration(asn=64512, peers=(peer,), announce=announce)
+
+
+@pytest.mark.parametrize(
+    ("one", "pods", "at", "wanted"),
+    [
+        pytest.param(service("192.0.2.100", "2001:db8::100"), {}, node(), 2, id="both families"),
+        pytest.param(service("192.0.2.200"), {}, node(), 0, id="an address of somebody else's"),
+        pytest.param(service("192.0.2.100", type="ClusterIP"), {}, node(), 0, id="no load balancer any more"),
+        pytest.param(service("192.0.2.100", policy="Local"), slices(ready=True), node(), 1, id="a pod here"),
+        pytest.param(service("192.0.2.100", policy="Local"), slices(ready=False), node(), 0, id="not ready"),
+        pytest.param(
+            service("192.0.2.100", policy="Local"), slices(ready=True, on="n2"), node(), 0, id="elsewhere"
+        ),
+        pytest.param(service("192.0.2.100"), {}, node(labels={vrrp.EXCLUDED: ""}), 0, id="excluded node"),
+    ],
+)
+def test_a_node_announces_addresses_whose_traffic_it_can_serve(
+    one: dict[str, Any], pods: dict[str, Any], at: dict[str, Any], wanted: int
+) -> None:
+    assert len(bgp.balanced([one], pods, RANGES, at)) == wanted
+
+
+def test_pods_and_services_are_routes_and_a_node_without_kube_proxy_is_the_last_resort() -> None:
+    text = bgp.configuration(settings("pods", "load_balancers"), node(), ["192.0.2.100"], proxy_works=True)
+    assert bgp.routes(text) == ["10.244.1.0/24", "192.0.2.100/32", "fd00:10:244:1::/64"]
+    assert "bgp_med" not in text and "router id 198.51.100.11;" in text
+    text = bgp.configuration(settings("load_balancers"), node(), ["192.0.2.100"], proxy_works=False)
+    assert "route 192.0.2.100/32 unreachable { bgp_med = 100; };" in text
+    assert bgp.routes(text) == ["192.0.2.100/32"]
+
+
+@pytest.mark.parametrize("password", ['a"; }', "a\n", "ä", "a" * 81])
+def test_a_password_that_bird_or_the_kernel_would_take_for_something_else_is_refused(password: str) -> None:
+    data = bgp.msgspec.json.encode(settings("pods", peer=bgp.Peer("192.0.2.1", 64513, 179, password)))
+    with pytest.raises(ValueError, match="password"):
+        bgp.decode(data)
+
+
+def test_a_node_without_an_ipv4_address_has_a_router_id_of_its_own() -> None:
+    ids = {bgp.router_id({"metadata": {"name": name}}) for name in ("a", "b")}
+    assert len(ids) == 2 and all(text.count(".") == 3 for text in ids)
+
+
+def test_what_routers_send_and_no_pod_gets_is_refused_and_not_sent_back() -> None:
+    text = plan.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"], RANGES)
+    assert "ip daddr 192.0.2.100-192.0.2.109 reject" in text
+    assert "ip6 daddr 2001:db8::100-2001:db8::109 reject" in text
+    assert "reject" not in plan.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"])
+
+
+def test_a_short_restart_of_kube_proxy_moves_no_connection() -> None:
+    changes: list[bool | None] = []
+    proxy = load_balancer_services.Proxy(
+        ("", 0), RealClock(), lambda: changes.append(proxy.works), patience=3
+    )
+    for answers in (True, False, False, True, False, False, False, True):
+        proxy.note(answers)
+    assert changes == [True, False, True]

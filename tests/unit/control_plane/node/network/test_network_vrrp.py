@@ -1,0 +1,247 @@
+"""Which node announces which address, computed from objects."""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Any
+
+import pytest
+
+from control_plane.api import address_ranges
+from control_plane.component_base.flags import UsageError
+from control_plane.node.network import __main__ as program
+from control_plane.node.network import keepalived, vrrp
+
+SETTINGS = vrrp.Settings(ranges=address_ranges.parse_all(["192.0.2.100-192.0.2.119"]), first_id=100)
+NODES = tuple(vrrp.Node(f"n{number}", f"192.0.2.{number}") for number in range(1, 5))
+
+
+def service(name: str, address: str, *, age: int = 0, **spec: Any) -> dict[str, Any]:
+    return {
+        "metadata": {
+            "name": name,
+            "namespace": "default",
+            "uid": name,
+            "creationTimestamp": f"2026-01-01T00:00:{age:02}Z",
+        },
+        "spec": {"type": "LoadBalancer", **spec},
+        "status": {"loadBalancer": {"ingress": [{"ip": address, "ipMode": "VIP"}]}},
+    }
+
+
+def addresses(*services: dict[str, Any]) -> dict[str, int]:
+    return {item.address: item.router_id for item in vrrp.announcements(services, {}, SETTINGS)}
+
+
+def test_an_address_has_the_virtual_router_of_its_place_in_the_ranges() -> None:
+    found = addresses(service("a", "192.0.2.107"), service("b", "192.0.2.100"))
+    assert found == {"192.0.2.100": 100, "192.0.2.107": 107}
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        pytest.param(service("a", "198.51.100.1"), id="of-no-range"),
+        pytest.param(service("a", "192.0.2.100", loadBalancerClass="example.com/other"), id="other-class"),
+        pytest.param({**service("a", "192.0.2.100"), "spec": {"type": "NodePort"}}, id="no-load-balancer"),
+        pytest.param(service("a", "2001:db8::1"), id="ipv6"),
+        pytest.param(
+            {
+                **service("a", ""),
+                "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.100", "ipMode": "Proxy"}]}},
+            },
+            id="proxy",
+        ),
+        pytest.param(
+            {**service("a", "192.0.2.100"), "metadata": {"name": "a", "deletionTimestamp": "2026-01-01"}},
+            id="deleted",
+        ),
+    ],
+)
+def test_what_is_not_ours_is_not_announced(other: dict[str, Any]) -> None:
+    assert addresses(other) == {}
+
+
+def test_all_nodes_agree_and_each_is_first_for_its_share() -> None:
+    wanted = vrrp.announcements(
+        [service(str(number), f"192.0.2.{100 + number}") for number in range(20)], {}, SETTINGS
+    )
+    firsts: dict[str, int] = {}
+    for item in wanted:
+        by_node = {
+            node.name: next(
+                one for one in vrrp.instances(wanted, NODES, node.name) if one.address == item.address
+            )
+            for node in NODES
+        }
+        priorities = {one.priority for one in by_node.values()}
+        assert len(priorities) == len(NODES)
+        assert all(len(one.peers) == len(NODES) - 1 for one in by_node.values())
+        first = max(by_node, key=lambda name: by_node[name].priority)
+        firsts[first] = firsts.get(first, 0) + 1
+    assert len(firsts) == len(NODES)
+
+
+def test_a_node_that_goes_moves_only_its_share() -> None:
+    texts = [f"192.0.2.{number}" for number in range(100, 120)]
+    before = {text: vrrp.ranked(text, NODES)[0].name for text in texts}
+    after = {text: vrrp.ranked(text, NODES[1:])[0].name for text in texts}
+    assert {text for text in texts if before[text] != after[text]} == {
+        text for text, name in before.items() if name == "n1"
+    }
+
+
+def test_nodes_that_are_not_ready_come_last_and_only_some_take_part() -> None:
+    nodes = [vrrp.Node(f"n{number}", f"192.0.2.{number}", number != 3) for number in range(1, 30)]
+    order = vrrp.ranked("192.0.2.100", nodes)
+    assert len(order) == vrrp.MAX_NODES and all(node.ready for node in order)
+    assert vrrp.ranked("192.0.2.100", nodes[:4])[-1].name == "n3"
+
+
+def test_policy_local_asks_only_nodes_with_pods_and_only_ready_ones_may_have_the_address() -> None:
+    one = service("a", "192.0.2.100", externalTrafficPolicy="Local")
+    slices: dict[str, list[dict[str, Any]]] = {
+        "default/a": [
+            {"endpoints": [{"nodeName": "n1", "conditions": {"ready": False}}]},
+            {"endpoints": [{"nodeName": "n2", "conditions": {"ready": True}}, {"nodeName": "n1"}]},
+            {"endpoints": [{"nodeName": "n3", "conditions": {"ready": False}}]},
+        ]
+    }
+    wanted = vrrp.announcements([one], slices, SETTINGS)
+    by_node = {node.name: vrrp.instances(wanted, NODES, node.name) for node in NODES}
+    assert by_node["n4"] == ()
+    assert {name: found[0].local for name, found in by_node.items() if found} == {
+        "n1": True,
+        "n2": True,
+        "n3": False,
+    }
+    assert vrrp.track_files(by_node["n3"], proxy_works=True) == {"kube-proxy": "0", "local-100": "1"}
+    assert vrrp.track_files(by_node["n1"], proxy_works=False) == {"kube-proxy": "-100", "local-100": "0"}
+
+
+def test_of_two_services_with_one_address_the_older_counts() -> None:
+    young = service("young", "192.0.2.100", age=2, externalTrafficPolicy="Local")
+    old = service("old", "192.0.2.100", age=1)
+    assert [item.pods for item in vrrp.announcements([young, old], {}, SETTINGS)] == [None]
+
+
+def test_excluded_leaving_and_unknown_nodes_do_not_announce() -> None:
+    def node(name: str, **parts: Any) -> dict[str, Any]:
+        metadata = {"name": name, **parts.pop("metadata", {})}
+        status = {
+            "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
+            "conditions": [{"type": "Ready", "status": "True"}],
+        }
+        return {"metadata": metadata, "status": status, **parts}
+
+    nodes = [
+        node("good"),
+        node("excluded", metadata={"labels": {vrrp.EXCLUDED: ""}}),
+        node("deleted", metadata={"deletionTimestamp": "2026-01-01"}),
+        node("leaving", spec={"taints": [{"key": vrrp.LEAVING}]}),
+        node("new", status={}),
+    ]
+    assert vrrp.nodes_of(nodes) == (vrrp.Node("good", "192.0.2.1", True),)
+
+
+def test_an_ipv6_address_is_announced_by_ipv6() -> None:
+    ranges = address_ranges.parse_all(["2001:db8::100-2001:db8::109", "192.0.2.100-192.0.2.119"])
+    settings = vrrp.Settings(ranges=ranges, first_id=100)
+    one = service("a", "192.0.2.101")
+    one["status"]["loadBalancer"]["ingress"] += [{"ip": "2001:db8::101"}, {"ip": "2001:db9::7"}]
+    found = vrrp.announcements([one], {}, settings)
+    assert [(item.address, item.router_id) for item in found] == [
+        ("192.0.2.101", 101),
+        ("2001:db8::101", 101),
+    ]
+    node = {
+        "metadata": {"name": "n1"},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": text} for text in ("192.0.2.1", "fd00::1")]
+        },
+    }
+    nodes = (*vrrp.nodes_of([node], ipv6=True), vrrp.Node("n2", "fd00::2"))
+    network = ipaddress.IPv6Network("fd00::/64")
+    (instance,) = vrrp.instances(found[1:], nodes, "n1", network)
+    link = vrrp.Link("fd00::1", "eth0", "eth0", network)
+    text = vrrp.configuration([instance], own_name="n1", links=[link], folder="/run/x")
+    for line in (
+        "unicast_src_ip fd00::1",
+        "unicast_ttl 255",
+        "fd00::2 min_ttl 255",
+        "2001:db8::101/128 dev eth0",
+    ):
+        assert line in text
+
+
+def test_configuration_names_peers_interface_and_what_is_watched() -> None:
+    instance = vrrp.Instance(
+        address="192.0.2.100", router_id=100, priority=230, peers=("192.0.2.2", "192.0.2.3"), local=True
+    )
+    text = vrrp.configuration(
+        [instance], own_name="n1", links=[vrrp.Link("192.0.2.1", "eth0", "eth1")], folder="/run/x"
+    )
+    for line in (
+        "virtual_router_id 100",
+        "priority 230",
+        "unicast_src_ip 192.0.2.1",
+        "check_unicast_src",
+        "192.0.2.2 min_ttl 255",
+        "interface eth0",
+        "192.0.2.100/32 dev eth1",
+        "track_interface {",
+        'file "/run/x/local-100"',
+        'file "/run/x/kube-proxy"',
+    ):
+        assert line in text
+    assert text.count("{") == text.count("}")
+
+
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [
+        (["--load-balancer-addresses=x"], "--load-balancer-addresses: 'x' is not a range"),
+        (["--load-balancer-addresses=192.0.2.0/28,192.0.2.8"], "overlaps"),
+        (
+            ["--load-balancer-addresses=192.0.2.0/28", "--load-balancer-router-ids=1-15"],
+            "1-15 is not enough for 16 addresses",
+        ),
+        (["--load-balancer-addresses=192.0.2.1", "--load-balancer-router-ids=0-15"], "between 1 and 255"),
+        (["--load-balancer-addresses=192.0.2.1", "--load-balancer-router-ids=many"], "is not a range like"),
+    ],
+)
+def test_flags_are_checked(flags: list[str], problem: str) -> None:
+    with pytest.raises(UsageError) as caught:
+        program.announcer_settings(program.FLAG_SET.parse(flags))
+    assert problem in str(caught.value)
+
+
+def test_without_addresses_nothing_is_announced() -> None:
+    assert program.announcer_settings(program.FLAG_SET.parse([])) is None
+
+
+def test_only_nodes_on_the_link_of_an_address_announce_it() -> None:
+    near, far = NODES[:2], (vrrp.Node("f1", "198.51.100.1"), vrrp.Node("f2", "198.51.100.2"))
+    here, there = ipaddress.IPv4Network("192.0.2.0/24"), ipaddress.IPv4Network("198.51.100.0/24")
+    assert list(vrrp.on_link("192.0.2.100", (*near, *far), here)) == list(near)
+    assert vrrp.on_link("192.0.2.100", (*near, *far), there) == ()
+    # Of no node's network: a router sends it to the one link that there is, or nobody knows where it belongs.
+    assert list(vrrp.on_link("203.0.113.1", near, here)) == list(near)
+    assert vrrp.on_link("203.0.113.1", (*near, *far), here) == ()
+    assert vrrp.on_link("203.0.113.1", (*near, *far), None) == (*near, *far)
+
+
+LINKS = [
+    {"ifname": "eth0", "addr_info": [{"local": "192.0.2.1", "prefixlen": 24}]},
+    {"ifname": "eth1", "addr_info": [{"local": "198.51.100.1", "prefixlen": 24}]},
+]
+
+
+def test_the_link_is_the_one_with_the_nodes_address_or_the_chosen_one() -> None:
+    network = ipaddress.IPv4Network("192.0.2.0/24")
+    assert keepalived.link_of(LINKS, "192.0.2.1", "") == vrrp.Link("192.0.2.1", "eth0", "eth0", network)
+    assert keepalived.link_of(LINKS, "192.0.2.1", "eth1") == vrrp.Link("192.0.2.1", "eth0", "eth1", None)
+    with pytest.raises(OSError, match="no interface has the node's address"):
+        keepalived.link_of(LINKS, "192.0.2.9", "")
+    with pytest.raises(OSError, match="interface eth2 does not exist"):
+        keepalived.link_of(LINKS, "192.0.2.1", "eth2")

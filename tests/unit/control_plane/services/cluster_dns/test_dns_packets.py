@@ -1,0 +1,157 @@
+"""The directly encoded and the cached responses equal those that dnspython encodes."""
+
+import random
+
+import dns.flags
+import dns.message
+import dns.rcode
+import dns.rrset
+import pytest
+
+from control_plane.lib.clock import FakeClock
+from control_plane.services.cluster_dns import packets
+from control_plane.services.cluster_dns.forward import Forwarder
+from control_plane.services.cluster_dns.responder import Responder
+from control_plane.services.cluster_dns.upstream import MalformedResponse, parse
+from control_plane.services.cluster_dns.zone import Sources, Zone
+
+SPECS = {
+    "web": {"clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7", "fd00::7"]},
+    "alias": {"type": "ExternalName", "externalName": "web.default.svc.cluster.local"},
+    **{f"headless-{count}": {"clusterIP": "None"} for count in (0, 1, 5, 28, 29, 70, 300)},
+}
+NAMES = [
+    *(f"{name}.default.svc.cluster.local." for name in (*SPECS, "missing", "_http._tcp.web", "WeB")),
+    *("cluster.local.", "svc.CLUSTER.local.", "1-2-3-4.default.pod.cluster.local."),
+    "a\\.b.default.svc.cluster.local.",
+    f"{'x' * 63}.{'y' * 63}.{'z' * 63}.{'w' * 40}.cluster.local.",
+]
+
+
+class Upstream(Forwarder):
+    asked = 0
+
+    async def _exchange(self, question, server):
+        query = dns.message.from_wire(b"\0\0\0\0\0\1" + bytes(6) + question)
+        self.asked += 1
+        response = dns.message.make_response(query)
+        response.answer = [
+            dns.rrset.from_text(query.question[0].name, 60, "IN", "CNAME", "cdn.example.net."),
+            dns.rrset.from_text("cdn.example.net.", 10, "IN", "A", "192.0.2.1", "192.0.2.2", "192.0.2.3"),
+        ]
+        response.authority = [dns.rrset.from_text("example.net.", 60, "IN", "NS", "ns.cdn.example.net.")]
+        return parse(response.to_wire(), len(question))
+
+
+def responder(forwarder=None):
+    def service(namespace, name):
+        metadata = {"name": name, "namespace": namespace}
+        return {"metadata": metadata, "spec": SPECS[name]} if name in SPECS else None
+
+    def slices(namespace, name):
+        count = int(name.removeprefix("headless-")) if name.startswith("headless-") else 0
+        return [{"endpoints": [{"addresses": [f"10.244.{n // 250}.{n % 250}"]} for n in range(count)]}]
+
+    zone = Zone("cluster.local", Sources(service, lambda ip: [], slices, lambda ip: [], lambda name: True))
+    forwarder = forwarder or Forwarder((), FakeClock())
+    return Responder(zone, forwarder.forward, ready=lambda: True, forwarder=forwarder)
+
+
+def contents(wire):
+    message = dns.message.from_wire(wire)
+    sections = [
+        sorted(line.lower() for one in part for line in one.to_text().splitlines())
+        for part in message.sections
+    ]
+    return message.id, message.flags, message.edns, message.payload, str(message.question[0]), sections
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize("payload", [None, 100, 1232, 4096])
+async def test_direct_responses_equal_those_of_dnspython(monkeypatch, tcp, payload):
+    edns = {"use_edns": 0, "payload": payload, "want_dnssec": True} if payload else {"flags": 0}
+    queries = [
+        dns.message.make_query(name, kind, **edns).to_wire() for name in NAMES for kind in ("A", "AAAA")
+    ]
+    server = responder()
+    direct = {query: found for query in queries if (found := server.immediate(query, tcp=tcp))}
+    assert len(direct) == len(queries) - 4  # the alias, and the name with an escaped dot
+    monkeypatch.setattr(packets, "parse", lambda wire: None)
+    for query, response in direct.items():
+        expected = contents(await responder().respond(query, tcp=tcp))
+        assert contents(response) == contents(server.known(query, tcp=tcp)) == expected
+
+
+def test_damaged_queries_are_parsed_as_dnspython_parses_them_or_left_to_it():
+    draw = random.Random(1)
+    seeds = [dns.message.make_query(name, "A", use_edns=edns).to_wire() for name in NAMES for edns in (0, -1)]
+    accepted = 0
+    for _ in range(5000):
+        wire = bytearray(draw.choice(seeds))
+        at = draw.randrange(len(wire))
+        wire[at : at + draw.choice((0, 1, 1, 1, 500))] = draw.randbytes(draw.choice((0, 1, 1)))
+        if query := packets.parse(bytes(wire)):
+            accepted += 1
+            message = dns.message.from_wire(bytes(wire))
+            assert (query.name, query.edns) == (str(message.question[0].name).lower(), message.edns == 0)
+            assert not message.flags & dns.flags.QR
+    assert accepted > 100
+
+
+def test_each_endpoint_of_a_cached_headless_service_comes_first():
+    server = responder()
+    query = dns.message.make_query("headless-5.default.svc.cluster.local.", "A").to_wire()
+    responses = (dns.message.from_wire(server.immediate(query, tcp=False)) for _ in range(300))
+    assert len({response.answer[0][0] for response in responses}) == 5
+
+
+async def test_a_forwarded_response_rotates_outlives_cluster_changes_and_expires():
+    clock = FakeClock()
+    upstream = Upstream(("127.0.0.1",), clock)
+    server = responder(upstream)
+    query = dns.message.make_query("www.example.com.", "A", use_edns=0).to_wire()
+    await server.respond(dns.message.make_query("www.example.com.", "A").to_wire(), tcp=False)
+    await clock.advance(6)
+    expected = contents(await server.respond(query, tcp=False))
+    server.invalidate()
+    cached = [server.known(query, tcp=False) for _ in range(200)]
+    assert all(contents(response) == expected for response in cached)
+    assert len({dns.message.from_wire(response).answer[1][0] for response in cached}) == 3
+    await clock.advance(4)
+    assert server.known(query, tcp=False) is None
+    await server.respond(query, tcp=False)
+    assert upstream.asked == 2
+
+
+@pytest.mark.parametrize("edns", [False, 0])
+async def test_a_relayed_response_equals_the_one_that_dnspython_encodes(edns):
+    forwarder = Upstream(("127.0.0.1",), FakeClock())
+    for name in ("www.example.com.", "WWW.Example.com."):
+        query = dns.message.make_query(name, "A", use_edns=edns)
+        relayed = await responder(forwarder).respond(query.to_wire(), tcp=False)
+        assert contents(relayed) == contents((await forwarder.forward(query)).to_wire())
+    assert forwarder.asked == 1
+
+
+async def test_an_upstream_response_that_is_cut_short_or_points_forward_is_rejected():
+    query = dns.message.make_query("www.example.com.", "A")
+    wire = (await Upstream(("127.0.0.1",), FakeClock()).forward(query)).to_wire()
+    for damaged in (*(wire[:end] for end in range(len(wire))), wire.replace(b"\xc0\x0c", b"\xc0\x50")):
+        with pytest.raises(MalformedResponse):
+            parse(damaged, len(query.to_wire()) - 12)
+
+
+async def test_a_change_drops_only_the_responses_that_can_depend_on_it():
+    server = responder()
+    names = ["web.default.svc", "_http._tcp.web.default.svc", "default.svc", "headless-5.default.svc"]
+    for kind in ("A", "TXT"):
+        queries = [dns.message.make_query(f"{name}.cluster.local.", kind).to_wire() for name in names]
+        for query in queries:
+            await server.respond(query, tcp=False)
+        server.changed("default/web")
+        assert [server.known(query, tcp=False) is not None for query in queries] == [
+            False,
+            False,
+            False,
+            True,
+        ]

@@ -1,0 +1,51 @@
+from __future__ import annotations
+
+import datetime
+
+import pytest
+
+from control_plane.api.meta import ObjectKey
+from control_plane.node.kubelet.server import stats
+from control_plane.services.metrics_server import scraper
+from control_plane.services.metrics_server.storage import Point
+
+
+def test_the_kubelet_s_own_text_is_understood() -> None:
+    usage = stats.Usage(
+        pod_uid="u",
+        pod="web",
+        namespace="default",
+        name="main",
+        id="i",
+        started_at=900.5,
+        cpu_total=1_500_000_000,
+        cpu_rate=0,
+        working_set=4096,
+        usage=0,
+        rss=0,
+        page_faults=0,
+        layer_bytes=0,
+        layer_inodes=0,
+    )
+    measured = datetime.datetime.fromtimestamp(1000.25, datetime.UTC)
+    text = stats.resource_metrics([usage], 7_000_000_000, 8192, measured)
+    batch = scraper.parse(text, now=5.0)
+    assert batch.node == Point(0.0, 1000.25, 7.0, 8192)
+    assert batch.pods == {ObjectKey("default", "web"): {"main": Point(900.5, 1000.25, 1.5, 4096)}}
+
+
+def test_samples_without_a_time_are_of_now_and_stopped_containers_are_left_out() -> None:
+    text = """
+node_cpu_usage_seconds_total 3
+node_memory_working_set_bytes 1.5e+09
+container_cpu_usage_seconds_total{container="done",namespace="a",pod="b"} 3
+container_memory_working_set_bytes{container="done",namespace="a",pod="b"} 0
+"""
+    batch = scraper.parse(text, now=5.0)
+    assert batch.node == Point(0.0, 5.0, 3.0, 1_500_000_000)
+    assert batch.pods == {}
+
+
+def test_an_answer_without_the_node_is_refused() -> None:
+    with pytest.raises(scraper.NoMetrics, match="node_cpu_usage_seconds_total"):
+        scraper.parse("node_memory_working_set_bytes 5", now=5.0)

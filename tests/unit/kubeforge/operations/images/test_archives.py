@@ -1,0 +1,105 @@
+"""Archives as docker, podman and others write them."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from tests.unit.kubeforge.images import made
+
+from kubeforge import errors
+from kubeforge.operations.images import archives, references
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    [
+        ("nginx", "docker.io/library/nginx:latest"),
+        ("nginx:1.27", "docker.io/library/nginx:1.27"),
+        ("team/app", "docker.io/team/app:latest"),
+        ("index.docker.io/nginx", "docker.io/library/nginx:latest"),
+        ("localhost/app:1", "localhost/app:1"),
+        ("registry.example.com:5000/app", "registry.example.com:5000/app:latest"),
+        (f"quay.io/a/b:1@sha256:{'a' * 64}", f"quay.io/a/b@sha256:{'a' * 64}"),
+    ],
+)
+def test_names_are_those_that_containerd_keeps(written: str, meant: str) -> None:
+    assert references.full(written) == meant
+
+
+@pytest.mark.parametrize("written", ["", "Nginx", "a b", "app:", "../app", "app@sha256:12", "app\n"])
+def test_what_is_no_name_is_refused(written: str) -> None:
+    with pytest.raises(ValueError, match="not a valid image name"):
+        references.full(written)
+
+
+@pytest.mark.parametrize("packed", [False, True])
+def test_a_docker_archive_has_the_layers_that_its_configuration_names(tmp_path: Path, packed: bool) -> None:
+    path = made.docker(tmp_path / "app.tar", "shop/app:1", "app", packed=packed)
+    with archives.opened(path) as archive:
+        assert [image.name for image in archive.images] == [
+            "docker.io/shop/app:1",
+            "docker.io/library/app:latest",
+        ]
+        (variant,) = archive.images[0].variants.values()
+        for blob in variant.blobs:  # each is what its digest says
+            data = b"".join(archive.chunks(blob.digest))
+            assert (made.digest(data), len(data)) == blob
+    layers = {made.digest(made.layer("base")), made.digest(made.layer("top"))}
+    assert (layers <= {blob.digest for blob in variant.blobs}) is not packed
+
+
+@pytest.mark.parametrize("program", ["gzip", "xz", "bzip2", "zstd"])
+def test_a_packed_archive_is_read_too(tmp_path: Path, program: str) -> None:
+    if shutil.which(program) is None:
+        pytest.skip(f"there is no {program}")
+    plain = made.docker(tmp_path / "app.tar", "app:1")
+    packed = tmp_path / "app.packed"
+    packed.write_bytes(subprocess.run([program, "-c", plain], check=True, capture_output=True).stdout)
+    with archives.opened(packed) as archive:
+        assert [image.name for image in archive.images] == ["docker.io/library/app:1"]
+
+
+def test_an_index_offers_the_architectures_whose_parts_are_there(tmp_path: Path) -> None:
+    names = {"org.opencontainers.image.ref.name": "quay.io/x/y:3"}
+    with archives.opened(made.oci(tmp_path / "both.tar", names)) as archive:
+        assert set(archive.images[0].variants) == {"amd64", "arm64"}
+    with archives.opened(made.oci(tmp_path / "one.tar", names, without="arm64")) as archive:
+        assert set(archive.images[0].variants) == {"amd64"}
+
+
+def test_an_image_without_a_name_gets_the_one_that_is_given(tmp_path: Path) -> None:
+    path = made.oci(tmp_path / "x.tar", {"org.opencontainers.image.ref.name": "3"})
+    with pytest.raises(errors.BundleError, match="no name"), archives.opened(path):
+        pass
+    with archives.opened(path, "x/y:3") as archive:
+        assert [image.name for image in archive.images] == ["docker.io/x/y:3"]
+
+
+@pytest.mark.parametrize(
+    ("data", "why"),
+    [
+        (b"", "not an image archive"),
+        (b"all:\n  vars: {}\n", "not an image archive"),
+        (made.tar({"etc/motd": b"hello"}), "neither index.json nor manifest.json"),
+        (made.tar({"manifest.json": b"[{}]"}), "is missing"),
+        (made.tar({"manifest.json": b"{"}), "not an image archive"),
+        (made.tar({"index.json": b"[]"}), "not an image archive"),
+        (gzip.compress(made.tar({"etc/motd": b"hello"}), mtime=0)[:-9], "unexpected end of file"),
+    ],
+)
+def test_another_file_is_refused_in_a_line(tmp_path: Path, data: bytes, why: str) -> None:
+    path = tmp_path / "other"
+    path.write_bytes(data)
+    with pytest.raises(errors.BundleError, match=why), archives.opened(path):
+        pass
+
+
+def test_folders_and_missing_files_are_told(tmp_path: Path) -> None:
+    with pytest.raises(errors.BundleError, match="is a directory"), archives.opened(tmp_path):
+        pass
+    with pytest.raises(errors.BundleError, match="No such file"), archives.opened(tmp_path / "none.tar"):
+        pass

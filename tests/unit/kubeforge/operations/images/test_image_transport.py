@@ -1,0 +1,60 @@
+"""Files go to a machine and come from it over SSH without anything being held in memory or waited for."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kubeforge import errors
+from kubeforge.inventory import model
+from kubeforge.operations.images import nodes
+from kubeforge.state import local as states
+from tests.ssh_server import SshServer
+
+SIZE = 20 << 20
+_CHUNK = bytes(range(256)) * 256
+
+
+@pytest.fixture
+def server() -> Iterator[SshServer]:
+    made = SshServer({"PATH": "/usr/bin:/bin", "WORD": "here"})
+    try:
+        yield made
+    finally:
+        made.close()
+
+
+def machine(server: SshServer, **more: str) -> model.Machine:
+    variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
+    return model.Machine(name="w1", address="127.0.0.1", groups=("workers",), variables=variables | more)
+
+
+def test_large_files_go_both_ways(server: SshServer, tmp_path: Path) -> None:
+    state, chunks = states.ClusterState(tmp_path), SIZE // len(_CHUNK)
+    expected = hashlib.sha256(_CHUNK * chunks).hexdigest()
+
+    def there(client: nodes.paramiko.SSHClient, one: model.Machine) -> str:
+        return nodes.write(client, one, "sha256sum; echo $WORD", (_CHUNK for _ in range(chunks)))
+
+    def back(client: nodes.paramiko.SSHClient, one: model.Machine) -> int:
+        return sum(len(part) for part in nodes.read(client, one, f"head -c {SIZE} /dev/zero"))
+
+    target = machine(server)
+    assert nodes.each([target], state, there)["w1"].split() == [expected, "-", "here"]
+    assert nodes.each([target], state, back)["w1"] == SIZE
+
+
+def test_what_gives_up_early_says_why(server: SshServer, tmp_path: Path) -> None:
+    state = states.ClusterState(tmp_path)
+    endless = (_CHUNK for _ in range(SIZE // len(_CHUNK)))
+    with pytest.raises(errors.MachineError, match="w1: no space left"):
+        nodes.each(
+            [machine(server)],
+            state,
+            lambda client, one: nodes.write(client, one, "echo 'no space left' >&2; exit 1", endless),
+        )
+    with pytest.raises(errors.MachineError, match=r"SSH authentication as .* failed"):
+        nodes.each([machine(server, ansible_password="wrong")], state, nodes.look)

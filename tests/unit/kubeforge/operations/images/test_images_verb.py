@@ -1,0 +1,132 @@
+"""`kubeforge images` as its user sees it, with a machine whose containerd is a script."""
+
+from __future__ import annotations
+
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.unit.kubeforge.images import made
+
+from kubeforge.cli import main
+from kubeforge.operations.images import archives
+from tests.ssh_server import SshServer
+
+_CTR = """#!/bin/sh
+cd {folder}
+case "$*" in
+  *"images list") cat images ;;
+  *"containers list") printf 'CONTAINER IMAGE RUNTIME\\n1 docker.io/shop/old:1 runc\\n' ;;
+  *"content list --quiet") cat blobs ;;
+  *"images import -")
+    cat >sent.tar
+    for blob in $(cat gone); do
+      tar -tf sent.tar | grep -q "${{blob#sha256:}}" && continue
+      echo "content digest $blob: not found" >&2
+      exit 1
+    done ;;
+  *"images label"*) echo "$*" >>labels ;;
+  *"content get"*) tar -xOf held.tar "blobs/$(echo "$5" | tr : /)" ;;
+esac
+"""
+_ROW = "{name} application/vnd.oci.image.index.v1+json {digest} 2.0 MiB linux/amd64 -\n"
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Path]:
+    """A folder with an inventory of one machine."""
+    program = tmp_path / "bin/ctr"
+    program.parent.mkdir()
+    program.write_text(_CTR.format(folder=tmp_path))
+    program.chmod(0o755)
+    made.oci(tmp_path / "held.tar", {"io.containerd.image.name": "docker.io/shop/old:1"}, ("amd64",))
+    with archives.opened(tmp_path / "held.tar") as held:
+        digest = held.images[0].descriptor["digest"]
+    (tmp_path / "images").write_text("REF\n" + _ROW.format(name="docker.io/shop/old:1", digest=digest))
+    (tmp_path / "blobs").touch()
+    (tmp_path / "gone").touch()
+    server = SshServer({"PATH": f"{program.parent}:/usr/bin:/bin"})
+    (tmp_path / "inventory.yml").write_text(
+        f"""
+all:
+  vars:
+    kubeforge: {{name: shop, datastore: sqlite}}
+    ansible_port: {server.port}
+    ansible_password: secret
+  children: {{control_plane: {{hosts: {{m1: {{ansible_host: 127.0.0.1}}}}}}}}
+"""
+    )
+    try:
+        yield tmp_path
+    finally:
+        server.close()
+
+
+def run(site: Path, *arguments: str | Path) -> int:
+    return main.run(["images", *map(str, arguments), "-i", str(site / "inventory.yml")])
+
+
+def test_images_are_listed_pushed_and_saved(site: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(site, "list") == 0
+    listed = capsys.readouterr().out
+    assert listed.splitlines()[1].split() == ["docker.io/shop/old:1", "2.0", "MiB", "1", "m1"]
+    assert listed.splitlines()[-1].split() == ["m1", "1", "2.0", "MiB", "0", "B"]
+
+    archive = made.docker(site / "new.tar", "shop/new")
+    assert run(site, "push", archive, site / "held.tar", "--pin") == 0
+    told = capsys.readouterr().out
+    assert "for docker.io/shop/new:latest\n" in told and "cannot pin images" in told
+    assert "imagePullPolicy" in told
+    with archives.opened(site / "sent.tar") as sent:
+        assert sent.images[0].name == "docker.io/shop/new:latest"
+    assert "docker.io/shop/old:1 io.cri-containerd.pinned=pinned" in (site / "labels").read_text()
+
+    assert run(site, "save", site / "saved.tar", "shop/old:1") == 0
+    assert "saved.tar: 1 image, " in capsys.readouterr().out
+    with archives.opened(site / "saved.tar") as saved, archives.opened(site / "held.tar") as held:
+        assert saved.images[0].variants == held.images[0].variants
+
+
+def test_a_layer_that_has_gone_meanwhile_is_sent_after_all(
+    site: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    base = made.digest(made.layer("base"))
+    (site / "blobs").write_text(f"{base}\n")
+    assert run(site, "push", made.docker(site / "new.tar", "new:1")) == 0
+    with tarfile.open(site / "sent.tar") as sent:
+        assert f"blobs/{base.replace(':', '/')}" not in sent.getnames()
+    (site / "gone").write_text(f"{base}\n")
+    assert run(site, "push", site / "new.tar") == 0
+    with tarfile.open(site / "sent.tar") as sent:
+        assert f"blobs/{base.replace(':', '/')}" in sent.getnames()
+    (site / "gone").write_text("sha256:another\n")
+    capsys.readouterr()
+    assert run(site, "push", site / "new.tar") == 4
+    assert "m1: content digest sha256:another: not found" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "told"),
+    [
+        (("push", "Nobody Knows"), 3, "is not a valid image name"),
+        (("push", "inventory.yml"), 6, "is not an image archive"),
+        (("push", "held.tar", "-m", "m2"), 3, "there is no machine 'm2'"),
+        (("push", "arm.tar"), 6, "quay.io/x/arm:1 is for arm64, and m1 is amd64"),
+        (("save", "saved.tar", "shop/none:1"), 4, "no node has docker.io/shop/none:1"),
+        (("save", "none/saved.tar", "shop/old:1"), 3, "cannot be written"),
+    ],
+)
+def test_what_cannot_be_done_is_one_line(
+    site: Path,
+    arguments: tuple[str, ...],
+    code: int,
+    told: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.chdir(site)
+    made.oci(site / "arm.tar", {"io.containerd.image.name": "quay.io/x/arm:1"}, ("arm64",))
+    assert run(site, *arguments) == code
+    assert told in capsys.readouterr().err
+    assert not (site / "sent.tar").exists()

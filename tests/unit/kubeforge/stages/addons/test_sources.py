@@ -1,0 +1,161 @@
+"""Add-ons are read as people write them, and every fault is told before anything is changed."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kubeforge import errors
+from kubeforge.config import addons
+from kubeforge.inventory import load, model
+from kubeforge.stages.addons import downloads, sources
+
+_MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: %s}\n"
+_HOSTS = {"control_plane": {"hosts": {"cp1": {"ansible_host": "192.0.2.11"}}}}
+_SUM = "a" * 64
+
+
+def _load(folder: Path, *listed: dict[str, Any]) -> model.Inventory:
+    path = folder / "cluster.yml"
+    settings = {"vars": {"kubeforge": {"addons": list(listed)}}, "children": _HOSTS}
+    path.write_text(yaml.safe_dump({"all": settings}, sort_keys=False))
+    return load.load(path)
+
+
+def _read(folder: Path, **addon: Any) -> sources.Addon:
+    (found,) = sources.read(_load(folder, {"name": "a", **addon}))
+    return found
+
+
+def _problem(folder: Path, **addon: Any) -> str:
+    with pytest.raises(errors.ConfigError) as refused:
+        _read(folder, **addon)
+    return refused.value.message.replace(f"{folder}/", "")
+
+
+@pytest.mark.parametrize(
+    ("addon", "told"),
+    [
+        ({}, "add-on a has no source; give it one of manifests, kustomize, chart"),
+        ({"kustomize": "k", "manifests": ["m"]}, "add-on a has manifests and kustomize; give it one of"),
+        ({"manifest": ["m"]}, "unknown key; did you mean manifests?"),
+        ({"manifests": ["https://example.org/a.yaml"]}, "needs its checksum; write {url:"),
+        (
+            {"manifests": [{"url": "http://example.org/a", "sha256": _SUM}]},
+            "only https:// URLs are supported",
+        ),
+        ({"manifests": [{"url": "https://me:pw@example.org/a", "sha256": _SUM}]}, "a URL with credentials"),
+        ({"manifests": [{"url": "https://example.org/a", "sha256": "1"}]}, "64 hexadecimal digits"),
+        ({"chart": {"name": "oci://example.org/a"}}, "a remote chart needs a version"),
+        ({"chart": {"values": {"a": 1}}}, "a chart needs a name"),
+        (
+            {"chart": {"name": "a", "repository": "oci://b", "version": "1"}},
+            "put the whole address into name",
+        ),
+        ({"manifests": ["m"], "timeout": "0s"}, "must be 1s or longer"),
+    ],
+)
+def test_settings_that_cannot_be_are_refused(tmp_path: Path, addon: dict[str, Any], told: str) -> None:
+    problem = _problem(tmp_path, **addon)
+    assert told in problem and problem.startswith("cluster.yml:") and "pw" not in problem
+
+
+def test_names_are_there_once(tmp_path: Path) -> None:
+    with pytest.raises(errors.ConfigError, match="the add-on name a is used twice"):
+        _load(tmp_path, {"name": "a", "manifests": ["b"]}, {"name": "a", "manifests": ["c"]})
+
+
+def test_files_are_taken_as_people_save_them(tmp_path: Path) -> None:
+    folder = tmp_path / "files"
+    (folder / "inner").mkdir(parents=True)
+    (folder / "README.md").write_text("# not for the API")
+    (folder / "values.yaml").write_text("replicas: 2\n")
+    windows = ("---\n" + _MAP % "a" + "---\n# nothing\n---\n" + _MAP % "b").replace("\n", "\r\n")
+    (folder / "windows.yaml").write_bytes(b"\xef\xbb\xbf" + windows.encode())
+    listed = '{"apiVersion": "v1", "kind": "List", "items": [{"apiVersion": "v1", "kind": "ConfigMap",\n'
+    (folder / "inner/list.json").write_text(listed + '\t"metadata": {"name": "c"}}]}')
+    found = _read(tmp_path, manifests=["files"])
+    assert sorted(one.name for one in found.manifests) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        (_MAP % "a" + "---\nkind: ConfigMap\n", "a.yaml:5: not a manifest: it has no apiVersion"),
+        (_MAP % "a" + "data:\n\ta: b\n", "a.yaml:5: this line is indented with a tab"),
+        (
+            "apiVersion: v1\nkind: Pod\nmetadata: {generateName: a-}\n",
+            "a.yaml:1: this Pod has no metadata.name",
+        ),
+        (_MAP % "a" + "---\n" + _MAP % "a", "a.yaml:5: ConfigMap a is already defined at a.yaml:1"),
+        ("", "it contains no manifests"),
+    ],
+)
+def test_texts_that_are_no_manifests_are_told_with_their_line(tmp_path: Path, text: str, told: str) -> None:
+    (tmp_path / "a.yaml").write_text(text)
+    assert told in _problem(tmp_path, manifests=["a.yaml"])
+
+
+def test_what_is_missing_is_told_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "chart").mkdir()
+    chart = {"name": "b", "chart": {"name": "./chart", "value_files": ["v.yml"]}}
+    (tmp_path / "k").mkdir()
+    (tmp_path / "k/kustomization.yaml").write_text("resources: []")
+    listed = ({"name": "a", "manifests": ["gone.yaml"]}, chart, {"name": "c", "kustomize": "k"})
+    with pytest.raises(errors.ConfigError) as refused:
+        sources.read(_load(tmp_path, *listed))
+    assert [line.replace(f"{tmp_path}/", "") for line in refused.value.problems] == [
+        "add-on a: gone.yaml does not exist",
+        "add-on b: its chart needs helm, which is not on the PATH; install it: https://helm.sh/docs/intro",
+        "add-on b: chart is not a chart: it has no Chart.yaml",
+        "add-on b: v.yml does not exist",
+        "add-on c: k/kustomization.yaml:1: cannot be rendered: kubectl is not on the PATH",
+    ]
+
+
+def test_a_chart_among_manifests_is_pointed_out(tmp_path: Path) -> None:
+    (tmp_path / "chart").mkdir()
+    (tmp_path / "chart/Chart.yaml").write_text("name: a")
+    assert "is a Helm chart; write chart: {name: chart}" in _problem(tmp_path, manifests=["chart"])
+
+
+def test_a_change_of_any_file_is_a_change_of_the_add_on(tmp_path: Path) -> None:
+    (tmp_path / "m").mkdir()
+    file = tmp_path / "m/a.yaml"
+    file.write_text(_MAP % "a")
+    inventory = _load(tmp_path, {"name": "a", "manifests": ["m"]})
+    before = sources.fingerprint(inventory)
+    file.write_text(_MAP % "b")
+    assert sources.fingerprint(inventory) != before
+
+
+def test_a_download_is_kept_by_its_checksum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+
+    def ask(url: str) -> bytes:
+        asked.append(url)
+        return b"content"
+
+    monkeypatch.setattr(downloads, "_ask", ask)
+    wanted = addons.Download(url="https://example.org/a", sha256=hashlib.sha256(b"content").hexdigest())
+    assert {downloads.fetch(wanted, tmp_path) for _ in range(2)} == {b"content"} and len(asked) == 1
+    other = addons.Download(url="https://example.org/b", sha256=_SUM)
+    with pytest.raises(errors.ConfigError, match=rf"b: its sha256 is {wanted.sha256}, not {_SUM}"):
+        downloads.fetch(other, tmp_path)
+
+
+def test_values_are_given_to_helm_as_it_reads_yaml(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "helm").write_text("#!/bin/sh\n")
+    (tmp_path / "helm").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / "chart").mkdir()
+    (tmp_path / "chart/Chart.yaml").write_text("name: a")
+    found = _read(tmp_path, chart={"name": "./chart", "values": {True: [{80: "http"}], "a": None}})
+    assert found.values == b'{"a":null,"true":[{"80":"http"}]}'
+    other = _read(tmp_path, chart={"name": "./chart", "values": {"a": 1}})
+    assert other.digest != found.digest

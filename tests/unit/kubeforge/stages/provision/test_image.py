@@ -1,0 +1,60 @@
+"""The machine image's description: what it is made of, and when it is another image."""
+
+from __future__ import annotations
+
+import typing
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kubeforge.config import machines
+from kubeforge.stages.preflight import facts
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.local import archives, image
+
+
+def test_name_follows_from_everything_the_image_is_made_from_but_the_proxy() -> None:
+    spec = image.ImageSpec(
+        kind="full",
+        release="bookworm",
+        packages=("a",),
+        sources=archives.public_sources("bookworm", "x86_64"),
+        script="x",
+    )
+    changed = [
+        msgspec.structs.replace(spec, packages=("a", "b")),
+        msgspec.structs.replace(spec, script="y"),
+        msgspec.structs.replace(spec, sources=()),
+        msgspec.structs.replace(spec, kind="bare"),
+    ]
+    assert len({spec.name, *(other.name for other in changed)}) == 5
+    assert msgspec.structs.replace(spec, proxy="http://proxy:3128").name == spec.name
+
+
+def test_bare_image_has_none_of_what_roles_install() -> None:
+    assert not set(image.SERVICE_PACKAGES) & set(image.KINDS["bare"])
+
+
+def test_unknown_kind_is_refused_with_the_known_ones() -> None:
+    with pytest.raises(interface.ProvisionError) as caught:
+        image.specify("tiny", "bookworm")
+    assert "full, bare" in caught.value.hint
+
+
+def test_ubuntu_is_made_of_its_own_archive_and_checked_by_its_own_keys(tmp_path: Path) -> None:
+    arguments = image.build_command(image.specify("full", "noble", root=tmp_path), tmp_path / "script")
+    assert "--keyring=/usr/share/keyrings/ubuntu-archive-keyring.gpg" in arguments
+    sources = [argument for argument in arguments if argument.startswith("deb ")]
+    assert [source.split()[2:] for source in sources] == [
+        ["noble", "main", "universe"],
+        ["noble-updates", "main", "universe"],
+        ["noble-security", "main", "universe"],
+    ]
+
+
+def test_every_release_that_may_be_named_is_known_and_supported() -> None:
+    named = typing.get_args(typing.get_type_hints(machines.LocalSettings)["release"])
+    assert set(named) == set(archives.RELEASES)
+    for release in archives.RELEASES.values():
+        assert (release.distribution.id, release.version) in facts.PYTHONS

@@ -1,0 +1,179 @@
+"""The libvirt provider's settings, images and documents, without a hypervisor."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import http.server
+import io
+import struct
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+import pycdlib
+import pytest
+import yaml
+
+from kubeforge import errors
+from kubeforge.cli.init import init
+from kubeforge.config import families, libvirt
+from kubeforge.inventory import load, pool_sizes
+from kubeforge.inventory.model import Inventory
+from kubeforge.operations.watch import pools
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.provision.libvirt import documents, image, model, seed
+from kubeforge.stages.provision.local import keys
+from kubeforge.state import local as states
+
+_OWNER = model.Owner("lab", "0b5c1d1e-52a4-4b7e-9d55-2f3f4a6b7c8d")
+_VM = model.Vm(name="no", address="10.78.0.11", network="", cpus=2, memory=1 << 30, disk=8 << 30)
+_IMAGE = struct.pack(">4sIQ8xQ", b"QFI\xfb", 3, 0, 3 << 30).ljust(512, b"\0")
+
+
+def _load(directory: Path, host: dict | None = None, **settings: Any) -> Inventory:
+    """What `init` writes, with other settings of `libvirt` and other variables of the worker."""
+    file = directory / "inventory.yml"
+    init(file, provider="libvirt", force=True)
+    content = yaml.safe_load(file.read_text())
+    content["all"]["vars"]["kubeforge"]["libvirt"] |= settings
+    content["all"]["children"]["workers"]["hosts"]["w1"] |= host or {}
+    file.write_text(yaml.safe_dump(content))
+    return load.load(file)
+
+
+def test_sizes_come_from_the_pool_then_the_group_then_the_defaults(tmp_path: Path) -> None:
+    pool = {"name": "big", "count": 1, "size": "disk=99Gi", "kubelet": {"max_pods": 20}}
+    specs = provisioning.specs(_load(tmp_path, sizes={"workers": "cpu=8"}, pools=[pool]))
+    assert {one.name: (one.cpus, one.memory >> 30, one.disk >> 30) for one in specs} == {
+        "cp1": (2, 4, 30),
+        "w1": (8, 4, 30),
+        "big-1": (8, 4, 99),
+    }
+    both = libvirt.LibvirtSettings(sizes=libvirt.Sizes(etcd="cpu=6")).size(("control_plane", "etcd"))
+    assert (both.cpu, both.memory) == (6, 4 << 30)
+
+
+def test_watch_scales_a_pool_from_zero_within_its_addresses(tmp_path: Path) -> None:
+    settings = {"bridge": "br0", "gateway": "10.78.0.22", "pool_addresses": "10.78.0.20-10.78.0.23"}
+    inventory = _load(tmp_path, pools=[{"name": "burst", "count": 0, "max": 2, "size": "cpu=7"}], **settings)
+    state = states.ClusterState.beside(inventory.path, inventory.settings.name)
+    (offered,) = pools.described(inventory, state, ())
+    assert (offered.allocatable["cpu"], len(offered.coming)) == ("7", 2)
+    pool_sizes.write(state, pools.notes(inventory, {}, (), sizes={"burst": 2}))
+    added = provisioning.specs(load.load(inventory.path))[2:]
+    assert [(one.name, one.address) for one in added] == [
+        ("burst-1", "10.78.0.23"),
+        ("burst-2", "10.78.0.20"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"uri": "qemu:///session"}, "not a supported URI"),
+        ({"uri": "qemu+ssh://[broken/system"}, "not a supported URI"),
+        ({"uri": "qemu+ssh://root@lab.example/system"}, "set libvirt.bridge"),
+        ({"image": "https://images.example/a.qcow2"}, "must be verified"),
+        ({"image": "ftp://images.example/a.qcow2"}, "http or https URL"),
+        ({"image_checksum": "sha256:abc"}, "not a checksum"),
+        ({"image_checksum": "http://images.example/SUMS"}, "not a checksum"),
+        ({"storage_directory": "images"}, "absolute path"),
+        ({"bridge": "br0'/>"}, "not the name of a network interface"),
+        ({"gateway": "10.78.0.254"}, "gateway of a NAT network"),
+        ({"bridge": "br0", "gateway": "10.0.0.1"}, "is not in libvirt.network"),
+        ({"bridge": "br0", "pools": [{"name": "a"}]}, "set libvirt.pool_addresses"),
+        ({"pools": [{"name": "a"}], "pool_addresses": "many"}, "pool_addresses"),
+        ({"pools": [{"name": "a"}], "pool_addresses": "10.1.0.0/24"}, "no address left"),
+        ({"pools": [{"name": "a", "size": "cpu=1.5"}]}, "whole number"),
+        ({"dns_servers": ["router"]}, "not an IP address"),
+        ({"sizes": {"workers": "disk=30"}}, "too little"),
+        ({"network": "10.244.0.0/24"}, "overlaps pod_cidr"),
+        ({"host": {"ansible_host": "10.1.0.5"}}, "is not in libvirt.network"),
+        ({"host": {"ansible_host": "10.78.0.1"}}, "of its gateway"),
+        ({"host": {"ansible_user": "root"}}, "remove ansible_user"),
+    ],
+)
+def test_mistakes_in_the_inventory_are_rejected(tmp_path: Path, settings: dict, message: str) -> None:
+    with pytest.raises(errors.ConfigError) as caught:
+        _load(tmp_path, **settings)
+    assert message in "\n".join(caught.value.problems)
+
+
+def test_without_virsh_up_names_the_packages_and_down_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inventory, state = _load(tmp_path), states.ClusterState(tmp_path / "state")
+    provider = provisioning.provider(inventory, state)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(interface.ProvisionError) as caught:
+        provider.ensure(provisioning.specs(inventory), print)
+    assert "libvirt-clients" in caught.value.hint
+    assert not state.exists()
+    provider.destroy(print)
+
+
+@pytest.mark.parametrize(
+    ("kvm", "kind", "cpu"), [(True, "kvm", "host-passthrough"), (False, "qemu", "custom")]
+)
+def test_a_domain_uses_kvm_if_it_can_and_escapes_paths(kvm: bool, kind: str, cpu: str) -> None:
+    path = '/srv/"R&D" <it\'s>/disk'
+    domain = ElementTree.fromstring(documents.domain(_OWNER, _VM, disk=path, seed=path, bridge="", kvm=kvm))
+    assert (domain.get("type"), domain.find("cpu").get("mode")) == (kind, cpu)
+    assert [one.get("file") for one in domain.iterfind("devices/disk/source")] == [path, path]
+    assert _OWNER.owns(domain.findtext("uuid"))
+    assert not model.Owner("lab", "another").owns(domain.findtext("uuid"))
+
+
+def test_the_seed_configures_both_addresses_and_the_router_of_a_bridge() -> None:
+    subnets = families.parse("10.78.0.0/24,fd00:78::/64")
+    settings = libvirt.LibvirtSettings(network=subnets, bridge="br0", gateway=subnets.first[254])
+    iso = pycdlib.PyCdlib()
+    iso.open_fp(io.BytesIO(seed.build(_OWNER, _VM, model.Network.of(settings), "key", keys.generate())))
+    with iso.open_file_from_iso(rr_path="/network-config") as file:
+        found = yaml.safe_load(file.read())["ethernets"]["eth0"]
+    assert found["addresses"] == ["10.78.0.11/24", "fd00:78::b/64"]
+    assert found["routes"] == [{"to": "0.0.0.0/0", "via": "10.78.0.254"}]
+    assert found["nameservers"] == {"addresses": ["10.78.0.254"]}
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[str]:
+    (tmp_path / "a.qcow2").write_bytes(_IMAGE)
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=str(tmp_path))
+    with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_an_image_is_downloaded_again_only_if_its_copy_is_damaged(site: str, tmp_path: Path) -> None:
+    listed = f"\ufeff{'0' * 128}  beta.qcow2\r\n{hashlib.sha512(_IMAGE).hexdigest().upper()} *a.qcow2\r\n"
+    (tmp_path / "SUMS").write_bytes(listed.encode())
+    fetch = functools.partial(
+        image.fetch, image.Source(f"{site}/a.qcow2", f"{site}/SUMS"), tmp_path / "c", print
+    )
+    fetch().write_bytes(b"")
+    assert fetch().read_bytes() == _IMAGE
+    (tmp_path / "a.qcow2").unlink()
+    assert image.virtual_size(fetch()) == 3 << 30
+
+
+@pytest.mark.parametrize(("name", "message"), [("a.qcow2", "has the checksum"), ("b.qcow2", "404")])
+def test_a_failed_download_keeps_nothing_and_shows_no_token(
+    site: str, tmp_path: Path, name: str, message: str
+) -> None:
+    with pytest.raises(interface.ProvisionError, match=message) as caught:
+        image.fetch(image.Source(f"{site}/{name}?token=secret", "sha256:" + "0" * 64), tmp_path / "c", print)
+    assert "secret" not in str(caught.value)
+    assert [one.suffix for one in (tmp_path / "c").iterdir()] == [".lock"]
+
+
+@pytest.mark.parametrize("offset", [15, 79], ids=["backing-file", "data-file"])
+def test_an_image_that_refers_to_other_files_is_rejected(tmp_path: Path, offset: int) -> None:
+    (tmp_path / "image").write_bytes(_IMAGE[:offset] + b"\x04" + _IMAGE[offset + 1 :])
+    with pytest.raises(interface.ProvisionError, match="self-contained"):
+        image.virtual_size(tmp_path / "image")

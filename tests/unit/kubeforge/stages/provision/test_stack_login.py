@@ -1,0 +1,43 @@
+"""Waiting for a login on machines of a cloud, with a program in the place of ssh."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.stacks import provider
+
+
+def put_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> Path:
+    program = folder / "ssh"
+    program.write_text(f'#!/bin/sh\nprintf "%s\\n" "$*" >> {folder}/calls\n{script}\n')
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+    monkeypatch.setattr(provider, "SSH_POLL", 0.0)
+    return folder / "calls"
+
+
+def test_a_machine_is_asked_until_it_lets_us_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = put_ssh(tmp_path, monkeypatch, f'[ "$(wc -l < {tmp_path}/calls)" -ge 3 ]')
+    provider.wait_for_login(["-i", "key", "admin@192.0.2.1"], "cp1")
+    asked = calls.read_text().splitlines()
+    ready = "! command -v cloud-init >/dev/null || cloud-init status --wait >/dev/null; true"
+    assert asked == [f"-o BatchMode=yes -o ConnectTimeout=10 -i key admin@192.0.2.1 {ready}"] * 3
+
+
+def test_what_ssh_said_last_is_told_when_time_is_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    put_ssh(tmp_path, monkeypatch, "echo 'Connection refused' >&2; exit 255")
+    monkeypatch.setattr(provider, "SSH_TIMEOUT", 0.2)
+    with pytest.raises(
+        interface.ProvisionError, match=r"^cp1: SSH login failed .*: Connection refused$"
+    ) as e:
+        provider.wait_for_login(["admin@192.0.2.1"], "cp1")
+    assert "ssh_from" in e.value.hint
+
+
+def test_without_ssh_there_is_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "/nonexistent")
+    with pytest.raises(interface.ProvisionError, match="ssh is not installed on this computer"):
+        provider.wait_for_login(["admin@192.0.2.1"], "cp1")

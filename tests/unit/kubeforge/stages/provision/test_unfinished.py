@@ -1,0 +1,173 @@
+"""What a run leaves that was cut off: locks of engines that ended, and resources that were being made."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pulumi.automation import errors
+
+from kubeforge.cli import common
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision.stacks import automation, engine_process, interrupted_runs
+
+REFUSED = """\
+ stderr: error: the stack is currently locked by 1 lock(s). Either wait for the other process(es) to end or
+  file:///s/.pulumi/locks/prod/1.json: created by ann@desk (pid 4711) at 2026-12-20T10:00:00Z
+"""
+VPC, EIP = (
+    "urn:pulumi:prod::kubeforge::c$aws:ec2/vpc:Vpc::prod",
+    "urn:pulumi:prod::kubeforge::c$aws:ec2/eip:Eip::a",
+)
+
+
+def resource(urn: str, **more: Any) -> dict[str, Any]:
+    return {"urn": urn, "custom": True, "type": urn.split("$")[1].partition("::")[0], "inputs": {}, **more}
+
+
+def test_the_engines_refusal_names_who_holds_the_lock() -> None:
+    (holder,) = interrupted_runs.holders(REFUSED)
+    assert (holder.user, holder.host, holder.pid) == ("ann", "desk", 4711)
+    assert holder.lock.startswith("file:///s/.pulumi/locks/")
+    assert interrupted_runs.holders("error: another fault") == ()
+
+
+def test_what_was_being_made_becomes_a_resource_where_it_was_found() -> None:
+    making = [{"type": "creating", "resource": resource(urn)} for urn in (VPC, EIP)]
+    other = {"type": "deleting", "resource": resource(VPC)}
+    state = {"manifest": {}, "resources": [resource("p$q::r")], "pending_operations": [*making, other]}
+    assert [(one.kind, one.name) for one in interrupted_runs.creations(state)] == [
+        ("aws:ec2/vpc:Vpc", "prod"),
+        ("aws:ec2/eip:Eip", "a"),
+    ]
+    settled = interrupted_runs.settled(state, {VPC: "vpc-1"})
+    assert settled["resources"] == [resource("p$q::r"), resource(VPC, id="vpc-1")]
+    assert settled["pending_operations"] == [other]
+    again = interrupted_runs.settled({**state, "resources": [resource(VPC, id="vpc-0")]}, {VPC: "vpc-1"})
+    assert again["resources"] == [resource(VPC, id="vpc-0", delete=True), resource(VPC, id="vpc-1")]
+
+
+def command(folder: Path, script: str) -> engine_process.Command:
+    program = folder / "pulumi"
+    program.write_text(f'#!/bin/bash\n[ "$1" = version ] && echo v9.9.9 && exit\n{script}\n')
+    program.chmod(0o755)
+    made = engine_process.Command.__new__(engine_process.Command)
+    made.command = str(program)
+    return made
+
+
+def pipe(folder: Path) -> Path:
+    """One that nobody writes to: reading it lasts."""
+    os.mkfifo(folder / "pipe")
+    return folder / "pipe"
+
+
+def interrupting(process_ready: Path, times: int) -> Callable[[], None]:
+    """Raise SIGINT here once the program is ready, and again after it has noted the one before."""
+
+    main = threading.get_ident()
+
+    def interrupt() -> None:
+        for number in range(times):
+            while not process_ready.exists() or len(process_ready.read_text().split()) <= number:
+                time.sleep(0.01)
+            signal.pthread_kill(main, signal.SIGINT)
+
+    return interrupt
+
+
+@pytest.mark.parametrize("times", [1, 2])
+def test_an_interrupt_waits_for_the_engine_and_a_second_one_drops_what_it_does(
+    tmp_path: Path, times: int
+) -> None:
+    ready, ended = tmp_path / "ready", tmp_path / "ended"
+    ends = f"echo done > {ended}; exit 1"
+    engine = command(
+        tmp_path,
+        f"n=0; trap 'n=$((n+1)); echo x >> {ready}; [ $n = {times} ] && {{ {ends}; }}' INT\n"
+        f"echo x > {ready}; while true; do sleep 0.05; done",
+    )
+    told: list[bool] = []
+    engine.told = lambda: told.append(True)  # type: ignore[method-assign]
+    thread = threading.Thread(target=interrupting(ready, times))
+    thread.start()
+    with pytest.raises(KeyboardInterrupt):
+        engine.run(["up"], str(tmp_path), {})
+    thread.join(20)
+    assert ended.exists()
+    assert told == [True]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupt_while_the_engine_starts_reaches_it_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    ready, ended = pipe(tmp_path), tmp_path / "ended"
+    engine = command(tmp_path, f"trap 'touch {ended}; exit 1' INT; echo > {ready}; sleep 5 & wait")
+
+    class Interrupted(subprocess.Popen):
+        def __init__(self, *arguments, **keywords):
+            super().__init__(*arguments, **keywords)
+            ready.read_text()
+            signal.raise_signal(number)
+
+    monkeypatch.setattr(subprocess, "Popen", Interrupted)
+    with common.stoppable(), pytest.raises(KeyboardInterrupt):
+        engine.run(["up"], str(tmp_path), {})
+    assert ended.exists()
+
+
+def test_a_second_interrupt_counts_also_while_the_first_is_answered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(engine_process, "FAREWELL", 0.1)
+    number = tmp_path / "number"
+    noted = f"echo $$ > {number}.new; mv {number}.new {number}"
+    engine = command(tmp_path, f"trap '' INT; {noted}; read x <> {pipe(tmp_path)}")
+    engine.told = lambda: signal.raise_signal(signal.SIGINT)  # type: ignore[method-assign]
+
+    main = threading.get_ident()
+
+    def interrupt() -> None:
+        while not number.exists():
+            time.sleep(0.01)
+        signal.pthread_kill(main, signal.SIGINT)
+
+    thread = threading.Thread(target=interrupt)
+    thread.start()
+    with pytest.raises(KeyboardInterrupt):
+        engine.run(["up"], str(tmp_path), {})
+    thread.join(20)
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(number.read_text()), 0)
+
+
+def test_output_and_failure_of_the_engine_are_told(tmp_path: Path) -> None:
+    assert (
+        command(tmp_path, "echo $* $X").run(["up"], str(tmp_path), {"X": "y"}).stdout
+        == "--non-interactive up y\n"
+    )
+    with pytest.raises(errors.CommandError, match="no way"):
+        command(tmp_path, "echo no way >&2; exit 3").run(["up"], str(tmp_path), {})
+
+
+def test_an_engine_that_still_ends_its_work_is_waited_for(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    program = tmp_path / "pulumi"
+    program.write_text("#!/bin/sh\necho ready\nread x\n")
+    program.chmod(0o755)
+    with subprocess.Popen([str(program)], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None and process.stdout.readline() == b"ready\n"
+        monkeypatch.setattr(automation, "ENDING", 0.0)
+        with pytest.raises(interface.ProvisionError, match=f"process {process.pid}, is still using"):
+            automation._wait_for_end(process.pid)
+        process.communicate(b"\n")
+        automation._wait_for_end(process.pid)
