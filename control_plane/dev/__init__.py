@@ -1,5 +1,5 @@
-"""A whole cluster in one process, for people who write against the API: API server with the embedded store,
-controller manager, scheduler and simulated nodes, on this computer's loopback interface.
+"""A single-process development cluster, started by ``kubeforge dev``.
 
-It needs no root, no machine and no container. ``kubeforge dev`` starts it.
+It runs the API server with the embedded datastore, the controller manager, the scheduler and simulated nodes
+on the loopback interface. It needs no root, machines or containers.
 """

@@ -1,4 +1,4 @@
-"""``python -m control_plane.dev``."""
+"""Entry point of ``python -m control_plane.dev``."""
 
 from __future__ import annotations
 

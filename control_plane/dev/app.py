@@ -1,4 +1,4 @@
-"""The process: flags, folder, cluster, and the word that it is ready."""
+"""Starts the development cluster from its flags and reports when it is ready."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from control_plane.dev.cluster import Cluster
 
 @contextlib.asynccontextmanager
 async def _with_stdin(stop: asyncio.Event) -> AsyncIterator[None]:
-    """Sets ``stop`` when standard input ends: its writer is no more."""
+    """Sets ``stop`` when standard input closes, which means that its writer has exited."""
     loop = asyncio.get_running_loop()
     descriptor = sys.stdin.fileno()
 
@@ -38,7 +38,10 @@ async def _with_stdin(stop: asyncio.Event) -> AsyncIterator[None]:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
-    """Raises: UsageError."""
+    """Runs the cluster until ``stop`` is set.
+
+    Raises: UsageError.
+    """
     settings = options.check(values)
     async with contextlib.AsyncExitStack() as stack:
         if values.boolean("exit-with-stdin"):
@@ -46,7 +49,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         cluster = Cluster(settings, stack.enter_context(data_directory.opened(values.string("data-dir"))))
 
         async def ready() -> None:
-            gc.freeze()  # what is there now stays: collections need not look at it again
+            gc.freeze()  # These objects are permanent, so the garbage collector can skip them.
             facts = {"kubeconfig": str(cluster.kubeconfig), "server": cluster.server, "pid": os.getpid()}
             path = values.string("ready-file")
             if path == "-":

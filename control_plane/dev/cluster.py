@@ -1,6 +1,6 @@
-"""The cluster put together: folder and credentials → API server → controllers, scheduler, nodes → ready.
+"""Assembles the development cluster: credentials, API server, controllers, scheduler and nodes.
 
-All of it shares one loop. Nobody elects a leader, and the parts reach the API server within the process.
+All components share one event loop and call the API server in-process. There is no leader election.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ ISSUER = "https://kubernetes.default.svc.cluster.local"
 
 
 class Cluster:
-    """One run. ``path`` has the store, the credentials and ``admin.conf``. Raises: UsageError."""
+    """One run of the cluster. ``path`` holds the datastore, the credentials and ``admin.conf``.
+
+    Raises: UsageError.
+    """
 
     def __init__(self, settings: options.Settings, path: Path) -> None:
         self._settings = settings
@@ -70,7 +73,10 @@ class Cluster:
             users.write_kubeconfig(user, pki, self.server, path / "users")
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], Awaitable[None]]) -> None:
-        """Until ``stop``; ``ready`` is awaited when everything answers. Raises: UsageError."""
+        """Runs until ``stop`` is set, and awaits ``ready`` once all components are up.
+
+        Raises: UsageError.
+        """
         if self._values.string("restore-from"):
             flags = self._values.strings("kube-apiserver-arg")
             sealed = any("encryption-provider-config=" in text for text in flags)
@@ -196,7 +202,10 @@ class Cluster:
     def _stages(
         self, simulated: Callable[[], fleet.Fleet], chances: random.Random, port: int
     ) -> list[stages.Stage]:
-        """Raises: UsageError."""
+        """Loads the kwok Stages from the ``--stages`` files.
+
+        Raises: UsageError.
+        """
         paths = self._values.strings("stages")
         if not paths:
             return []
@@ -241,7 +250,7 @@ class Cluster:
 
 
 async def _account(client: Client) -> None:
-    """Waits for the account ``default`` of the namespace ``default``, without which no pod can be made."""
+    """Waits for the ServiceAccount ``default/default``, which pod creation requires."""
     while True:
         accounts = await client.list(SERVICE_ACCOUNTS, "default", field_selector="metadata.name=default")
         if accounts.items:

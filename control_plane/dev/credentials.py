@@ -1,6 +1,6 @@
-"""The cluster's own authority, its certificates and kubeconfigs, in one folder.
+"""The development cluster's CA, certificates and kubeconfigs.
 
-Elliptic curves throughout: a key takes microseconds.
+All keys use elliptic curves, because generating one takes only microseconds.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Pair(msgspec.Struct, frozen=True):
 
 
 class Authority:
-    """Found in ``folder``, or made there."""
+    """The cluster CA, loaded from ``folder`` or created there."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -72,7 +72,7 @@ class Authority:
         return self._certificate.public_bytes(_PEM)
 
     def issue(self, name: str, *groups: str, server: Iterable[str] | None = None) -> tuple[bytes, bytes]:
-        """A certificate and its key in PEM: a client's, or a server's with these names and addresses."""
+        """Issues a PEM certificate and key: for a client, or for a server with the SANs in ``server``."""
         key = ec.generate_private_key(ec.SECP256R1())
         usage = ExtendedKeyUsageOID.CLIENT_AUTH if server is None else ExtendedKeyUsageOID.SERVER_AUTH
         builder = (
@@ -86,7 +86,7 @@ class Authority:
         return builder.sign(self._key, hashes.SHA256()).public_bytes(_PEM), pem(key)
 
     def pair(self, name: str, *, server: Iterable[str] | None = None) -> Pair:
-        """Made anew for this run: a client's, or a server's of this computer with more names."""
+        """Writes a new client certificate, or a local serving certificate with extra SANs."""
         names = None
         if server is not None:
             names = [text for text in (*_SERVER_NAMES, socket.gethostname().lower(), *server) if text]
@@ -98,7 +98,7 @@ class Authority:
 
 
 def token_key(folder: Path) -> Path:
-    """The key that signs tokens of service accounts."""
+    """Returns the path of the ServiceAccount token signing key, creating the key if needed."""
     path = folder / "sa.key"
     if not path.exists():
         write_secret(path, pem(ec.generate_private_key(ec.SECP256R1())))
@@ -106,7 +106,7 @@ def token_key(folder: Path) -> Path:
 
 
 def kubeconfig(server: str, authority: bytes, certificate: bytes, key: bytes, namespace: str = "") -> bytes:
-    """JSON, which is YAML too and needs no library to be written."""
+    """Builds a kubeconfig as JSON, which is valid YAML and needs no YAML library."""
     context = {"cluster": NAME, "user": NAME, **({"namespace": namespace} if namespace else {})}
     user = {"client-certificate-data": certificate, "client-key-data": key}  # msgspec writes bytes as base64
     cluster = {"server": server, "certificate-authority-data": authority}
@@ -126,7 +126,7 @@ def pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def write_secret(path: Path, content: bytes) -> None:
-    """Whole or not at all, and readable by this user only."""
+    """Atomically writes a file that only this user can read."""
     atomic_write.write(path, content)
 
 

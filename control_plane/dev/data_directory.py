@@ -1,7 +1,7 @@
-"""The folder of a cluster: kept where the caller says, or temporary and gone with the process.
+"""The development cluster's data directory, which is either persistent or temporary.
 
-A process that was killed leaves its temporary folder behind; the next one finds that nobody holds the
-folder's lock and removes it.
+A killed process leaves its temporary directory behind. The next process sees that it is unlocked and removes
+it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ _LOCK = "lock"
 
 @contextlib.contextmanager
 def opened(kept: str) -> Iterator[Path]:
-    """Raises: UsageError, when it cannot be used or another process uses it."""
+    """Locks and yields the directory ``kept``, or a temporary one if that is empty.
+
+    Raises: UsageError if the directory is unusable or in use by another process.
+    """
     if kept:
         path = Path(kept).absolute()
         try:
@@ -40,7 +43,7 @@ def opened(kept: str) -> Iterator[Path]:
     _remove_left_behind()
     path = Path(tempfile.mkdtemp(prefix=_PREFIX))
     lock = _lock(path, "making")
-    (path / "making").rename(path / _LOCK)  # held from the moment that others see it
+    (path / "making").rename(path / _LOCK)  # The lock is held before other processes can see it.
     try:
         yield path
     finally:
@@ -50,7 +53,7 @@ def opened(kept: str) -> Iterator[Path]:
 
 
 def _lock(path: Path, name: str = _LOCK) -> int | None:
-    """A descriptor that holds the folder; None when another process has it."""
+    """Returns a descriptor that locks the directory, or None if another process holds the lock."""
     descriptor = os.open(path / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -62,7 +65,7 @@ def _lock(path: Path, name: str = _LOCK) -> int | None:
 
 def _remove_left_behind() -> None:
     for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
-        # Without a lock file it is being made just now.
+        # A directory without a lock file is still being created.
         with contextlib.suppress(OSError):
             if path.lstat().st_uid != os.getuid() or path.is_symlink() or not (path / _LOCK).exists():
                 continue

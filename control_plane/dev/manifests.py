@@ -1,4 +1,4 @@
-"""Manifests that a cluster begins with, applied as ``kubectl apply --server-side`` does."""
+"""Applies the cluster's initial manifests, like ``kubectl apply --server-side``."""
 
 from __future__ import annotations
 
@@ -15,19 +15,22 @@ from control_plane.dev.simulation import discovery
 
 _SUFFIXES = (".yaml", ".yml", ".json")
 _FIRST = ("Namespace", "CustomResourceDefinition")
-#: Seconds that a definition among the manifests has to be served.
+#: Seconds to wait for a CRD from the manifests to be served.
 _DEFINITION_SECONDS = 10.0
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """``place``: file and document, for messages."""
+    """An object to apply. ``place`` names its file and document for error messages."""
 
     place: str
     object: meta.Object
 
 
 def load(paths: Sequence[str]) -> list[Manifest]:
-    """Files, and all manifests below folders. Raises: UsageError."""
+    """Loads manifests from files and, recursively, from directories.
+
+    Raises: UsageError.
+    """
     found = [manifest for path in paths for file in _files(path) for manifest in _documents(file)]
     return sorted(found, key=lambda one: one.object["kind"] not in _FIRST)
 
@@ -57,7 +60,10 @@ def _documents(path: str) -> Iterator[Manifest]:
 
 
 async def apply(client: Client, manifests: Sequence[Manifest]) -> None:
-    """One after the other. Raises: UsageError, with the place and what the server says."""
+    """Applies the manifests in order.
+
+    Raises: UsageError with the manifest's location and the server's message.
+    """
     for manifest in manifests:
         obj = manifest.object
         api_version, kind = str(obj["apiVersion"]), str(obj["kind"])

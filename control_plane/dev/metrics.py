@@ -1,6 +1,6 @@
-"""``metrics.k8s.io`` for ``kubectl top`` and autoscalers: the metrics server's API over simulated figures.
+"""Serves ``metrics.k8s.io`` from simulated usage, for ``kubectl top`` and autoscalers.
 
-It is reached as upstream's metrics server is, through the aggregation layer, on the port of the kubelets.
+Like upstream's metrics-server, it is reached through the aggregation layer. It shares the kubelet port.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from control_plane.lib.clock import Clock
 from control_plane.services.metrics_server.api import MetricsApi
 
 SERVICE = ("kube-system", "metrics-server")
-#: The common name of the API server's certificate for servers that it forwards to.
+#: The common name of the client certificate that the API server presents to aggregated servers.
 FRONT_PROXY = "front-proxy-client"
 _API_SERVICES = GroupVersionResource("apiregistration.k8s.io", "v1", "apiservices", "APIService", False)
 
@@ -28,14 +28,17 @@ _API_SERVICES = GroupVersionResource("apiregistration.k8s.io", "v1", "apiservice
 def serve(
     client: Client, informers: SharedInformerFactory, fleet: Fleet, clock: Clock, pki: Authority
 ) -> server.Handler:
-    """What answers below /apis."""
+    """Returns the handler for paths under /apis."""
     auth = DelegatedAuth(client, clock=clock, front_proxy=FrontProxy(pki.pem, names=(FRONT_PROXY,)))
     nodes, pods = (informers.informer(resource).lister for resource in (NODES, PODS))
     return MetricsApi(usage.Measurements(fleet, clock), nodes, pods, auth, clock).handle
 
 
 async def register(client: Client, authority: bytes) -> None:
-    """Raises: StatusError, Unavailable."""
+    """Registers the APIService for ``metrics.k8s.io``.
+
+    Raises: StatusError, Unavailable.
+    """
     namespace, name = SERVICE
     api_service = {
         "apiVersion": "apiregistration.k8s.io/v1",

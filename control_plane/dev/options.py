@@ -47,7 +47,7 @@ FLAGS = (
     Flag("pods", "pairs", (), "how all pods, or those with the labels, behave: [LABELS:]run=5s,exit=1"),
     Flag("stages", "strings", (), "files of kwok Stages; Stages for pods replace the default pod behavior"),
     Flag("seed", "int", 0, "random seed for Stages; 0 picks a new one"),
-    # What it begins with, and what is left of it
+    # Initial and saved state
     Flag("apply", "strings", (), "manifest files and directories to apply before the cluster is ready"),
     Flag(
         "user",
@@ -57,7 +57,7 @@ FLAGS = (
     ),
     Flag("restore-from", "string", "", "start from a --save-to file, a cluster backup or an etcd snapshot"),
     Flag("save-to", "string", "", "file to which the cluster's objects are saved on exit"),
-    # What leads out of the cluster
+    # Connections out of the cluster
     Flag("service", "pairs", (), "namespace/name=[host:]port: route a Service to a local port"),
     Flag("kube-apiserver-arg", "pairs", (), "name=value: a flag of the API server"),
     Flag("kube-controller-manager-arg", "pairs", (), "name=value: a flag of the controller manager"),
@@ -69,7 +69,7 @@ Routes = Mapping[tuple[str, str], tuple[str, int]]
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Checked flags that are not simply handed on."""
+    """The validated and parsed flags of the development cluster."""
 
     values: Values
     machines: tuple[nodes.Machine, ...]
@@ -80,7 +80,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check(values: Values) -> Settings:
-    """Raises: UsageError."""
+    """Validates and parses the flags.
+
+    Raises: UsageError.
+    """
     try:
         ipaddress.ip_address(values.string("bind-address"))
     except ValueError as error:
@@ -149,5 +152,5 @@ def _route(text: str) -> tuple[tuple[str, str], tuple[str, int]]:
 
 
 def passed_on(values: Values, component: str) -> list[str]:
-    """Flags that the command line has for one component."""
+    """Returns the flags that ``--<component>-arg`` passes to a component."""
     return [f"--{text.removeprefix('--')}" for text in values.strings(f"{component}-arg")]

@@ -1,7 +1,7 @@
-"""Saves a cluster to a file, and opens such a file or a backup of a real cluster in a new one.
+"""Saves a development cluster to a file, and restores such a file or a real cluster's backup.
 
-A real cluster's keys are not here: what was sealed with them, and tokens that it signed, is left out; so are
-webhooks and aggregated APIs whose programs run nowhere now, since they would refuse every write.
+A real cluster's keys are unavailable, so its encrypted objects and signed tokens are skipped. So are webhooks
+and aggregated APIs without a running server, because they would make every write fail.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ _SECRETS: Final = "/registry/secrets/"
 
 
 def save(store: Path, target: Path) -> None:
-    """Of a store that nobody uses any more. Raises: UsageError."""
+    """Copies a datastore that is no longer in use to ``target``.
+
+    Raises: UsageError.
+    """
     part = target.with_name(target.name + ".part")
     try:
         part.unlink(missing_ok=True)
@@ -47,8 +50,13 @@ def save(store: Path, target: Path) -> None:
 
 
 def restore(source: str, store: Path, reached: Set[tuple[str, str]], *, keeps_sealed: bool) -> None:
-    """Fills a new store. ``reached``: Services that lead to a program; ``keeps_sealed``: the API server has
-    the keys. Raises: UsageError."""
+    """Fills a new datastore from a snapshot or backup.
+
+    ``reached`` lists the Services that are routed to a server. ``keeps_sealed`` means that the API server has
+    the encryption keys.
+
+    Raises: UsageError.
+    """
     if store.exists():
         raise UsageError(
             f"{store.parent} (--data-dir) already contains a cluster, but --restore-from starts a new one"
@@ -82,7 +90,7 @@ def _opened(source: str) -> Iterator[entries.Entries]:
 
 
 def _unwanted(key: str, content: bytes, reached: Set[tuple[str, str]], *, keeps_sealed: bool) -> str:
-    """Why an object is left out; empty for one that is taken."""
+    """Returns why an object is skipped, or an empty string if it is restored."""
     if key.startswith(_FLEETING):
         return "Events and API server Leases"
     if content.startswith(ciphers.ENCRYPTED_PREFIX):

@@ -1,7 +1,7 @@
-"""Kubeconfigs with fewer rights, to test with: a certificate for a name, and the roles that it is bound to.
+"""Creates kubeconfigs and role bindings for test users with limited permissions.
 
-``ana=view``, ``ci:builders=edit@team-a``: a name, perhaps with groups, a ClusterRole, perhaps in one
-namespace only. Without a role the rights are what the manifests give.
+A user is written as ``ana=view`` or ``ci:builders=edit@team-a``: a name, optional groups, a ClusterRole and
+an optional namespace. A user without a role has only the permissions that the manifests grant.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ _IN_NAMESPACE = GroupVersionResource(_GROUP, "v1", "rolebindings", "RoleBinding"
 
 
 class User(msgspec.Struct, frozen=True, kw_only=True):
+    """A test user and the ClusterRole to bind it to."""
+
     name: str
     groups: tuple[str, ...] = ()
     role: str = ""
@@ -30,7 +32,10 @@ class User(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse(text: str) -> User:
-    """Raises: ValueError."""
+    """Parses ``NAME[:GROUP...][=CLUSTERROLE[@NAMESPACE]]``.
+
+    Raises: ValueError.
+    """
     who, _, rights = text.partition("=")
     name, *groups = who.split(":")
     role, at, namespace = rights.partition("@")
@@ -40,7 +45,7 @@ def parse(text: str) -> User:
 
 
 def write_kubeconfig(user: User, pki: credentials.Authority, server: str, folder: Path) -> Path:
-    """``folder/NAME.conf``."""
+    """Issues the user's certificate and writes ``folder/NAME.conf``."""
     folder.mkdir(mode=0o700, exist_ok=True)
     path = folder / f"{user.name}.conf"
     certificate, key = pki.issue(user.name, *user.groups)
@@ -49,7 +54,10 @@ def write_kubeconfig(user: User, pki: credentials.Authority, server: str, folder
 
 
 async def bind(client: Client, user: User) -> None:
-    """Raises: StatusError, Unavailable."""
+    """Binds the user to its role, if it has one.
+
+    Raises: StatusError, Unavailable.
+    """
     if not user.role:
         return
     resource = _IN_NAMESPACE if user.namespace else _EVERYWHERE

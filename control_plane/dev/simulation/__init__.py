@@ -1,6 +1,6 @@
-"""Nodes that cost nearly nothing and behave towards the API as our kubelet does: hundreds in one process.
+"""Simulated nodes that use the API like our kubelet. One process can run hundreds.
 
-``nodes`` says what they are, ``behaviour`` what their pods do, ``pod`` (pure) decides with the kubelet's own
-functions what is so now, ``fleet`` writes it to the API. ``stages`` understands kwok's rules. Time is an
-argument, so that it can be moved.
+``nodes`` describes the nodes and ``behaviour`` their pods. ``pod`` computes a pod's state with the kubelet's
+own functions, and ``fleet`` writes it to the API. ``stages`` implements kwok's rules. The clock is injected
+so that it can be advanced.
 """

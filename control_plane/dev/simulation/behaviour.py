@@ -1,6 +1,6 @@
-"""What simulated pods do: rules for all or for some, and an annotation of a pod that comes last.
+"""Rules for the behaviour of simulated pods, which a pod annotation can override.
 
-``run=5s,exit=1`` is one text of settings; ``app=web:ready=2s`` has them for pods with these labels only.
+``run=5s,exit=1`` applies to all pods, and ``app=web:ready=2s`` only to pods with those labels.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ from control_plane.api import meta, quantity, selectors
 from control_plane.lib.duration import parse_duration
 
 ANNOTATION: Final = "simulation.kubeforge.io/behaviour"
-#: How long a Job's pod works that nobody has said anything about.
+#: The default run time of a Job's pod.
 _JOB_SECONDS: Final = 0.2
 
 
 class Behaviour(msgspec.Struct, frozen=True, kw_only=True):
-    """Times in seconds. ``run``: how long main containers work before they end with ``exit``; None: for ever.
-    ``image``: ``missing`` cannot be pulled. ``cpu`` in cores and ``memory`` in bytes are what one container
-    uses; None: half of what it requests."""
+    """The timing and resource usage of a simulated pod. Times are in seconds.
+
+    Main containers exit with the code ``exit`` after ``run``, or never if that is None. If ``image`` is
+    ``missing``, the pull fails. ``cpu`` (cores) and ``memory`` (bytes) are the usage per container; None
+    means half of its request.
+    """
 
     pull: float = 0.0
     ready: float = 0.0
@@ -37,7 +40,7 @@ Settings = Mapping[str, Any]
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """``matches`` is given a pod's labels."""
+    """Settings for the pods whose labels satisfy ``matches``."""
 
     matches: Callable[[Mapping[str, str]], bool]
     settings: Settings
@@ -80,7 +83,7 @@ _READERS: Final[Mapping[str, Callable[[str], Any]]] = {
 
 
 def parse_settings(text: str) -> Settings:
-    """Raises: ValueError, which names what is wrong."""
+    """Parses comma-separated ``name=value`` settings. Raises: ValueError."""
     found: dict[str, Any] = {}
     for part in text.split(","):
         name, equals, value = part.strip().partition("=")
@@ -94,14 +97,17 @@ def parse_settings(text: str) -> Settings:
 
 
 def parse_rule(text: str) -> Rule:
-    """``SETTINGS`` or ``LABELS:SETTINGS``. Raises: ValueError."""
+    """Parses ``SETTINGS`` or ``LABELS:SETTINGS``.
+
+    Raises: ValueError.
+    """
     labels, colon, settings = text.rpartition(":")
     selector = selectors.parse_labels(labels) if colon else None
     return Rule(selector.matches if selector is not None else lambda _: True, parse_settings(settings))
 
 
 def of_pod(pod: meta.Object, rules: Iterable[Rule]) -> Behaviour:
-    """Later rules win over earlier ones, and the pod's own annotation over all.
+    """Returns a pod's behaviour. Later rules override earlier ones, and the annotation overrides all.
 
     Raises: ValueError for an annotation that cannot be read.
     """

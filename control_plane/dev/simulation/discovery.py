@@ -1,4 +1,4 @@
-"""Which resource a kind is, custom ones as soon as they are served."""
+"""Maps a kind to its resource through API discovery."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _LOOK_SECONDS: Final = 1.0
 
 
 async def served(client: rest.Client, api_version: str, kind: str) -> GroupVersionResource:
-    """Waits for it. ``api_version``: as objects have it."""
+    """Waits until the kind is served and returns its resource."""
     group, _, version = api_version.rpartition("/")
     path = f"/apis/{api_version}" if group else f"/api/{version}"
     waited = False

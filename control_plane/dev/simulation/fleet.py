@@ -1,7 +1,7 @@
-"""Keeps simulated nodes and their pods true in the API.
+"""Keeps the status of simulated nodes and their pods up to date in the API.
 
-Every Node of the cluster is one of them, whoever made it; one that is deleted is gone. Pods are brought on
-when they change and when ``pod`` says that their time has come: one heap holds those moments for all.
+By default every Node is simulated until it is deleted, whoever created it. A pod is advanced when it changes
+or when its next transition is due. One heap holds the due times of all pods.
 """
 
 from __future__ import annotations
@@ -28,17 +28,20 @@ log = logging.getLogger(__name__)
 
 _REGISTRATIONS: Final = 16
 _LEASE_SECONDS: Final = 40
-#: Nodes above which leases are renewed less often: many together must not keep the API server busy.
+#: Above this many nodes, Leases are renewed less often to limit the load on the API server.
 _MANY_NODES: Final = 100
 _LONGEST_LEASE: Final = 160
 _PRESSURE: Final = {"MemoryPressure": False, "DiskPressure": False, "PIDPressure": False}
 
 
 class Fleet:
-    """``rules``: what pods do. ``port``: where logs and exec are served for all nodes; 0: nowhere.
-    ``keeps_pods``: False where others say what becomes of them. ``manages``: which Nodes are simulated, for
-    clusters that have real ones too. ``lease_seconds``: 0 means longer leases the more nodes there are.
-    ``client_of``: by the name of a node, a client of its own for its lease."""
+    """Acts as the kubelet of all simulated nodes.
+
+    ``rules`` sets pod behaviour. ``port`` serves logs and exec for all nodes (0 for none). ``keeps_pods`` is
+    False if something else writes pod status. ``manages`` selects the simulated Nodes in a cluster that also
+    has real ones. With ``lease_seconds`` 0, the lease duration grows with the node count. ``client_of``
+    returns a separate client for a node's Lease.
+    """
 
     def __init__(
         self,
@@ -76,7 +79,10 @@ class Fleet:
     # -- nodes
 
     async def register(self, machines: Iterable[nodes.Machine], cluster_network: str = "") -> None:
-        """Makes the nodes that are not there yet. Raises: StatusError, Unavailable."""
+        """Creates the Nodes that do not exist yet.
+
+        Raises: StatusError, Unavailable.
+        """
         waiting = iter(machines)
 
         async def work() -> None:
@@ -92,7 +98,7 @@ class Fleet:
         await asyncio.gather(*(work() for _ in range(_REGISTRATIONS)))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Simulates the nodes and pods until cancelled."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             self._status = StatusManager(self._client, group, self._clock, lambda shown: shown)
@@ -144,7 +150,7 @@ class Fleet:
             self._forget(uid)
 
     async def _keep(self, node: members.Node) -> None:
-        """Tells that the node is ready, if that is not told yet, and renews its lease."""
+        """Reports the node as ready if necessary, then keeps renewing its Lease."""
         name = meta.name_of(node.object)
         while self._is_silent(node.object):
             try:
@@ -161,7 +167,7 @@ class Fleet:
         await node.keeper.run()
 
     def _is_silent(self, node: meta.Object) -> bool:
-        """Whether nobody has said yet that it is ready, or another process has, on another port."""
+        """Whether the Node is not ready yet, or still has the kubelet port of another process."""
         endpoint = ((node.get("status") or {}).get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
         return not meta.is_condition_true(node, "Ready") or endpoint.get("Port", 0) != self._port
 
@@ -189,7 +195,7 @@ class Fleet:
     # -- pods
 
     def find(self, namespace: str, name: str) -> tuple[meta.Object, pod.SimulatedPod] | None:
-        """A pod with its newest status, and what runs of it."""
+        """Returns a pod with its latest status, and its simulation."""
         shown = self._pod_informer.lister.get(name, namespace)
         if shown is None or not pod_util.spec_of(shown).get("nodeName"):
             return None
@@ -199,13 +205,13 @@ class Fleet:
         return (known.object, known.machine) if known is not None else None
 
     def address_of_node(self, name: str) -> str:
-        """Empty for an unknown one."""
+        """Returns a node's IP, or an empty string for an unknown node."""
         return self._nodes[name].address if name in self._nodes else ""
 
     def address_of_pod(
         self, node: str, on_host: bool = False, uid: str = "", name: str = "", namespace: str = ""
     ) -> str:
-        """The address that a pod has, or is to have. For rules that write it themselves."""
+        """Returns a pod's IP or allocates one, for Stages that write pod status themselves."""
         known = self._nodes.get(node)
         if known is None or on_host:
             return self.address_of_node(node)
@@ -214,14 +220,14 @@ class Fleet:
         return str(told or known.new_address())
 
     def pods_of(self, node: str) -> list[tuple[meta.Object, pod.SimulatedPod]] | None:
-        """Those on a node; None for a node that is lost or not there."""
+        """Returns the pods on a node, or None if the node is lost or unknown."""
         known = self._nodes.get(node)
         if known is None or known.lost:
             return None
         return [(one.object, one.machine) for one in known.pods.values()]
 
     async def renew_leases(self) -> None:
-        """At once, for all nodes."""
+        """Renews the Leases of all nodes immediately."""
         await asyncio.gather(*(one.keeper.renew() for one in self._nodes.values() if one.keeper is not None))
 
     def behaviour_of(self, shown: meta.Object) -> behaviour.Behaviour:
@@ -239,7 +245,7 @@ class Fleet:
         known = self._pods.get(uid)
         if known is None:
             node = self._nodes.get(name)
-            if node is None:  # its node is told of by another watch
+            if node is None:  # The Node arrives through another watch.
                 self._early.setdefault(name, {})[uid] = shown
                 return
             if pod_util.is_terminal(shown) and not meta.is_deleting(shown):
@@ -249,14 +255,14 @@ class Fleet:
             self._pods[uid] = node.pods[uid] = known
         elif _changed(known.object, shown):
             known.object = shown
-        else:  # our own status has come back
+        else:  # This event is our own status update.
             known.object = shown
             self._status.observe(shown)
             return
         self._bring_on(known)
 
     def _reject(self, shown: meta.Object, node: members.Node) -> bool:
-        """Whether the node cannot take the pod, which then has failed."""
+        """Fails the pod if it does not pass kubelet admission. Returns whether it was rejected."""
         others = [one.object for one in node.pods.values() if not one.machine.terminal and not one.rejected]
         allocatable = (node.object.get("status") or {}).get("allocatable") or {}
         problem = admission.check(shown, node.object, others, allocatable, _PRESSURE)
@@ -366,7 +372,7 @@ def _changed(old: meta.Object, new: meta.Object) -> bool:
 
 
 def _with_probes(shown: meta.Object) -> meta.Object:
-    """The pod as if every container had a readiness probe: a rule says when it succeeds."""
+    """Returns the pod with a readiness probe on every container, so that rules control readiness."""
     spec = shown["spec"]
     containers = [{**one, "readinessProbe": {"exec": {}}} for one in pod_util.containers(shown)]
     return {**shown, "spec": {**spec, "containers": containers}}

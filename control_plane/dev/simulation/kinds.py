@@ -1,4 +1,4 @@
-"""Runs the stages of every kind that has some, custom ones as soon as they are served."""
+"""Starts a stage runner for each kind that has Stages, as soon as the kind is served."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def run(
     clock: Clock,
     chances: random.Random,
 ) -> None:
-    """Until cancelled."""
+    """Runs all stage runners until cancelled."""
     recorder = EventRecorder(client, "kwok", clock=clock)
     by_kind: dict[stages.ResourceRef, list[stages.Stage]] = {}
     for rule in rules:

@@ -1,4 +1,4 @@
-"""What the fleet knows of each node and pod."""
+"""The fleet's state for each simulated node and pod."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 class Node(msgspec.Struct):
-    """``pods``: those on it by uid. ``task``: what keeps it, None while the node is lost."""
+    """A simulated node with its pods by UID. ``task`` sends its heartbeats and is None while it is lost."""
 
     object: meta.Object
     pods: dict[str, Pod]
@@ -38,7 +38,7 @@ class Node(msgspec.Struct):
         return next((item["address"] for item in found if item["type"] == "InternalIP"), "")
 
     def new_address(self) -> str:
-        """The next free one of the node's range; before it has one, of a range that nobody routes."""
+        """Allocates the next free IP of the pod CIDR, or of an unrouted range if there is none yet."""
         spec = self.object.get("spec") or {}
         network = _network(spec.get("podCIDR") or "198.18.0.0/15")
         for _ in range(network.num_addresses):
@@ -51,6 +51,8 @@ class Node(msgspec.Struct):
 
 
 class Pod(msgspec.Struct):
+    """A Pod object with its simulation, its node and the time of its next transition."""
+
     object: meta.Object
     machine: pod.SimulatedPod
     node: Node

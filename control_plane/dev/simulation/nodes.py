@@ -1,4 +1,4 @@
-"""What simulated nodes are: their size, labels, taints and zone, and the status that a kubelet gives them."""
+"""Describes simulated nodes (capacity, labels, taints, zone) and builds their Node objects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from control_plane.node.kubelet.node import status as node_status
 
 ZONE: Final = "topology.kubernetes.io/zone"
 REGION: Final = "topology.kubernetes.io/region"
-#: A node with this annotation and the value ``lost`` is silent: no lease, no word about its pods.
+#: Setting this annotation to ``lost`` stops a node's Lease renewals and pod status updates.
 STATE: Final = "simulation.kubeforge.io/state"
 LOST: Final = "lost"
 RUNTIME_VERSION: Final = "simulated://1.0"
@@ -29,8 +29,11 @@ _EFFECTS: Final = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 
 
 class Pool(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True):
-    """Nodes of one kind, ``name-1`` and on. ``zones`` are given to them in turn; ``taints`` are written as
-    for ``--register-with-taints``: ``key=value:Effect``."""
+    """A pool of identical nodes, named ``name-1``, ``name-2`` and so on.
+
+    ``zones`` are assigned round-robin. ``taints`` have the form ``key=value:Effect``, as in
+    ``--register-with-taints``.
+    """
 
     name: str = "node"
     count: int = 1
@@ -41,13 +44,13 @@ class Pool(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unk
 
 
 class Pools(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A file of them."""
+    """The contents of a node pool file."""
 
     pools: tuple[Pool, ...]
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """One node to be: ``number`` counts over all pools."""
+    """A node to register. ``number`` is its index across all pools."""
 
     name: str
     number: int
@@ -57,7 +60,10 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def taint_of(text: str) -> meta.Object:
-    """Raises: ValueError."""
+    """Parses ``key=value:Effect``.
+
+    Raises: ValueError.
+    """
     pair, _, effect = text.rpartition(":")
     key, _, value = pair.partition("=")
     if not key or effect not in _EFFECTS:
@@ -66,7 +72,7 @@ def taint_of(text: str) -> meta.Object:
 
 
 def machines_of(pools: Sequence[Pool]) -> Iterator[Machine]:
-    """Raises: ValueError for a capacity or a taint that cannot be."""
+    """Expands pools into nodes. Raises: ValueError for an invalid capacity or taint."""
     number = 0
     for pool in pools:
         for name, amount in pool.capacity.items():
@@ -93,7 +99,7 @@ def facts(
     now: datetime,
     old_conditions: Sequence[meta.Object] = (),
 ) -> node_status.Input:
-    """What the kubelet's functions make a node's status of."""
+    """Builds the input from which the kubelet's code computes the node status."""
     full = {**_USUAL, **capacity}
     identity = uuid.uuid5(uuid.NAMESPACE_DNS, name)
     return node_status.Input(
@@ -127,14 +133,14 @@ def facts(
 
 
 def status(given: node_status.Input) -> meta.Object:
-    """As a kubelet's, and an address at which this computer reaches the simulation for logs and exec."""
+    """Returns the node status, with a localhost address added for logs and exec."""
     made = node_status.status(given)
     made["addresses"] = [*made["addresses"], {"type": "InternalDNS", "address": "localhost"}]
     return {key: value for key, value in made.items() if value is not None}
 
 
 def node(machine: Machine, port: int, now: datetime, pod_network: str = "") -> meta.Object:
-    """The object as which it registers. ``pod_network`` spares the controller manager giving it one."""
+    """Builds the Node to register. Setting ``pod_network`` avoids waiting for pod CIDR allocation."""
     given = facts(machine.name, address_of(machine.number), machine.capacity, port, now)
     made = node_status.node_object(given, machine.labels, machine.taints, {})
     spec: dict[str, Any] = made["spec"]
@@ -149,7 +155,7 @@ def address_of(number: int) -> str:
 
 
 def pod_network_of(number: int, cluster: str, mask: int = 24) -> str:
-    """The ``number``-th range of that size; empty beyond the last."""
+    """Returns subnet ``number`` of the cluster CIDR, or an empty string if it is out of range."""
     network = ipaddress.ip_network(cluster)
     base = int(network.network_address) + number * (1 << (network.max_prefixlen - mask))
     if base > int(network.broadcast_address):

@@ -1,6 +1,6 @@
-"""Where in an object a rule looks: the part of jq that such rules use.
+"""The subset of jq that Stages use to select fields.
 
-``.status.phase``, ``.metadata.labels["a"]``, ``.spec.containers.[].name``,
+Examples are ``.status.phase``, ``.metadata.labels["a"]``, ``.spec.containers.[].name`` and
 ``.status.conditions.[] | select( .type == "Ready" ) | .status``.
 
 Source: https://jqlang.org/manual.
@@ -21,7 +21,10 @@ Step = Callable[[Any], Iterable[Any]]
 
 
 def parse(text: str) -> Callable[[Any], Sequence[Any]]:
-    """What finds the values, nulls left out. Raises: ValueError."""
+    """Compiles a path into a function that returns the non-null values it selects.
+
+    Raises: ValueError.
+    """
     steps = [step for part in _pipes(text) for step in _part(part.strip())]
 
     def find(obj: Any) -> Sequence[Any]:
@@ -34,7 +37,7 @@ def parse(text: str) -> Callable[[Any], Sequence[Any]]:
 
 
 def _pipes(text: str) -> list[str]:
-    """Parts between ``|`` outside of quotes."""
+    """Splits at each ``|`` outside quotes."""
     return [part for part in _PIPE_PART.findall(text) if part.strip()]
 
 

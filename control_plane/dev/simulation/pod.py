@@ -1,6 +1,6 @@
-"""One simulated pod: what its containers have come to at a moment, decided by the kubelet's own functions.
+"""The state machine of a simulated pod, driven by the kubelet's own decision functions.
 
-Nothing here waits or writes: ``advance`` is told the time and says when it wants to be asked again.
+There is no I/O: ``advance`` takes the current time and returns when to call it again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from control_plane.node.kubelet.backoff import Backoff
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
 
 RUNTIME: Final = "simulated"
-#: Seconds between two starts of a container that crashes, as the kubelet's.
+#: The bounds of CrashLoopBackOff in seconds, as in the kubelet.
 _FIRST_BACKOFF, _LAST_BACKOFF = 10.0, 300.0
 _KILLED: Final = 137
 _NANO: Final = 1_000_000_000
@@ -25,6 +25,8 @@ _DEADLINE = ("DeadlineExceeded", "Pod was active on the node longer than the spe
 
 
 class Event(msgspec.Struct, frozen=True):
+    """An Event for the fleet to record on the pod."""
+
     kind: str
     reason: str
     message: str
@@ -32,8 +34,11 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class SimulatedPod:
-    """``terminal``: nothing of it runs any more, nor will. ``ready`` has the probes' results by container id.
-    ``waiting``: why containers do not run, by name."""
+    """The simulated runtime state of one pod.
+
+    ``terminal`` means that no container will run again. ``ready`` has the probe results by container ID, and
+    ``waiting`` the waiting reasons by container name.
+    """
 
     def __init__(self, pod: meta.Object, new_address: Callable[[], str]) -> None:
         self.runtime = _recovered(pod)
@@ -49,7 +54,7 @@ class SimulatedPod:
         self._wake = 0.0
 
     def advance(self, pod: meta.Object, behaviour: Behaviour, now: float) -> float:
-        """Brings the pod to ``now`` (seconds since 1970); returns when it will change by itself, 0: never."""
+        """Advances the pod to the Unix time ``now``. Returns the time of its next transition, or 0."""
         self._wake = 0.0
         self.waiting = {}
         if meta.is_deleting(pod) or self._overdue(pod, now):
@@ -85,7 +90,7 @@ class SimulatedPod:
     def _carry_out(
         self, pod: meta.Object, plan: pod_actions.PodActions, behaviour: Behaviour, now: float
     ) -> bool:
-        """Whether anything was changed."""
+        """Executes the planned actions and returns whether anything changed."""
         changed = plan.create_sandbox
         if plan.create_sandbox:
             self._begin_sandbox(pod, plan.attempt, now)
@@ -112,7 +117,7 @@ class SimulatedPod:
         self._replace(sandboxes=(sandbox,))
 
     def _new_id(self) -> str:
-        """64 digits, as a runtime's."""
+        """Returns a 64-digit ID like a container runtime's."""
         self._count += 1
         return f"{self.runtime.uid.replace('-', ''):0<32.32}{self._count:032x}"
 
@@ -147,7 +152,7 @@ class SimulatedPod:
             restart_count=before.restart_count + 1 if before is not None else 0,
             runtime=RUNTIME,
         )
-        # The newest first; of those before only the last is asked about.
+        # Newest first. Only the latest previous instance is ever needed.
         others = [one for one in self.runtime.containers if one.name != name]
         self._replace(containers=(fresh, *((before,) if before is not None else ()), *others))
         return True
@@ -177,7 +182,7 @@ class SimulatedPod:
         return True
 
     def _end_due(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
-        """Ends containers that have worked for as long as they do."""
+        """Terminates the containers whose run time has elapsed."""
         mains = {container["name"] for container in pod_util.containers(pod)}
         brief = {one["name"] for one in pod_util.init_containers(pod) if not pod_util.is_sidecar(one)}
         for status in self.runtime.running:
@@ -197,7 +202,7 @@ class SimulatedPod:
         self._replace(containers=tuple(ended if one is status else one for one in self.runtime.containers))
 
     def _probe(self, behaviour: Behaviour, now: float) -> None:
-        """Startup and readiness are the same moment: when the container has become ready."""
+        """Updates the probe results. Startup and readiness probes succeed at the same time."""
         self.ready = {}
         for status in self.runtime.running:
             moment = status.started_at / _NANO + behaviour.ready
@@ -206,7 +211,7 @@ class SimulatedPod:
                 self._ask_at(moment)
 
     def _stop(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
-        """It has been deleted, or is out of time: containers get the signal and end a while later."""
+        """Gracefully stops the containers of a pod that was deleted or exceeded its deadline."""
         if self.terminal:
             return
         grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
@@ -232,7 +237,7 @@ class SimulatedPod:
 
 
 def _recovered(pod: meta.Object) -> PodRuntimeStatus:
-    """The containers that the pod's last status tells of: it may have been running before this process."""
+    """Rebuilds the runtime state from the status, because the pod may predate this process."""
     status = pod.get("status") or {}
     uid = meta.uid_of(pod)
     told = [*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())]
@@ -248,7 +253,7 @@ def _recovered(pod: meta.Object) -> PodRuntimeStatus:
 
 
 def _container(sandbox: str, told: meta.Object) -> ContainerStatus | None:
-    """Rules that write statuses themselves may leave the identity out."""
+    """Converts an API container status. One that a Stage wrote may lack the container ID."""
     state = told.get("state") or {}
     if not ("running" in state or "terminated" in state):
         return None

@@ -21,18 +21,22 @@ _CHUNK: Final = 65536
 
 
 class Container(msgspec.Struct, frozen=True):
+    """Identifies the container in which a command runs."""
+
     pod: meta.Object
     name: str
 
 
 class Result(msgspec.Struct, frozen=True):
+    """The output and exit code of a simulated command."""
+
     output: str = ""
     code: int = 0
     error: str = ""
 
 
 def run(container: Container, command: Sequence[str]) -> Result | None:
-    """None: the program writes what it reads."""
+    """Simulates a command. Returns None if it copies its input to its output."""
     program, arguments = command[0].rpartition("/")[2], command[1:]
     match program:
         case "cat" if not arguments:
@@ -61,7 +65,7 @@ def _environment(container: Container) -> Mapping[str, str]:
 
 
 def output_of(container: meta.Object, image: str) -> str:
-    """What a container has written to its log: an ``echo`` is known by heart."""
+    """Returns a container's log: the arguments of ``echo``, or a placeholder for other commands."""
     words = [*(container.get("command") or ()), *(container.get("args") or ())]
     if words and words[0].rpartition("/")[2] == "echo":
         return " ".join(words[1:])
@@ -75,7 +79,7 @@ async def serve(
     container: Container,
     command: Sequence[str] | None,
 ) -> None:
-    """One exec, or an attach (``command`` None, which hears nothing), to its end."""
+    """Serves one exec session, or an attach session without output if ``command`` is None."""
     writer.write(
         b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n"
         b"X-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"

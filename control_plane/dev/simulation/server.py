@@ -1,7 +1,7 @@
-"""What kubelets answer on their port, for all simulated nodes at once: logs, exec and attach. And the clock.
+"""Serves the kubelet API (logs, exec and attach) of all simulated nodes, and the clock endpoint.
 
-The API server reaches it as it reaches kubelets, so only its certificate is accepted. A simulated container
-has a few programs of its own; any other is not found in it, as in an image without a shell.
+Only the API server's client certificate is accepted. A simulated container has a few built-in commands. Any
+other command is not found, as in an image without a shell.
 
 Source: kubernetes pkg/kubelet/server/server.go.
 """
@@ -27,9 +27,9 @@ from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri.state import ContainerStatus, State
 from control_plane.node.kubelet.server import logs, tunnel
 
-#: The common name of the certificate with which the API server comes.
+#: The common name of the API server's kubelet client certificate.
 API_SERVER: Final = "kube-apiserver-kubelet-client"
-#: What a container of a pod with this annotation has written, line by line.
+#: This pod annotation sets the log lines of the pod's containers.
 LOGS: Final = "simulation.kubeforge.io/logs"
 _CLOCK: Final = "/clock"
 _LOOK_SECONDS: Final = 0.2
@@ -39,8 +39,10 @@ Handler = Callable[[http.Request], Awaitable[http.Response]]
 
 
 class KubeletServer:
-    """``others``: what else is served here, by the beginning of the path. ``fleet`` is set before anybody
-    asks."""
+    """The HTTPS server that all simulated nodes share.
+
+    ``others`` maps path prefixes to additional handlers. ``fleet`` must be set before the first request.
+    """
 
     def __init__(self, clock: MovableClock) -> None:
         self._clock = clock
@@ -51,7 +53,7 @@ class KubeletServer:
         self.fleet: Fleet
 
     async def start(self, context: ssl.SSLContext) -> int:
-        """Returns the port."""
+        """Starts listening on a free loopback port and returns the port."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(
             lambda: tunnel.Switch(self._plain.protocol, self._begin),
@@ -89,7 +91,7 @@ class KubeletServer:
             return http.text(str(error), error.code)
 
     async def _time(self, request: http.Request) -> http.Response:
-        """GET tells the time; POST with ``advance=1h`` sets it forward."""
+        """Returns the simulated time. A POST with ``advance=1h`` moves it forward first."""
         if request.method == "POST":
             text = (request.query.get("advance") or [""])[0]
             try:
@@ -99,7 +101,7 @@ class KubeletServer:
         return http.json_response({"now": meta.format_time(self._clock.now())})
 
     def _locate(self, path: str, *, previous: bool = False) -> tuple[meta.Object, ContainerStatus]:
-        """Of ``/what/<namespace>/<pod>/<container>``. Raises StatusError."""
+        """Finds the container for ``/<endpoint>/<namespace>/<pod>/<container>``. Raises: StatusError."""
         parts = path.strip("/").split("/")[1:]
         if len(parts) != 3:
             raise bad_request("expected a namespace, a pod and a container")
@@ -133,7 +135,7 @@ class KubeletServer:
     async def _follow(
         self, body: bytes, pod: meta.Object, status: ContainerStatus
     ) -> AsyncGenerator[bytes, None]:
-        """Ends when the container does: nothing more is written by it."""
+        """Sends the log and keeps the stream open until the container exits."""
         if body:
             yield body
         while True:
@@ -171,7 +173,7 @@ class KubeletServer:
         except StatusError as error:
             writer.write(tunnel.refusal(error))
         except (OSError, asyncio.IncompleteReadError):
-            pass  # the client has gone
+            pass  # The client disconnected.
         finally:
             with contextlib.suppress(OSError, ssl.SSLError):
                 await writer.drain()
@@ -179,14 +181,14 @@ class KubeletServer:
 
 
 def _check(peer: ssl.SSLObject | None) -> None:
-    """Raises StatusError 401 for everybody but the API server."""
+    """Rejects every caller except the API server with StatusError 401."""
     caller = delegated_auth.caller_of_certificate(peer)
     if caller is None or caller.name != API_SERVER:
         raise StatusError(401, "Unauthorized", "Unauthorized")
 
 
 def _written(pod: meta.Object, status: ContainerStatus) -> Sequence[bytes]:
-    """Lines as a runtime keeps them."""
+    """Returns the container's log lines in the CRI log format."""
     told = meta.annotations_of(pod).get(LOGS)
     container = pod_util.find_container(pod, status.name) or {}
     text = told if told is not None else programs.output_of(container, status.image)

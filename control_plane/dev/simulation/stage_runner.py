@@ -1,5 +1,4 @@
-"""Carries ``stages`` out on the objects of one kind: the stage that an object has reached is written when its
-time has come, unless the object has changed before.
+"""Applies kwok Stages to the objects of one kind.
 
 Source: kwok pkg/kwok/controllers/stage_controller.go.
 """
@@ -29,6 +28,8 @@ _TYPES: Final[Mapping[str, rest.PatchType]] = {
 
 
 class StageRunner:
+    """Applies each object's matching Stage after its delay, unless the object changes first."""
+
     def __init__(
         self,
         client: rest.Client,
@@ -47,7 +48,7 @@ class StageRunner:
         self._waiting: dict[str, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Watches the objects and applies Stages until cancelled."""
         async with asyncio.TaskGroup() as group:
 
             def changed(obj: meta.Object) -> None:
@@ -71,7 +72,7 @@ class StageRunner:
         delay = stage.delay(obj, self._clock.now(), self._chances)
         if delay:
             await self._clock.sleep(delay)
-        # From here on a new version of the object, which may be our own, does not end this.
+        # From here on, an update of the object (possibly our own) does not cancel this task.
         self._waiting.pop(meta.uid_of(obj), None)
         try:
             await self._carry_out(stage, obj)
@@ -105,7 +106,7 @@ class StageRunner:
 
     async def _patch(self, patch: stages.Patch, body: Any, obj: meta.Object) -> None:
         kind = _TYPES.get(patch.type)
-        if kind is None:  # built-in kinds are merged by their lists' keys
+        if kind is None:  # Built-in kinds use a strategic merge patch.
             kind = rest.STRATEGIC if self._informer.resource.kind in ("Pod", "Node") else rest.MERGE
         await self._client.patch(
             self._informer.resource,

@@ -1,6 +1,7 @@
-"""kwok's ``Stage`` rules: which stage an object enters next, when, and what is written then. Pure.
+"""Parses and evaluates kwok's ``Stage`` rules, without I/O.
 
-As there, stages for a kind take the place of what is done with it otherwise.
+They decide which stage an object enters next, when, and what is written. As in kwok, Stages for a kind
+replace its default behaviour.
 
 Source: https://kwok.sigs.k8s.io/docs/user/stages-configuration, kwok pkg/apis/v1alpha1/stage_types.go,
 pkg/utils/lifecycle.
@@ -25,48 +26,62 @@ API_VERSION = "kwok.x-k8s.io/v1alpha1"
 
 
 class _Part(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True):
-    """Of a Stage, as its file has it."""
+    """Base class for the sections of a Stage manifest."""
 
 
 class ResourceRef(_Part, frozen=True, kw_only=True, rename={"api_group": "apiGroup"}):
+    """The kind to which a Stage applies."""
+
     kind: str
     api_group: str = "v1"
 
 
 class CEL(_Part, frozen=True, kw_only=True):
+    """A CEL expression in which ``self`` is the object."""
+
     expression: str = ""
 
 
 class JQ(_Part, frozen=True, kw_only=True):
+    """A condition on the values at a jq path."""
+
     key: str = ""
     operator: Literal["In", "NotIn", "Exists", "DoesNotExist"] = "Exists"
     values: tuple[str, ...] = ()
 
 
 class Requirement(JQ, frozen=True, kw_only=True):
-    """One of three forms; the fields of JQ itself are the oldest."""
+    """A match expression: ``cel``, ``jq``, or the legacy form with inline jq fields."""
 
     cel: CEL | None = None
     jq: JQ | None = None
 
 
 class Selector(_Part, frozen=True, kw_only=True):
+    """Selects the objects that enter a Stage."""
+
     match_labels: dict[str, str] = {}
     match_annotations: dict[str, str] = {}
     match_expressions: tuple[Requirement, ...] = ()
 
 
 class JQFrom(_Part, frozen=True, kw_only=True):
+    """A jq path from which to read a value."""
+
     expression: str = ""
 
 
 class From(_Part, frozen=True, kw_only=True):
+    """An expression that reads a weight or duration from the object."""
+
     expression_from: str = ""
     cel: CEL | None = None
     jq: JQFrom | None = None
 
 
 class Delay(_Part, frozen=True, kw_only=True):
+    """How long to wait before applying a Stage, with optional jitter."""
+
     duration_milliseconds: int = 0
     duration_from: From | None = None
     jitter_duration_milliseconds: int | None = None
@@ -74,22 +89,30 @@ class Delay(_Part, frozen=True, kw_only=True):
 
 
 class Event(_Part, frozen=True, kw_only=True):
+    """An Event to record on the object."""
+
     type: str = "Normal"
     reason: str = ""
     message: str = ""
 
 
 class Finalizer(_Part, frozen=True, kw_only=True):
+    """The name of a finalizer to add or remove."""
+
     value: str = ""
 
 
 class Finalizers(_Part, frozen=True, kw_only=True):
+    """Changes to the object's finalizers. ``empty`` removes all existing ones."""
+
     add: tuple[Finalizer, ...] = ()
     remove: tuple[Finalizer, ...] = ()
     empty: bool = False
 
 
 class Patch(_Part, frozen=True, kw_only=True):
+    """A templated patch for the object or one of its subresources."""
+
     template: str
     subresource: str = ""
     root: str = ""
@@ -97,7 +120,7 @@ class Patch(_Part, frozen=True, kw_only=True):
 
 
 class Apply(_Part, frozen=True, kw_only=True):
-    """Another object: made or changed by server-side apply, or patched."""
+    """A templated server-side apply or patch of another object."""
 
     template: str
     subresource: str = ""
@@ -105,7 +128,7 @@ class Apply(_Part, frozen=True, kw_only=True):
 
 
 class Step(_Part, frozen=True, kw_only=True):
-    """One of these."""
+    """One action of a Stage. Only one field should be set."""
 
     patch: Patch | None = None
     event: Event | None = None
@@ -115,6 +138,8 @@ class Step(_Part, frozen=True, kw_only=True):
 
 
 class Next(_Part, frozen=True, kw_only=True):
+    """The legacy form of a Stage's actions."""
+
     event: Event | None = None
     finalizers: Finalizers | None = None
     delete: bool = False
@@ -124,7 +149,7 @@ class Next(_Part, frozen=True, kw_only=True):
 
     @property
     def steps(self) -> tuple[Step, ...]:
-        """The same in the newer form, in kwok's order."""
+        """The equivalent steps, in the order in which kwok runs them."""
         patches = [Step(patch=patch) for patch in self.patches]
         if self.status_template:
             status = Patch(template=self.status_template, subresource=self.status_subresource, root="status")
@@ -139,6 +164,8 @@ class Next(_Part, frozen=True, kw_only=True):
 
 
 class Spec(_Part, frozen=True, kw_only=True):
+    """The ``spec`` of a Stage: which objects it matches and what it does to them."""
+
     resource_ref: ResourceRef
     next: Next = Next()
     steps: tuple[Step, ...] = ()
@@ -153,9 +180,10 @@ Finder = Callable[[Any], Sequence[Any]]
 
 
 class Stage:
-    """Made ready for use; ``steps`` come with their templates.
+    """A compiled Stage. ``steps`` pairs each step with its parsed template.
 
-    Raises: ValueError, for a path, an expression or a template that is not understood."""
+    Raises: ValueError for an invalid path, expression or template.
+    """
 
     def __init__(self, name: str, spec: Spec, functions: template.Functions) -> None:
         self.name = name
@@ -169,7 +197,7 @@ class Stage:
 
     def matches(self, obj: meta.Object) -> bool:
         selector = self.spec.selector
-        if selector is None:  # matches nothing, as there
+        if selector is None:  # This matches nothing, as in kwok.
             return False
         labels, annotations = meta.labels_of(obj), meta.annotations_of(obj)
         return (
@@ -183,7 +211,7 @@ class Stage:
         return int(told[0]) if told else self.spec.weight
 
     def delay(self, obj: meta.Object, now: datetime, chances: random.Random) -> float:
-        """Seconds, drawn between the duration and the jitter's."""
+        """Returns a random delay in seconds between the duration and the jitter duration."""
         delay = self.spec.delay
         if delay is None:
             return 0.0
@@ -208,8 +236,8 @@ def _finder(source: From | None) -> Finder:
 
 
 def _expression(source: str) -> Finder:
-    """What a CEL expression over ``self`` gives; nothing where it fails, as for a field that is missing."""
-    # Only now: few rules have any.
+    """Compiles a CEL expression over ``self``. It yields no values on errors such as a missing field."""
+    # Imported lazily because few Stages use CEL.
     from control_plane.lib.cel import environment, errors, types
 
     try:
@@ -246,7 +274,7 @@ def _meets(values: Sequence[Any], wanted: JQ) -> bool:
 
 
 def _seconds(told: Sequence[Any], now: datetime, usual: float) -> float:
-    """Of a duration, or until a moment."""
+    """Converts a duration or a future timestamp to seconds, with ``usual`` as the default."""
     if not told:
         return usual
     try:
@@ -259,7 +287,7 @@ def _seconds(told: Sequence[Any], now: datetime, usual: float) -> float:
 
 
 def choose(stages: Iterable[Stage], obj: meta.Object, chances: random.Random) -> Stage | None:
-    """One of those that match, by their weights."""
+    """Picks one of the matching Stages at random, by weight."""
     found = [stage for stage in stages if stage.matches(obj)]
     if len(found) < 2:
         return found[0] if found else None
@@ -268,7 +296,7 @@ def choose(stages: Iterable[Stage], obj: meta.Object, chances: random.Random) ->
 
 
 def load(path: str, data: bytes, functions: template.Functions) -> list[Stage]:
-    """All documents of a file. Raises: UsageError, with what is wrong and where."""
+    """Loads all Stages of a file. Raises: UsageError with the cause and location."""
     try:
         documents = [one for one in yamltext.load_all(data) if one]
     except ValueError as error:
@@ -286,7 +314,7 @@ def load(path: str, data: bytes, functions: template.Functions) -> list[Stage]:
 
 
 def changed_finalizers(finalizers: Sequence[str], change: Finalizers) -> list[str]:
-    """What they are afterwards."""
+    """Returns the finalizers after the change."""
     removed = {item.value for item in change.remove}
     kept = [] if change.empty else [name for name in finalizers if name not in removed]
     return list(dict.fromkeys((*kept, *(item.value for item in change.add))))

@@ -1,7 +1,7 @@
-"""Go's text templates, as far as rules for simulated objects use them: pipelines, variables, if, range, with.
+"""The subset of Go templates that Stages use: pipelines, variables, if, range and with.
 
-``parse`` refuses what is not understood, with its line; what it gives is rendered again and again. Data is
-JSON: a field that is missing is nil, and so is everything below it.
+``parse`` rejects unsupported syntax with a line number, and its result can be rendered repeatedly. The data
+is JSON. A missing field is nil, and so is everything below it.
 
 Source: https://pkg.go.dev/text/template.
 """
@@ -29,7 +29,7 @@ Expression = Callable[[Scope, Any], Any]
 
 
 class TemplateError(ValueError):
-    """What is wrong, and on which line of the template."""
+    """A template cannot be parsed or rendered."""
 
 
 class _Tokens:
@@ -64,7 +64,7 @@ class _Tokens:
 
 
 class Node(msgspec.Struct):
-    """``kind``: text, print, set, if, with or range. ``names`` are the variables that it sets."""
+    """A syntax tree node of ``kind`` text, print, set, if, with or range. It sets the variables ``names``."""
 
     kind: str
     text: str = ""
@@ -75,7 +75,10 @@ class Node(msgspec.Struct):
 
 
 def parse(text: str, functions: Functions) -> Sequence[Node]:
-    """Raises: TemplateError."""
+    """Parses a template into a syntax tree.
+
+    Raises: TemplateError.
+    """
     parts = list(_parts(text))
     nodes, rest = _block(parts, functions, ())
     if rest:
@@ -84,7 +87,7 @@ def parse(text: str, functions: Functions) -> Sequence[Node]:
 
 
 def _parts(text: str) -> Iterator[tuple[str, str, int]]:
-    """(text or action, content, line)."""
+    """Splits a template into (kind, content, line) tuples, where the kind is text or action."""
     position = 0
     trim = False
     for found in _ACTION.finditer(text, 0, text.rfind("}}") + 2):
@@ -144,7 +147,7 @@ def _control(word: str, parts: _Parts, functions: Functions) -> tuple[Node, _Par
 
 
 def _names(tokens: _Tokens) -> tuple[tuple[str, ...], str]:
-    """Variables before ``:=`` or ``=``, and which of them it was."""
+    """Consumes and returns the variables of an assignment and its operator, ``:=`` or ``=``."""
     count = 0
     while tokens.peek(count)[0] == "variable" and tokens.peek(count + 1)[1] == ",":
         count += 2
@@ -244,7 +247,7 @@ def _field(inner: Expression, name: str) -> Expression:
 
 
 def render(nodes: Sequence[Node], data: Any) -> str:
-    """Raises: TemplateError, when a function cannot use what it is given."""
+    """Renders a parsed template. Raises: TemplateError if a function gets invalid arguments."""
     out: list[str] = []
     try:
         _render(nodes, {"$": data}, data, out)
@@ -294,7 +297,7 @@ def _repeat(node: Node, value: Any, scope: Scope, dot: Any, out: list[str]) -> N
 
 
 def shown(value: Any) -> str:
-    """As Go prints it."""
+    """Formats a value as Go prints it."""
     if value is None:
         return "<no value>"
     if isinstance(value, bool):

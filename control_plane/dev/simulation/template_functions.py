@@ -1,4 +1,4 @@
-"""The functions of templates: Go's own, those of sprig that rules use, and kwok's.
+"""The functions available in Stage templates: Go's built-ins, a subset of sprig, and kwok's.
 
 Source: https://pkg.go.dev/text/template, https://masterminds.github.io/sprig,
 https://kwok.sigs.k8s.io/docs/user/go-template.
@@ -123,8 +123,11 @@ def functions(
     port: int,
     version: str,
 ) -> Functions:
-    """``node_address`` is told a node's name; ``pod_address`` the node, whether the pod is on its network,
-    the pod's uid, name and namespace."""
+    """Returns the template functions by name.
+
+    ``node_address`` takes a node name. ``pod_address`` takes the node name and the pod's hostNetwork, UID,
+    name and namespace.
+    """
     began = meta.format_micro_time(clock.now())
     return {
         **_GENERAL,
@@ -138,7 +141,7 @@ def functions(
         "PodIPWith": pod_address,
         "NodeIPsWith": lambda name: [address] if (address := node_address(name)) else [],
         "PodIPsWith": lambda *pod: [address] if (address := pod_address(*pod)) else [],
-        # Of the node that the simulation itself is: none; its objects know what they are.
+        # These describe the simulator's own node. It has none, so they are empty.
         "NodeIP": str,
         "NodeName": str,
         "NodePort": lambda: port,

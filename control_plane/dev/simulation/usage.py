@@ -1,7 +1,4 @@
-"""What simulated pods use of CPU and memory: the rules' figures, else half of what they ask for.
-
-It answers in the place of the metrics server's measurements, with no wait for two of them.
-"""
+"""The CPU and memory usage of simulated pods, which is set by rules or is half of their requests."""
 
 from __future__ import annotations
 
@@ -18,12 +15,14 @@ _LEAST_CPU, _LEAST_MEMORY = 0.01, 32 * 2**20
 
 
 class Measurements:
+    """Replaces metrics-server's storage, so that usage is available without waiting for two scrapes."""
+
     def __init__(self, fleet: Fleet, clock: Clock) -> None:
         self._fleet = fleet
         self._clock = clock
 
     def pod(self, key: meta.ObjectKey) -> dict[str, Usage] | None:
-        """By container; None for a pod that does not run."""
+        """Returns the usage by container, or None if the pod is not running."""
         found = self._fleet.find(key.namespace, key.name)
         return self._usages(found[0], {one.name for one in found[1].runtime.running}) if found else None
 

@@ -1,4 +1,4 @@
-"""Volumes for claims: a default storage class whose provisioner makes objects and nothing else.
+"""A default StorageClass whose provisioner creates PersistentVolumes without real storage.
 
 Source: sigs.k8s.io/sig-storage-lib-external-provisioner/controller.
 """
@@ -32,7 +32,10 @@ _CLASS: Final[meta.Object] = {
 
 
 async def register(client: rest.Client) -> None:
-    """Makes the class. Raises: StatusError, Unavailable."""
+    """Creates the StorageClass if it does not exist.
+
+    Raises: StatusError, Unavailable.
+    """
     try:
         await client.create(STORAGE_CLASSES, _CLASS)
     except errors.StatusError as error:
@@ -41,6 +44,8 @@ async def register(client: rest.Client) -> None:
 
 
 class Provisioner:
+    """Creates PersistentVolumes for PVCs and deletes them when they are released."""
+
     def __init__(self, client: rest.Client, informers: SharedInformerFactory, clock: Clock) -> None:
         self._client = client
         self._claims = informers.informer(PERSISTENT_VOLUME_CLAIMS)
@@ -51,7 +56,7 @@ class Provisioner:
         self._volumes.on_change(lambda volume: self._gone.enqueue(meta.name_of(volume)))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Provisions and deletes volumes until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._made.run(), name="provisioner")
             group.create_task(self._gone.run(), name="volume-deletion")
@@ -79,7 +84,7 @@ class Provisioner:
 
 
 def volume_for(claim: meta.Object) -> meta.Object:
-    """What a provisioner makes for a claim, bound to it."""
+    """Builds a PersistentVolume that is bound to the PVC."""
     spec: dict[str, Any] = claim["spec"]
     uid = meta.uid_of(claim)
     name = f"pvc-{uid}"

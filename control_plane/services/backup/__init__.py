@@ -1,4 +1,4 @@
-"""The backups that machines make by themselves.
+"""Scheduled datastore backups.
 
-A timer of systemd starts a run on every control-plane machine at the same time, and one of them does it.
+A systemd timer starts a run on all control-plane machines at the same time, and one of them takes the backup.
 """

@@ -1,4 +1,4 @@
-"""Entry point of cluster-backup: one scheduled run, as the machine's root."""
+"""Entry point of cluster-backup, which performs one scheduled run as root."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ FLAG_SET = FlagSet(
 
 
 def settings(values: Values) -> run.Settings:
-    """Raises: UsageError."""
+    """Builds the backup settings from the flags.
+
+    Raises: UsageError.
+    """
     for name in ("kubeconfig", "target"):
         if not values.string(name):
             raise UsageError(f"--{name} must be specified")

@@ -1,4 +1,4 @@
-"""One run: claimed by one machine, made, told to the cluster; the oldest backups go."""
+"""One backup run: acquire the Lease, take the backup, prune old ones and report the result."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ log = logging.getLogger(__name__)
 
 LEASE: Final = "cluster-backup"
 CLAIM: Final = datetime.timedelta(seconds=40)
-"""Runs begin at most every minute, and the machines' clocks hardly differ."""
+"""How long a run holds the Lease. Runs start at most once a minute, and clock skew is small."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``target`` and ``store``: see ``targets.of``; ``keep``: how many stay; ``keys``: a file with the sealed
-    keys of Secrets, which need not be there."""
+    """The settings of a backup run.
+
+    See ``targets.of`` for ``target`` and ``store``. ``keep`` is the number of backups to retain. ``keys`` is
+    an optional file with the encrypted keys for Secrets.
+    """
 
     cluster: str
     machine: str
@@ -42,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def claim(client: Client, machine: str, now: datetime.datetime) -> bool:
-    """Whether this machine does the run that begins ``now``."""
+    """Tries to acquire the Lease for the run that starts at ``now``. Returns whether it succeeded."""
     spec = {"holderIdentity": machine, "acquireTime": meta.format_micro_time(now)}
     lease: Object = {
         "apiVersion": "coordination.k8s.io/v1",
@@ -70,7 +73,7 @@ async def claim(client: Client, machine: str, now: datetime.datetime) -> bool:
 
 
 def make(settings: Settings, now: datetime.datetime) -> str:
-    """Where the new backup is. The oldest ones of this cluster go; others' files stay.
+    """Takes a backup and returns its location. Only this cluster's old backups are pruned.
 
     Raises: source.NoSource, targets.NoTarget, bucket.StoreError, OSError.
     """
@@ -92,7 +95,10 @@ def make(settings: Settings, now: datetime.datetime) -> str:
 
 
 async def run(client: Client, settings: Settings, now: datetime.datetime) -> bool:
-    """False when the backup failed. One is made without the API too, as it may be needed most then."""
+    """Performs a run and returns False if the backup failed.
+
+    A backup is taken even if the API server is unavailable, because it may be needed most then.
+    """
     try:
         if not await claim(client, settings.machine, now):
             log.info("another machine is taking this backup")
@@ -131,7 +137,7 @@ async def _tell(client: Client, settings: Settings, data: dict[str, str]) -> Non
 
 
 async def _event(client: Client, settings: Settings, now: datetime.datetime, reason: str) -> None:
-    """Of the machine's Node, as its other troubles are."""
+    """Records a warning Event on this machine's Node."""
     time = meta.format_time(now)
     event: Object = {
         "apiVersion": "v1",

@@ -1,7 +1,7 @@
-"""The running datastore's data as a file.
+"""Saves a snapshot of the running datastore to a file.
 
-Source: etcd's api/etcdserverpb/rpc.proto (Maintenance.Snapshot) through its JSON gateway, which needs no
-program of etcd's on the machine.
+Source: etcd's api/etcdserverpb/rpc.proto (Maintenance.Snapshot), called through the JSON gateway so that
+etcdctl is not needed.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from control_plane.lib.datastore_files import entries
 from control_plane.lib.tls import trust as tls_trust
 
 _GATEWAYS: Final = ("v3", "v3beta")
-"""The second one is of etcd 3.3."""
+"""The gateway's path prefixes. etcd 3.3 uses the second."""
 _TIMEOUT: Final = 60.0
 _SQLITE: Final = "sqlite://"
 
 
 class NoSource(Exception):
-    """The datastore did not give its data."""
+    """The datastore did not provide a valid snapshot."""
 
 
 class Etcd(msgspec.Struct, frozen=True, kw_only=True):
-    """``servers`` are URLs."""
+    """The URLs and TLS files for connecting to etcd."""
 
     servers: Sequence[str]
     cafile: str
@@ -41,7 +41,7 @@ class Etcd(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def save(datastore: str, etcd: Etcd, target: Path) -> None:
-    """Writes the data of the embedded store at the URL ``datastore``, or of etcd where that is empty.
+    """Snapshots the embedded datastore at the URL ``datastore``, or etcd if that is empty.
 
     Raises: NoSource.
     """
@@ -108,7 +108,7 @@ def _save_etcd(server: str, etcd: Etcd, target: Path) -> None:
 
 
 def _receive(answer: http.client.HTTPResponse, target: Path) -> None:
-    """A part a line; the last one is the checksum of the others, which ``etcdctl snapshot restore`` wants."""
+    """Writes the stream, one chunk per line. The last is the checksum for ``etcdctl snapshot restore``."""
     total, last = hashlib.sha256(), b""
     with target.open("wb") as file:
         for text in answer:

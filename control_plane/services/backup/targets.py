@@ -1,4 +1,4 @@
-"""Where backups go: a folder of this machine, or an object store."""
+"""Backup destinations: a local directory or object storage."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from control_plane.lib.s3 import bucket, credentials, signature
 
 
 class NoTarget(Exception):
-    """The target does not take the backup, or is none."""
+    """The destination is invalid or cannot accept the backup."""
 
 
 class Target(Protocol):
-    """``scratch``: the folder where a backup is made. ``take`` moves it from there and returns where it is,
-    for people. All raise bucket.StoreError or OSError."""
+    """The interface of a backup destination.
+
+    A backup is built in the directory ``scratch``. ``take`` moves it to the destination and returns its
+    location for display. All methods can raise bucket.StoreError or OSError.
+    """
 
     scratch: Path
 
@@ -29,6 +32,8 @@ class Target(Protocol):
 
 
 class Folder:
+    """Stores backups in a directory on this machine."""
+
     def __init__(self, path: Path, machine: str) -> None:
         self.scratch, self._machine = path, machine
 
@@ -43,6 +48,8 @@ class Folder:
 
 
 class Store:
+    """Stores backups in an S3-compatible bucket."""
+
     def __init__(self, place: bucket.Place) -> None:
         self.scratch = Path(archive.scratch())
         self._bucket = bucket.Bucket(place)
@@ -59,7 +66,7 @@ class Store:
 
 
 def of(target: str, store: Path, machine: str) -> Target:
-    """``target``: a folder or a URL; ``store``: the file that says how its store is reached.
+    """Returns the destination for a directory or URL. ``store`` is the object storage settings file.
 
     Raises: NoTarget, OSError.
     """

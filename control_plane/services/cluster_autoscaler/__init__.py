@@ -1,7 +1,7 @@
-"""Decides how many machines pools need: what the users of upstream's cluster-autoscaler know, by the filters
-of our scheduler, so that the two never disagree.
+"""Decides the size of node pools, like upstream's cluster-autoscaler.
 
-``scale_up`` and ``scale_down`` decide on a ``Simulation`` (all pure), ``decisions`` puts them together,
-``status`` says it in upstream's words, ``service`` does the I/O. Who makes the machines starts it as a
-process and asks it by ``messages``, in the place of upstream's cloud providers.
+It uses our scheduler's filters, so the two never disagree. ``scale_up`` and ``scale_down`` work on a
+``Simulation``, ``decisions`` combines them, ``status`` reports in upstream's format, and only ``service``
+does I/O. There are no cloud providers: the provisioner runs this as a child process and exchanges
+``messages`` with it.
 """

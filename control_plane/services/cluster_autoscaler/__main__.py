@@ -1,4 +1,4 @@
-"""``python -m control_plane.services.cluster_autoscaler KUBECONFIG``: see ``service``."""
+"""Entry point of ``python -m control_plane.services.cluster_autoscaler KUBECONFIG``."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Grows pools, or else finds what they can spare; pure.
+"""One autoscaler iteration, without I/O: scale up, or else look for nodes to remove.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/core/static_autoscaler.go (RunOnce).
 """
@@ -19,7 +19,7 @@ _UNREADY_ALLOWED, _UNREADY_PART = 3, 0.45
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """``since``: from when on nodes are unneeded, for the next time."""
+    """The result of an iteration. ``since`` tells the next one when each node became unneeded."""
 
     healthy: bool = True
     growth: scale_up.Growth = scale_up.Growth()
@@ -32,7 +32,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def decide(cluster: Cluster, request: Request, before: Mapping[str, float], now: datetime) -> Decision:
-    """``before``: the last decision's ``since``."""
+    """Decides how to scale. ``before`` is the previous decision's ``since``."""
     unready = sum(not is_condition_true(node, "Ready") for node in cluster.nodes)
     if unready > max(_UNREADY_ALLOWED, _UNREADY_PART * len(cluster.nodes)):
         return Decision(healthy=False)
@@ -48,7 +48,7 @@ def decide(cluster: Cluster, request: Request, before: Mapping[str, float], now:
 
 
 def answer(decision: Decision, request: Request) -> Answer:
-    """What whoever makes the machines has to do, and why."""
+    """Converts a decision into actions and reasons for the provisioner."""
     if not decision.healthy:
         return Answer(problem="too many nodes are not ready, so pools are not scaled")
     sizes = {pool.name: len(pool.nodes) for pool in request.pools}

@@ -1,4 +1,4 @@
-"""Whether a pod may leave its node for the sake of fewer machines; pure.
+"""Decides whether a pod may be evicted for a scale-down.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/simulator/drainability/rules, in their order.
 """
@@ -16,7 +16,7 @@ _REPLICATED = ("ReplicationController", "Job", "ReplicaSet", "StatefulSet")
 
 
 def stays(pod: Object, options: Options) -> bool:
-    """Whether nobody looks for another place for it: it belongs to the node, is over, or may be killed."""
+    """Whether the pod needs no new node: it is a mirror or DaemonSet pod, finished, or expendable."""
     owner = controller_of(pod)
     return (
         _MIRROR in annotations_of(pod)
@@ -27,7 +27,7 @@ def stays(pod: Object, options: Options) -> bool:
 
 
 def obstacle(pod: Object, options: Options, *, has_budget: bool) -> str:
-    """Why a pod keeps its node; empty when it may move."""
+    """Returns why the pod blocks its node's removal, or an empty string."""
     name = f"{namespace_of(pod)}/{name_of(pod)}"
     safe = annotations_of(pod).get(SAFE)
     if safe == "true":

@@ -1,6 +1,8 @@
-"""What is asked and answered, one line of JSON each; loads nothing of the scheduler.
+"""The autoscaler's requests and responses, each sent as one line of JSON.
 
-Defaults and words are those of upstream's flags. Source: k8s.io/autoscaler/cluster-autoscaler/FAQ.md.
+This module does not import the scheduler. Option names and defaults follow upstream's flags.
+
+Source: k8s.io/autoscaler/cluster-autoscaler/FAQ.md.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ import msgspec
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """One that a pool would get next."""
+    """A machine that a scale-up would add to a pool."""
 
     name: str
     labels: dict[str, str] = {}
@@ -17,10 +19,11 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Pool(msgspec.Struct, frozen=True, kw_only=True):
-    """``nodes`` are its machines, ``coming`` those that it would get next, as many as it may.
+    """A node pool and its size limits.
 
-    ``allocatable``: what each offers, as far as that is known without one. ``paused``: making one failed just
-    now.
+    ``nodes`` are its current machines, and ``coming`` those that can still be added, in order.
+    ``allocatable`` estimates the resources of a new node. ``paused`` is set after a recent provisioning
+    failure.
     """
 
     name: str
@@ -33,7 +36,7 @@ class Pool(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """Times are seconds."""
+    """Autoscaler settings. Durations are in seconds."""
 
     scale_down_enabled: bool = True
     scale_down_unneeded_time: float = 600.0
@@ -45,8 +48,11 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """``since_add``: seconds since a pool last grew. ``failed``: why nodes could not be removed. ``write``:
-    whether events and status go to the API."""
+    """A request for a scaling decision.
+
+    ``since_add`` is the seconds since the last scale-up. ``failed`` says why nodes could not be removed.
+    ``write`` enables writing Events and status to the API.
+    """
 
     pools: tuple[Pool, ...]
     options: Options = Options()
@@ -56,8 +62,11 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """``increase``: how large pools shall be, by name. ``remove``: nodes to be drained and deleted. ``why``
-    says it for people, by pool or node. ``problem``: nothing could be decided."""
+    """The scaling actions to perform.
+
+    ``increase`` has the target sizes by pool, and ``remove`` the nodes to drain and delete. ``why`` has
+    explanations by pool or node. ``problem`` is set if no decision was possible.
+    """
 
     increase: dict[str, int] = {}
     remove: tuple[str, ...] = ()
@@ -66,8 +75,11 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reasons(msgspec.Struct, frozen=True, kw_only=True):
-    """Why pods wait, by their UIDs: what holds for all nodes, or what speaks against each (nothing: it would
-    fit there now)."""
+    """Why pods are pending, by pod UID.
+
+    ``everywhere`` has the reasons that apply to all nodes, and ``nodes`` the reasons per node. No reasons
+    means that the pod now fits there.
+    """
 
     everywhere: dict[str, str] = {}
     nodes: dict[str, dict[str, tuple[str, ...]]] = {}

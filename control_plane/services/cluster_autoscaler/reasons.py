@@ -1,7 +1,8 @@
-"""Why pods wait, node by node: ``python -m control_plane.services.cluster_autoscaler.reasons KUBECONFIG``.
+"""Explains, node by node, why pods are pending.
 
-Each line that it reads is answered by one, from copies of what the API has. The scheduler's own filters
-say what speaks against each node, all of them and not the first alone.
+Run it as ``python -m control_plane.services.cluster_autoscaler.reasons KUBECONFIG``. It answers each input
+line with one line, computed from informer caches. Every failing scheduler filter is reported, not only the
+first.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from control_plane.services.cluster_autoscaler.simulation import Cluster, Simula
 
 _SYNC_SECONDS = 20.0
 _MOST = 200
-"""Pods that are looked at; nobody reads more."""
+"""The maximum number of pods to explain. A longer list would not be read."""
 
 
 def waiting(pods: Sequence[Object]) -> list[Object]:
@@ -40,7 +41,7 @@ def waiting(pods: Sequence[Object]) -> list[Object]:
 
 
 def explain(cluster: Cluster) -> Reasons:
-    """What speaks against each node, by the pod's UID."""
+    """Returns why each pending pod does not fit each node."""
     simulation = Simulation(cluster)
     everywhere: dict[str, str] = {}
     nodes: dict[str, dict[str, tuple[str, ...]]] = {}

@@ -1,4 +1,4 @@
-"""Which nodes of pools are unneeded, and since when; pure.
+"""Finds the unneeded nodes of pools and tracks how long they have been unneeded.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/core/scaledown (eligibility, planner, unneeded).
 """
@@ -22,7 +22,7 @@ _EMPTY_AT_ONCE = 10
 
 
 class Unneeded(msgspec.Struct, frozen=True):
-    """A node that could go; ``pods`` would move."""
+    """A removable node and the pods that would be rescheduled."""
 
     name: str
     since: float
@@ -31,7 +31,7 @@ class Unneeded(msgspec.Struct, frozen=True):
 
 
 class Shrinking(msgspec.Struct, frozen=True):
-    """``unneeded`` in the order in which they would go, and why others of the pools are ``kept``."""
+    """The unneeded nodes in removal order, and the reasons why other nodes are ``kept``."""
 
     unneeded: tuple[Unneeded, ...] = ()
     kept: dict[str, str] = {}
@@ -40,9 +40,9 @@ class Shrinking(msgspec.Struct, frozen=True):
 def find(
     simulation: Simulation, cluster: Cluster, request: Request, before: Mapping[str, float], now: float
 ) -> Shrinking:
-    """``before``: since when nodes are unneeded, in seconds as ``now``.
+    """Finds the unneeded nodes. ``before`` says when each became unneeded, in seconds like ``now``.
 
-    Each that could go is taken out of the simulation, so that the next ones do not count on its room.
+    Each one is removed from the simulation, so that later candidates do not rely on its capacity.
     """
     nodes = {name_of(node): node for node in cluster.nodes}
     budgets = budgets_of(cluster.budgets)
@@ -76,7 +76,7 @@ def find(
 
 
 def chosen(found: Shrinking, request: Request, now: float) -> tuple[Unneeded, ...]:
-    """Those to remove now: empty ones together, of others one."""
+    """Returns the nodes to remove now: a batch of empty nodes, or else a single node."""
     options = request.options
     too_early = request.since_add is not None and request.since_add < options.scale_down_delay_after_add
     if too_early or not options.scale_down_enabled:
@@ -87,7 +87,7 @@ def chosen(found: Shrinking, request: Request, now: float) -> tuple[Unneeded, ..
 
 
 def _utilization(simulation: Simulation, name: str) -> float:
-    """The larger part of CPU or memory that is asked for."""
+    """Returns the requested fraction of CPU or memory, whichever is higher."""
     table = simulation.table
     row = table.index[name]
 
@@ -113,7 +113,7 @@ def _minimum(pool: Pool, room: Mapping[str, int]) -> str:
 
 
 def _blocked(moving: Sequence[Object], budgets: Sequence[Budget], options: Options) -> str:
-    """Counts the disruptions when there is no obstacle."""
+    """Returns why the pods cannot be evicted. If they can, charges the evictions to their PDBs."""
     left = [msgspec.structs.replace(budget) for budget in budgets]
     for pod in moving:
         info = parse(pod)
@@ -132,7 +132,7 @@ def _blocked(moving: Sequence[Object], budgets: Sequence[Budget], options: Optio
 
 
 def _move(simulation: Simulation, node: Object, moving: Sequence[Object]) -> str:
-    """Take the node away and find other places for its pods; all is as before where one has none."""
+    """Simulates removing the node and rescheduling its pods. Rolls back if a pod does not fit."""
     table, name = simulation.table, name_of(node)
     table.remove_node(name)
     placed: list[PodInfo] = []

@@ -1,4 +1,4 @@
-"""Which pools grow for pods that no node can take; pure.
+"""Decides which pools to scale up for unschedulable pods.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/core/scaleup, estimator/binpacking_estimator.go; the expander is
 `least-waste`.
@@ -33,7 +33,7 @@ PAUSED = "in backoff after failed scale-up"
 
 
 class Growth(msgspec.Struct, frozen=True):
-    """``sizes``: how large pools shall be. ``helped``: pods for which they grow. ``left``: why pods stay."""
+    """The target pool ``sizes``, the pods that are ``helped``, and those ``left`` pending with reasons."""
 
     sizes: dict[str, int] = {}
     helped: tuple[PodInfo, ...] = ()
@@ -41,7 +41,7 @@ class Growth(msgspec.Struct, frozen=True):
 
 
 def waits_for_room(pod: Object, cutoff: int, now: datetime) -> bool:
-    """Whether the scheduler has found no node for a pod, and nobody has to go for it."""
+    """Whether the pod is unschedulable and may trigger a scale-up. Pods awaiting preemption do not."""
     spec, status = pod["spec"], pod.get("status") or {}
     if spec.get("nodeName") or is_deleting(pod) or status.get("nominatedNodeName"):
         return False
@@ -60,16 +60,16 @@ def _delay(pod: Object) -> float:
     try:
         return parse_duration(annotations_of(pod).get(DELAY) or "0")
     except ValueError:
-        return 0.0  # as upstream, which only logs it
+        return 0.0  # Upstream also ignores an invalid value.
 
 
 def decide(
     simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], cutoff: int, now: datetime
 ) -> Growth:
-    """The simulation has the pods where they will be afterwards, and no new nodes."""
+    """Plans a scale-up. Afterwards the simulation has the pods' placements but no new nodes."""
     pending = [parse(pod) for pod in cluster.pods if waits_for_room(pod, cutoff, now)]
     pending.sort(key=lambda info: (-info.priority, info.namespace, info.name))
-    # The scheduler is about to take some: what they waited for has come.
+    # Some pods fit by now, and the scheduler is about to bind them.
     left = [info for info in pending if not simulation.place(info)]
     if not left:
         return Growth()
@@ -111,7 +111,7 @@ def _option(pool: Pool, cluster: Cluster) -> Option | None:
 
 
 class Trial:
-    """New nodes of one pool are added one by one, while that gives a pod a place."""
+    """Simulates adding nodes to a pool one at a time, as long as that lets more pods be scheduled."""
 
     def __init__(self, simulation: Simulation, option: Option, cluster: Cluster) -> None:
         self.option = option
@@ -136,7 +136,7 @@ class Trial:
                 hopeless.add(info.kind)
 
     def _place_on_new(self, info: PodInfo) -> str:
-        """An empty one that is there would have done as well as another of its zone."""
+        """Places the pod on a new node, unless an empty node was already added in the same zone."""
         for node in self.option.nodes[len(self._added) :]:
             if _zone(node) in {_zone(one) for name, one in self._added.items() if name not in self._used}:
                 break
@@ -161,7 +161,7 @@ class Trial:
         return len(self.option.pool.nodes) + last
 
     def waste(self) -> tuple[float, float]:
-        """What part of the new nodes' CPU, and memory, nobody would use."""
+        """Returns the unused fractions of the new nodes' CPU and memory."""
         table = self._simulation.table
         rows = [table.index[name] for name in self._added]
 
@@ -184,7 +184,10 @@ def _zone(node: Object) -> str:
 def _explained(
     simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], left: Sequence[PodInfo]
 ) -> Iterator[tuple[PodInfo, str]]:
-    """Source: processors/status/eventing_scale_up_processor.go (ReasonsMessage)."""
+    """Yields each remaining pod with the reasons why it did not trigger a scale-up.
+
+    Source: processors/status/eventing_scale_up_processor.go (ReasonsMessage).
+    """
     known: dict[bytes, str] = {}
     for info in left:
         if info.kind not in known:

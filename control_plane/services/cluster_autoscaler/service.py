@@ -1,6 +1,6 @@
-"""Answers requests, one line each, from copies of what the API has that are kept up to date.
+"""Serves autoscaling requests from standard input, one per line, using informer caches.
 
-It ends with its input, so that it lives no longer than who started it.
+It exits when its input closes, so it never outlives its parent.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _LINE = 64 * 1024 * 1024
 
 
 class Service:
-    """Keeps since when nodes are unneeded."""
+    """Handles requests and remembers when each node became unneeded."""
 
     def __init__(self, client: Client, informers: SharedInformerFactory, recorder: EventRecorder) -> None:
         self._client = client
@@ -58,7 +58,7 @@ class Service:
         return labels_of(self._namespaces.lister.get(name) or {})
 
     async def answer(self, request: Request, now: datetime.datetime) -> Answer:
-        """Decide, and say it in the cluster."""
+        """Makes a decision and reports it through Events and the status ConfigMap."""
         try:
             await self._informers.wait_for_sync(_SYNC_SECONDS)
         except TimeoutError as error:

@@ -1,7 +1,4 @@
-"""The cluster as the scheduler sees it, to try things on: nodes that might come, nodes that might go.
-
-It is the scheduler's own table with its own filters.
-"""
+"""Simulates adding and removing nodes, with the scheduler's own node table and filters."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ def _no_labels(namespace: str) -> Mapping[str, str]:
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """What there is, as the API has it."""
+    """A snapshot of the API objects that the autoscaler needs."""
 
     nodes: Sequence[Object]
     pods: Sequence[Object]
@@ -37,7 +34,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Simulation:
-    """Changes nothing but itself."""
+    """A private copy of the scheduler's state. Changing it does not affect the cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.table = NodeTable()
@@ -50,7 +47,7 @@ class Simulation:
                 self.table.add_pod(parse(pod), expected)
 
     def look(self, info: PodInfo) -> FilterResult:
-        """Where a pod fits."""
+        """Runs the scheduler's filters for a pod."""
         return run_filters(self._view, info, FILTERS)
 
     def place(self, info: PodInfo) -> str:
@@ -65,7 +62,7 @@ class Simulation:
         return name
 
     def reasons(self, info: PodInfo, node: Object) -> tuple[str, ...]:
-        """Why a pod would not fit on a node that might come."""
+        """Returns why a pod would not fit on a prospective node."""
         if info.claims and (problem := self._view.volumes.problem(info)):
             return (problem,)
         self.table.set_node(node)
@@ -82,7 +79,7 @@ class Simulation:
         return self._view.volumes.problem(info) if info.claims else ""
 
     def against(self, info: PodInfo) -> dict[str, tuple[str, ...]]:
-        """All that speaks against each node that is there; devices are not known here."""
+        """Returns all filter failures for each existing node. DRA devices are not considered."""
         found: dict[str, list[str]] = {name: [] for name in self.table.index}
         for plugin in FILTERS:
             if plugin == "DynamicResources":
@@ -99,7 +96,7 @@ class Simulation:
 
 
 def _with_new_disks(cluster: Cluster) -> Volumes:
-    """The volumes, and room for others on nodes that might come: as much as the best disk of today has."""
+    """Returns the volumes, assuming that new nodes get the largest current local storage capacity."""
     most: dict[str, Object] = {}
     for one in cluster.volumes.capacities():
         if NODE_LABEL in ((one.get("nodeTopology") or {}).get("matchLabels") or {}):

@@ -1,4 +1,4 @@
-"""The ConfigMap `kube-system/cluster-autoscaler-status` and the events, in upstream's words; pure.
+"""Builds upstream's `kube-system/cluster-autoscaler-status` ConfigMap and Events.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/clusterstate/api/types.go, utils/status.go,
 processors/status/eventing_scale_up_processor.go, core/scaledown/actuation.
@@ -20,13 +20,13 @@ NAME, NAMESPACE = "cluster-autoscaler-status", "kube-system"
 UPDATED = "cluster-autoscaler.kubernetes.io/last-updated"
 REFERENCE: Object = {"apiVersion": "v1", "kind": "ConfigMap", "name": NAME, "namespace": NAMESPACE}
 Event = tuple[Object, str, str, str]
-"""About what, its type, reason and message."""
+"""The involved object, type, reason and message."""
 
 
 def config_map(
     nodes: Sequence[Object], request: Request, decision: Decision, now: datetime, before: Object | None
 ) -> Object:
-    """``before``: the one that is there, for the times of transitions."""
+    """Builds the status ConfigMap. Transition times carry over from the current one, ``before``."""
     said = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
     was = said if isinstance(said, dict) else {}
     groups = {one.get("name"): one for one in was.get("nodeGroups") or ()}
@@ -91,7 +91,7 @@ def _conditions(
 
 
 def events(request: Request, decision: Decision, nodes: Sequence[Object]) -> Iterator[Event]:
-    """What is said about pods, nodes and the ConfigMap."""
+    """Yields the Events to record on pods, nodes and the ConfigMap."""
     growth = decision.growth
     pools = {pool.name: pool for pool in request.pools}
     groups = [
@@ -143,7 +143,7 @@ def _removal(node: Object, pods: Sequence[Object], utilization: float) -> Iterat
 
 
 def _reference(kind: str, obj: Object) -> Object:
-    """Items of a list do not say what they are."""
+    """Adds ``apiVersion`` and ``kind``, which list items lack."""
     return {"apiVersion": "v1", "kind": kind, **obj}
 
 

@@ -1,4 +1,4 @@
-"""What the next machine of a pool will be as a node; pure.
+"""Builds template Nodes for the machines that a scale-up would add.
 
 Source: k8s.io/autoscaler/cluster-autoscaler/simulator (node templates from nodes of the group).
 """
@@ -18,7 +18,7 @@ UNKNOWN = "the node group has never had a node, so its node size is unknown; sta
 
 
 def offered(pool: Pool, nodes: Sequence[Object]) -> tuple[Object, Object] | None:
-    """Return what each machine of the pool offers, and a node that is like it; None where nobody knows."""
+    """Returns a new machine's allocatable resources and a similar Node, or None if they are unknown."""
     ready = [node for node in nodes if is_condition_true(node, "Ready")]
     own = [node for node in ready if name_of(node) in pool.nodes]
     kind = pool.coming[0].labels.get(_TYPE) if pool.coming else None
@@ -31,7 +31,7 @@ def offered(pool: Pool, nodes: Sequence[Object]) -> tuple[Object, Object] | None
 
 
 def node(machine: Machine, allocatable: Object, like: Object) -> Object:
-    """A node of the simulation."""
+    """Builds a template Node for the simulation."""
     shared = {key: value for key, value in labels_of(like).items() if key in _SHARED}
     labels = {**shared, "kubernetes.io/hostname": machine.name, **machine.labels}
     features = (like.get("status") or {}).get("declaredFeatures") or []
@@ -43,7 +43,7 @@ def node(machine: Machine, allocatable: Object, like: Object) -> Object:
 
 
 def daemons(daemon_sets: Iterable[Object], node: Object) -> list[PodInfo]:
-    """The pods that every such node has from its first moment."""
+    """Returns the DaemonSet pods that would run on the node."""
     found = []
     for one in daemon_sets:
         if not daemon_util.should_run(one, node)[0]:

@@ -26,7 +26,7 @@ from control_plane.services.cluster_dns.responder import Responder
 from control_plane.services.cluster_dns.server import AccessList, DnsServer, Network
 from control_plane.services.cluster_dns.zone import SERVICE_NAME, Sources, Zone
 
-#: How long the kernels of the nodes may take to send clients elsewhere, in seconds.
+#: Seconds to allow for the nodes' Service rules to stop sending clients to this instance.
 _LEAVING = 0.5
 
 FLAG_SET = FlagSet(
@@ -110,7 +110,7 @@ def _slice_ips(item: Object) -> Iterable[str]:
 
 
 def networks_of(values: Values) -> list[Network]:
-    """Raises ``UsageError``."""
+    """Parses the client networks that may send queries. Raises: UsageError."""
     found: list[Network] = []
     for flag in ("cluster-cidr", "allow-cidrs"):
         try:
@@ -121,7 +121,7 @@ def networks_of(values: Values) -> list[Network]:
 
 
 def name_servers_of(values: Values) -> tuple[str, ...]:
-    """Raises ``UsageError``."""
+    """Parses the addresses in ``--cluster-dns``. Raises: UsageError."""
     try:
         return tuple(str(ipaddress.ip_address(text)) for text in values.strings("cluster-dns"))
     except ValueError as error:
@@ -148,7 +148,7 @@ def overrides_of(values: Values) -> Overrides:
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``. Raises UsageError."""
+    """Checks the flags for ``--validate-only``. Raises: UsageError."""
     networks_of(values)
     overrides_of(values)
 
@@ -201,7 +201,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             await app.run_until_stopped(stop, *workers)
             if values.boolean("register"):
                 await registration.withdraw()
-                # Clients are sent elsewhere in the meantime; until they are, they are answered.
+                # Keep serving until clients are routed to other instances.
                 await clock.sleep(_LEAVING)
         finally:
             await server.stop()
@@ -209,7 +209,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
 
 
 def _node_networks(nodes: Iterable[Object]) -> list[Network]:
-    """What a Node says is no address is none; the others' clients are answered all the same."""
+    """Returns the node IPs. Invalid ones are skipped so that other nodes are still served."""
     found = (
         validation_names.parse_ip(str(item["address"]))
         for node in nodes

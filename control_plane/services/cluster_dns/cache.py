@@ -11,7 +11,7 @@ _Key = tuple[bytes, bool]
 
 
 class ResponseCache:
-    """Entries belong to groups that are dropped together. The cache is emptied when it reaches a limit."""
+    """A response cache that is invalidated by group, and emptied when it reaches a limit."""
 
     def __init__(self) -> None:
         self._entries: dict[_Key, tuple[Response, float]] = {}
@@ -25,7 +25,7 @@ class ResponseCache:
     def put(
         self, query: bytes, tcp: bool, response: Response, *, group: str = "", expires: float = math.inf
     ) -> None:
-        """A query must always be put into the same group."""
+        """Caches a response. The same query must always use the same group."""
         if len(query) > UDP_LIMIT:
             return
         key = (query[2:], tcp)

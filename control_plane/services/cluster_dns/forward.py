@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 _MAX_TTL = 30
 _DENIAL_TTL = 5
-#: Seconds for which a question that nobody answered is not asked again.
+#: Seconds for which a failed lookup is cached.
 _FAILURE_TTL = 5
 #: Seconds for which a server that did not answer is asked last.
 _DOWN = 10
@@ -189,7 +189,7 @@ class Forwarder:
 
 @functools.cache
 def _endpoint(server: str, default_port: int) -> tuple[str, int]:
-    """Only resolv.conf can name a link-local server, and it has no ports."""
+    """Returns a server's host and port. Link-local servers come from resolv.conf, which has no ports."""
     return (server, default_port) if "%" in server else name_servers.server(server, default_port)
 
 

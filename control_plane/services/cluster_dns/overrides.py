@@ -22,7 +22,10 @@ _QUESTION_NAME = 0xC00C
 
 
 class Overrides:
-    """Built from `domain=server` and `name=address` pairs. Raises: ValueError for a malformed pair."""
+    """Stub domains and static hosts, parsed from `domain=server` and `name=address` pairs.
+
+    Raises: ValueError for a malformed pair.
+    """
 
     def __init__(self, stub_domains: Iterable[str] = (), hosts: Iterable[str] = ()) -> None:
         self._servers: dict[bytes, list[str]] = {}

@@ -53,7 +53,7 @@ _NXDOMAIN: Final = 3
 
 
 class AddressQuery(msgspec.Struct, frozen=True):
-    """``name`` is absolute and in lower case. ``question`` is that section as the client sent it."""
+    """A parsed A or AAAA query. ``name`` is absolute and lower-case; ``question`` is the raw section."""
 
     name: str
     kind: str
@@ -76,7 +76,7 @@ class Response(msgspec.Struct, frozen=True):
         return len(self.head) + sum(map(len, self.addresses)) + len(self.tail)
 
     def packet(self, query: bytes) -> bytes:
-        """Clients take the first address, so each response starts at a random one."""
+        """Builds the packet. The addresses are rotated randomly because clients use the first."""
         if not self.addresses:
             return query[:2] + self.head + self.tail
         first = int(random.random() * len(self.addresses))
@@ -120,7 +120,7 @@ class Encoder:
         self._soa_data = dns.rdata.from_text("IN", "SOA", soa.value).to_digestable()
 
     def addresses(self, query: AddressQuery, records: Sequence[Record], limit: int) -> Response:
-        """If the records need more than ``limit`` bytes, the response has none and the TC flag."""
+        """Encodes address records. Above ``limit`` bytes, the response is empty and has the TC flag."""
         number, family = _FAMILIES[query.kind]
         length = 4 if family == socket.AF_INET else 16
         tail = _RESPONSE_OPT if query.edns else b""
@@ -135,7 +135,7 @@ class Encoder:
         return Response("NOERROR", _head(query, 0, len(records), 0), encoded, tail)
 
     def denial(self, query: AddressQuery, *, exists: bool) -> Response:
-        """The name has no such records, or does not exist."""
+        """Encodes a NODATA response if the name exists, and NXDOMAIN otherwise."""
         zone_offset = _HEADER_BYTES + len(query.name) - len(self._soa.name)
         soa = _RECORD.pack(_POINTER | zone_offset, 6, 1, self._soa.ttl, len(self._soa_data)) + self._soa_data
         head = _head(query, 0 if exists else _NXDOMAIN, 0, 1) + soa

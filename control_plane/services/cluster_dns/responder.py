@@ -187,7 +187,7 @@ class Responder:
     async def _follow(
         self, query: dns.message.Message, answer: Answer, kind: str, most: int
     ) -> dns.message.Message:
-        """An ExternalName Service: the alias and what it leads to."""
+        """Answers for an ExternalName Service with the CNAME and its target's records."""
         response = self._authoritative(query, answer)
         target = next(record.value for record in answer.records if record.type == "CNAME")
         inner = dns.message.make_query(target, kind)
@@ -247,7 +247,7 @@ def _add(
 
 
 def encode(query: dns.message.Message, response: dns.message.Message, *, tcp: bool) -> bytes:
-    """The response as wire bytes; over UDP truncated to what the client can take."""
+    """Encodes the response. Over UDP, it is truncated to the client's payload size."""
     if tcp:
         return response.to_wire(max_size=packets.MAX_TCP, prefer_truncation=True)
     limit = min(max(query.payload, UDP_LIMIT), packets.MAX_UDP) if query.edns >= 0 else UDP_LIMIT
@@ -260,7 +260,7 @@ def encode(query: dns.message.Message, response: dns.message.Message, *, tcp: bo
 
 
 def _format_error(wire: bytes) -> bytes | None:
-    """FORMERR for what has at least a header; nothing for less, or for a response."""
+    """Returns FORMERR, or None if the packet is a response or shorter than a header."""
     if len(wire) < _HEADER.size or wire[2] & 0x80:
         return None
     return wire[:2] + bytes((0x80 | (wire[2] & 0x79), 0x81)) + bytes(8)

@@ -1,4 +1,4 @@
-"""DNS over UDP and TCP. Only clients inside the allowed networks are answered: this is no open resolver.
+"""Serves DNS over UDP and TCP, only to the allowed networks so that it is not an open resolver.
 
 Source: RFC 1035, RFC 7766 (DNS over TCP).
 """
@@ -23,7 +23,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class AccessList:
-    """Which source addresses are answered; decisions are remembered."""
+    """Decides which source addresses may send queries, and caches the decisions."""
 
     def __init__(self, networks: Sequence[Network]) -> None:
         self._networks = tuple(networks)
@@ -72,7 +72,7 @@ class _Udp(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's datagram transport is none of asyncio's classes, it only behaves like one.
+        # uvloop's datagram transport has asyncio's interface but does not inherit from it.
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
@@ -86,6 +86,8 @@ class _Udp(asyncio.DatagramProtocol):
 
 
 class DnsServer:
+    """Listens for queries and limits concurrent work, both in total and per client."""
+
     def __init__(self, responder: Responder, access: AccessList) -> None:
         self._responder = responder
         self.access = access
@@ -96,7 +98,7 @@ class DnsServer:
         self._connections = _Slots(limits.TCP_CONNECTIONS, limits.CLIENT_TCP_CONNECTIONS)
 
     async def start(self, address: str, port: int) -> None:
-        """Raises ``UsageError`` when the address cannot be bound."""
+        """Starts listening on UDP and TCP. Raises: UsageError if the address cannot be bound."""
         loop = asyncio.get_running_loop()
         try:
             transport, _ = await loop.create_datagram_endpoint(lambda: _Udp(self), local_addr=(address, port))
@@ -119,7 +121,7 @@ class DnsServer:
         """The response to a UDP query, if it needs no waiting."""
         try:
             return self._responder.immediate(data, tcp=False)
-        except Exception:  # it would close the socket
+        except Exception:  # An uncaught exception would close the socket.
             log.exception("a query could not be answered")
             return None
 

@@ -83,7 +83,10 @@ def normalized(question: bytes) -> bytes:
 
 
 def parse(wire: bytes, question_bytes: int) -> Reply:
-    """Raises: MalformedResponse."""
+    """Locates the records in a response without decoding them.
+
+    Raises: MalformedResponse.
+    """
     first = position = run_start = run_end = _HEADER_BYTES + question_bytes
     addresses: list[bytes] = []
     ttls = []

@@ -34,7 +34,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """``exists`` False is NXDOMAIN. ``additional`` carries the addresses of SRV targets."""
+    """The result of a lookup, NXDOMAIN unless ``exists``. ``additional`` has the SRV targets' addresses."""
 
     exists: bool
     records: tuple[Record, ...] = ()
@@ -54,7 +54,7 @@ class Endpoint(msgspec.Struct, frozen=True):
 
 
 class Sources(msgspec.Struct, frozen=True):
-    """Where objects are looked up; plain functions over listers."""
+    """The lister functions through which the zone looks up API objects."""
 
     service: Callable[[str, str], Object | None]
     services_by_ip: Callable[[str], Sequence[Object]]
@@ -106,7 +106,7 @@ class Zone:
         return Record(f"{self.domain}.", "SOA", value)
 
     def covers(self, name: str) -> bool:
-        """``name`` is lower-case and absolute."""
+        """Whether a lower-case, absolute name is in the zone."""
         return name == f"{self.domain}." or name.endswith(f".{self.domain}.")
 
     def service_of(self, name: str) -> str:
@@ -116,7 +116,7 @@ class Zone:
         return f"{labels[-1]}/{labels[-2]}" if len(labels) > 1 else ""
 
     def answer(self, name: str, kind: str) -> Answer:
-        """A name within the zone."""
+        """Looks up the records of a name in the zone."""
         relative = name.removesuffix(f"{self.domain}.").strip(".")
         labels = relative.split(".") if relative else []
         if not labels:

@@ -1,3 +1,1 @@
-"""The resource metrics API: what nodes and pods use now, for ``kubectl top`` and the
-HorizontalPodAutoscaler.
-"""
+"""Serves node and pod resource usage for ``kubectl top`` and the HorizontalPodAutoscaler."""

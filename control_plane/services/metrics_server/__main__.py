@@ -1,7 +1,7 @@
-"""Entry point of metrics-server: measures nodes and pods by their kubelets and serves metrics.k8s.io.
+"""Entry point of metrics-server, which scrapes the kubelets and serves metrics.k8s.io.
 
-Flags are those of sigs.k8s.io/metrics-server; ``--register`` and ``--service-address`` are ours, since it
-runs as a service of the control-plane machines.
+The flags follow sigs.k8s.io/metrics-server. ``--register`` and ``--service-address`` are additions, because
+it runs as a service on the control-plane machines.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from control_plane.services.metrics_server.api import MetricsApi
 from control_plane.services.metrics_server.scraper import KubeletSettings, Scraper
 from control_plane.services.metrics_server.storage import Storage
 
-#: A round of measurements may take this part of the time between two.
+#: The fraction of the scrape interval that a scrape may take.
 _SCRAPE_SHARE = 0.9
 
 FLAG_SET = FlagSet(
@@ -76,7 +76,7 @@ FLAG_SET = FlagSet(
 
 
 def slim(obj: Object) -> Object:
-    """Name, labels and where the kubelet is: what this process reads of Nodes and Pods."""
+    """Strips a Node or Pod down to its name, labels and kubelet address."""
     meta = obj.get("metadata") or {}
     status = obj.get("status") or {}
     slimmed: Object = {
@@ -90,7 +90,10 @@ def slim(obj: Object) -> Object:
 
 
 def kubelet_settings(values: Values, config: ClientConfig) -> KubeletSettings:
-    """The API server's credentials, unless flags name others. Raises: UsageError."""
+    """Builds the kubelet connection settings. Credentials default to those of the kubeconfig.
+
+    Raises: UsageError.
+    """
     authority, certificate = (
         values.string("kubelet-certificate-authority"),
         values.string("kubelet-client-certificate"),
@@ -116,7 +119,7 @@ def kubelet_settings(values: Values, config: ClientConfig) -> KubeletSettings:
 async def measure(
     nodes: Informer, scraper: Scraper, storage: Storage, clock: Clock, resolution: float
 ) -> None:
-    """A round every ``resolution`` seconds, until cancelled."""
+    """Scrapes the kubelets every ``resolution`` seconds until cancelled."""
     await nodes.wait_for_sync()
     while True:
         begun = clock.monotonic()
@@ -125,7 +128,7 @@ async def measure(
 
 
 class StoragePoints:
-    """The metric of what can be answered with."""
+    """Collects the ``metrics_server_storage_points`` metric."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
@@ -140,7 +143,7 @@ class StoragePoints:
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``. Raises UsageError."""
+    """Checks the flags for ``--validate-only``. Raises: UsageError."""
     if values.seconds("metric-resolution") < 10:
         raise UsageError(
             "--metric-resolution must be at least 10s, because kubelets do not measure more often"
@@ -148,7 +151,10 @@ def validate(values: Values) -> None:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
-    """Until ``stop``. Raises: UsageError."""
+    """Runs metrics-server until ``stop`` is set.
+
+    Raises: UsageError.
+    """
     try:
         config = load_kubeconfig(values.string("kubeconfig"))
     except ConfigError as error:

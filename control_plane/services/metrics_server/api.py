@@ -1,7 +1,7 @@
-"""``metrics.k8s.io/v1beta1`` over HTTP: nodes and pods, to get and to list, as objects or tables.
+"""Serves get and list requests for ``metrics.k8s.io/v1beta1``, as objects or Tables.
 
-Callers come through the API server's aggregation layer or directly; the API server says who they are and
-what they may read.
+Requests arrive directly or through the aggregation layer. Authentication and authorization are delegated to
+the API server.
 
 Source: sigs.k8s.io/metrics-server/pkg/api (node.go, pod.go, table.go),
 k8s.io/metrics/pkg/apis/metrics/v1beta1.
@@ -40,7 +40,7 @@ _VERSIONS = {"groupVersion": API_VERSION, "version": VERSION}
 _GROUP = {"name": GROUP, "versions": [_VERSIONS], "preferredVersion": _VERSIONS}
 _KINDS = {"nodes": "NodeMetrics", "pods": "PodMetrics"}
 
-#: What anybody may read who may read at all: paths and their documents.
+#: The static discovery documents, by path.
 DOCUMENTS: Mapping[str, Object] = {
     "/apis": {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_GROUP]},
     f"/apis/{GROUP}": {"kind": "APIGroup", "apiVersion": "v1", **_GROUP},
@@ -75,7 +75,7 @@ class _Asked(msgspec.Struct, frozen=True):
 
 
 def _asked(path: str) -> _Asked:
-    """Raises: StatusError, 404."""
+    """Parses a request path. Raises: StatusError 404."""
     parts = path.removeprefix(f"{ROOT}/").split("/")
     match parts:
         case [("nodes" | "pods") as resource]:
@@ -98,7 +98,7 @@ def _quantities(cpu: float, memory: int) -> dict[str, str]:
 
 
 class MetricsApi:
-    """Answers everything below /apis and /openapi."""
+    """Handles all requests under /apis and /openapi."""
 
     def __init__(
         self, storage: Measurements, nodes: Lister, pods: Lister, auth: DelegatedAuth, clock: Clock
@@ -204,7 +204,7 @@ class MetricsApi:
 
 
 def table(items: Iterable[Object], include: str) -> Object:
-    """``kubectl get``'s columns. ``include``: None, Metadata or Object, what each row carries."""
+    """Builds the Table for ``kubectl get``. ``include`` is ``includeObject``: None, Metadata or Object."""
     rows = []
     for item in items:
         usages = [item["usage"]] if "usage" in item else [part["usage"] for part in item["containers"]]

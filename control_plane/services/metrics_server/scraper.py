@@ -1,4 +1,4 @@
-"""Asks every kubelet for /metrics/resource, all at once, each with a deadline.
+"""Scrapes /metrics/resource from all kubelets concurrently.
 
 Source: sigs.k8s.io/metrics-server/pkg/scraper,
 k8s.io/kubernetes/pkg/kubelet/metrics/collectors/resource_metrics.go.
@@ -23,7 +23,7 @@ from control_plane.services.metrics_server.storage import Batch, Point
 
 log = logging.getLogger(__name__)
 
-#: Kubelets asked at the same time.
+#: The maximum number of concurrent scrapes.
 _AT_ONCE = 64
 _CPU, _MEMORY, _STARTED = (
     "container_cpu_usage_seconds_total",
@@ -45,7 +45,7 @@ _durations = Histogram(
 
 
 class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How kubelets are reached: ``config`` has the credentials, its server is replaced."""
+    """Kubelet connection settings. ``config`` provides the credentials, and its server is ignored."""
 
     config: ClientConfig
     port: int = 10250
@@ -54,11 +54,11 @@ class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NoMetrics(Exception):
-    """A kubelet's answer that lacks what every node has; the message says what."""
+    """A kubelet's response lacks a required node metric."""
 
 
 def parse(text: str, now: float) -> Batch:
-    """The text format of Prometheus; a sample without a time stamp is of ``now``.
+    """Parses the Prometheus text format. Samples without a timestamp get ``now``.
 
     Raises: NoMetrics.
     """
@@ -88,14 +88,14 @@ def parse(text: str, now: float) -> Batch:
 def _point(
     cpu: tuple[float, float] | None, memory: tuple[float, float] | None, started: float
 ) -> Point | None:
-    """None for a container that is not running: it has no memory."""
+    """Builds a sample, or returns None if there is no memory usage because the container is stopped."""
     if cpu is None or memory is None or not memory[0]:
         return None
     return Point(started, cpu[1], cpu[0], int(memory[0]))
 
 
 class Scraper:
-    """``timeout``: seconds for one kubelet to answer."""
+    """Scrapes kubelets, allowing each ``timeout`` seconds."""
 
     def __init__(self, settings: KubeletSettings, clock: Clock, timeout: float) -> None:
         self._settings = settings
@@ -105,7 +105,7 @@ class Scraper:
         self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def scrape(self, nodes: Iterable[Object]) -> dict[str, Batch]:
-        """What the nodes that answered have measured; the others are logged."""
+        """Returns the metrics by node. Failed scrapes are logged and omitted."""
         servers = {name_of(node): self._server(node) for node in nodes}
         await self._forget(set(servers.values()))
         async with asyncio.TaskGroup() as group:
@@ -123,7 +123,7 @@ class Scraper:
             await self._clients.pop(server).close()
 
     def _server(self, node: Object) -> str:
-        """The kubelet's URL; empty for a node that has told no address yet."""
+        """Returns the kubelet's URL, or an empty string if the Node has no address yet."""
         status = node.get("status") or {}
         addresses = {item["type"]: item["address"] for item in reversed(status.get("addresses") or ())}
         address = next((addresses[kind] for kind in self._settings.address_types if kind in addresses), "")

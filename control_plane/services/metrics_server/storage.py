@@ -1,7 +1,6 @@
-"""The last two measurements of every node and container, and the use between them. Pure.
+"""Keeps the last two samples of each node and container, and computes usage from them.
 
-CPU is a counter, so a rate needs two points of one life of the container; whoever has only one has no
-metrics yet.
+CPU time is a counter, so there are no metrics until the same container instance has two samples.
 
 Source: sigs.k8s.io/metrics-server/pkg/storage.
 """
@@ -15,13 +14,13 @@ import msgspec
 
 from control_plane.api.meta import ObjectKey
 
-#: A container that is younger than this (seconds) is not measured from its start: the rate would be too
-#: rough.
+#: The start of a container younger than this many seconds is not used as a sample, because the rate would be
+#: inaccurate.
 _FRESH = 10.0
 
 
 class Point(msgspec.Struct, frozen=True):
-    """``cpu`` in core-seconds since ``started``, ``memory`` in bytes; times in seconds since the epoch."""
+    """A sample: ``cpu`` in core-seconds since ``started`` and ``memory`` in bytes. Times are Unix times."""
 
     started: float
     taken: float
@@ -30,14 +29,14 @@ class Point(msgspec.Struct, frozen=True):
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """What one kubelet told: the node, and its pods' containers by name."""
+    """The samples from one kubelet, for the node and for each pod's containers by name."""
 
     node: Point
     pods: Mapping[ObjectKey, Mapping[str, Point]]
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """``cpu`` in cores over the ``window`` (seconds) that ended at ``taken``; ``memory`` in bytes, then."""
+    """CPU usage in cores over the ``window`` seconds before ``taken``, and memory in bytes at that time."""
 
     taken: float
     window: float
@@ -46,12 +45,12 @@ class Usage(msgspec.Struct, frozen=True):
 
 
 class Measurements(Protocol):
-    """What the API answers with."""
+    """The source of the usage figures that the API serves."""
 
     def node(self, name: str) -> Usage | None: ...
 
     def pod(self, key: ObjectKey) -> dict[str, Usage] | None:
-        """By container."""
+        """Returns the pod's usage by container."""
 
 
 class _Series(NamedTuple):
@@ -67,7 +66,7 @@ class _Series(NamedTuple):
 
 
 def _followed(point: Point, series: _Series | None, resolution: float) -> _Series:
-    """The series with a new point. A restart begins it anew; a point that is no newer replaces the last."""
+    """Adds a sample. A restart resets the series, and a sample that is not newer replaces the last."""
     if _FRESH <= point.taken - point.started < resolution:
         return _Series(point, Point(point.started, point.started, 0.0, point.memory))
     if series is None or point.started >= series.last.taken:
@@ -79,7 +78,7 @@ def _followed(point: Point, series: _Series | None, resolution: float) -> _Serie
 
 
 class Storage:
-    """``resolution``: seconds between two rounds of measurements."""
+    """In-memory sample storage. ``resolution`` is the scrape interval in seconds."""
 
     def __init__(self, resolution: float) -> None:
         self._resolution = resolution
@@ -88,11 +87,11 @@ class Storage:
 
     @property
     def ready(self) -> bool:
-        """Whether there are metrics to answer with."""
+        """Whether there are metrics to serve."""
         return any(series.previous is not None for series in self._nodes.values())
 
     def store(self, batches: Mapping[str, Batch]) -> None:
-        """One round, by node. Who is not in it has no metrics any more."""
+        """Stores one scrape, by node, and drops the nodes and pods that it does not include."""
         self._nodes = {
             name: _followed(batch.node, self._nodes.get(name), self._resolution)
             for name, batch in batches.items()
@@ -112,8 +111,9 @@ class Storage:
         return series.usage() if series is not None else None
 
     def pod(self, key: ObjectKey) -> dict[str, Usage] | None:
-        """By container. None until every container has been measured twice: half a pod misleads
-        autoscalers.
+        """Returns the usage by container, or None until every container has two samples.
+
+        Partial usage would mislead autoscalers.
         """
         series = self._pods.get(key)
         if not series or any(item.previous is None for item in series.values()):
@@ -122,7 +122,7 @@ class Storage:
         return {name: usage for name, usage in found if usage is not None}
 
     def counts(self) -> Iterable[tuple[str, int]]:
-        """Points that can be answered with, for the metric ``metrics_server_storage_points``."""
+        """Counts the usable series for ``metrics_server_storage_points``."""
         yield "node", sum(series.previous is not None for series in self._nodes.values())
         yield (
             "container",
