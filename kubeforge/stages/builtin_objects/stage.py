@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from threading import Event
 
@@ -165,12 +166,14 @@ async def _early(
 ) -> tuple[Change, ...]:
     async with client(state) as api:
         while not stop.is_set():
+            began = time.monotonic()
             try:
                 await api.raw("GET", "/readyz", timeout=5)
                 # What is switched off goes once its services have ended: until then they need their rights.
                 return tuple(await _apply(api, inventory, state, token, dry_run=False, removes=False))
             except (rest.Unavailable, api_errors.StatusError):
-                await asyncio.sleep(POLL)
+                # A server that responds slowly needs its CPU time to start.
+                await asyncio.to_thread(stop.wait, max(POLL, min(10.0, 4 * (time.monotonic() - began))))
     return ()
 
 

@@ -68,9 +68,14 @@ async def client_credentials(
 async def _bootstrap(
     config: client_config.ClientConfig, certificates: store.CertificateStore, node_name: str, clock: Clock
 ) -> None:
+    # A key costs a Python process. One for each attempt would slow down an API server that is still starting.
+    pair = None
+
     async def attempt() -> None:
+        nonlocal pair
+        pair = pair or await _client_request(node_name)
         async with rest.Client(config, f"kubelet/{node_status.VERSION}") as client:
-            await renew_client(client, certificates, node_name)
+            await _obtain_client(client, certificates, pair)
 
     await until_done(attempt, clock, "TLS bootstrap")
 
@@ -94,7 +99,16 @@ async def until_done(
 
 
 async def renew_client(client: rest.Client, certificates: store.CertificateStore, node_name: str) -> None:
-    pair = await keys.signing_request(f"system:node:{node_name}", "system:nodes")
+    await _obtain_client(client, certificates, await _client_request(node_name))
+
+
+async def _client_request(node_name: str) -> keys.KeyPair:
+    return await keys.signing_request(f"system:node:{node_name}", "system:nodes")
+
+
+async def _obtain_client(
+    client: rest.Client, certificates: store.CertificateStore, pair: keys.KeyPair
+) -> None:
     certificate = await requests.obtain(client, requests.CLIENT_SIGNER, pair.document)
     certificates.save(certificate, pair.key)
     log.info("client certificate saved in %s", certificates.current)
