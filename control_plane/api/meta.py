@@ -12,11 +12,21 @@ import os
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, cast
 
-from control_plane.api import memo
+from control_plane.api import memo, v1
 
 Object: TypeAlias = dict[str, Any]
+
+# ObjectT is one of the types in `v1`. Where no annotation names one, it is `Object`.
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    ObjectT = TypeVar("ObjectT", bound=Mapping[str, Any], default=Object)
+else:
+    from typing import TypeVar
+
+    ObjectT = TypeVar("ObjectT")
 
 
 class ObjectKey(NamedTuple):
@@ -47,8 +57,9 @@ def gvk_of(obj: Mapping[str, Any]) -> GroupVersionKind:
     return GroupVersionKind(group, version, str(obj.get("kind", "")))
 
 
-def metadata(obj: Mapping[str, Any]) -> Mapping[str, Any]:
-    return obj.get("metadata") or {}
+def metadata(obj: Mapping[str, Any]) -> v1.ObjectMeta:
+    found: v1.ObjectMeta | None = obj.get("metadata")
+    return found or {}
 
 
 def _is_empty(value: Any) -> bool:
@@ -103,15 +114,15 @@ def is_deleting(obj: Mapping[str, Any]) -> bool:
     return bool(metadata(obj).get("deletionTimestamp"))
 
 
-def owner_references(obj: Mapping[str, Any]) -> list[Object]:
+def owner_references(obj: Mapping[str, Any]) -> list[v1.OwnerReference]:
     return list(metadata(obj).get("ownerReferences") or ())
 
 
-def controller_of(obj: Mapping[str, Any]) -> Object | None:
+def controller_of(obj: Mapping[str, Any]) -> v1.OwnerReference | None:
     """The one owner reference with ``controller: true``, if there is one."""
     for reference in metadata(obj).get("ownerReferences") or ():
         if reference.get("controller"):
-            return dict(reference)
+            return reference.copy()
     return None
 
 
@@ -120,7 +131,7 @@ def is_controlled_by(obj: Mapping[str, Any], owner: Mapping[str, Any]) -> bool:
     return reference is not None and reference.get("uid") == uid_of(owner)
 
 
-def new_controller_reference(owner: Mapping[str, Any], kind: GroupVersionKind) -> Object:
+def new_controller_reference(owner: Mapping[str, Any], kind: GroupVersionKind) -> v1.OwnerReference:
     """An owner reference that makes ``owner`` the managing controller and blocks its foreground deletion."""
     return {
         "apiVersion": kind.api_version,
@@ -132,7 +143,7 @@ def new_controller_reference(owner: Mapping[str, Any], kind: GroupVersionKind) -
     }
 
 
-def with_metadata(obj: Object, **fields: Any) -> Object:
+def with_metadata(obj: ObjectT, **fields: Any) -> ObjectT:
     """A copy of ``obj`` (two levels deep) whose metadata has ``fields`` set; ``None`` removes a field."""
     meta = dict(obj.get("metadata") or {})
     for key, value in fields.items():
@@ -140,7 +151,7 @@ def with_metadata(obj: Object, **fields: Any) -> Object:
             meta.pop(key, None)
         else:
             meta[key] = value
-    return {**obj, "metadata": meta}
+    return cast(ObjectT, {**obj, "metadata": meta})
 
 
 def get_condition(obj: Mapping[str, Any], condition_type: str) -> Object | None:
@@ -156,12 +167,12 @@ def is_condition_true(obj: Mapping[str, Any], condition_type: str) -> bool:
     return condition is not None and condition.get("status") == "True"
 
 
-def set_condition(conditions: Iterable[Object], condition: Object, now: datetime) -> list[Object]:
+def set_condition(conditions: Iterable[ObjectT], condition: ObjectT, now: datetime) -> list[ObjectT]:
     """Conditions with ``condition`` put in; ``lastTransitionTime`` moves only when its status changes.
 
     Source: k8s.io/apimachinery/pkg/api/meta/conditions.go (SetStatusCondition).
     """
-    result: list[Object] = []
+    result: list[Any] = []
     found = False
     for current in conditions:
         if current.get("type") != condition["type"]:

@@ -7,6 +7,7 @@ Source: k8s.io/component-helpers/scheduling/corev1/nodeaffinity.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from control_plane.api.meta import Object, labels_of, name_of
 from control_plane.api.selectors import Requirement
@@ -19,7 +20,7 @@ def matches_expression(expression: Object, labels: Mapping[str, str]) -> bool:
     return Requirement(expression["key"], expression["operator"], values).matches(labels)
 
 
-def matches_term(term: Object, node: Object) -> bool:
+def matches_term(term: Mapping[str, Any], node: Mapping[str, Any]) -> bool:
     """A NodeSelectorTerm; an empty one matches nothing."""
     expressions, fields = term.get("matchExpressions") or (), term.get("matchFields") or ()
     if not expressions and not fields:
@@ -30,7 +31,7 @@ def matches_term(term: Object, node: Object) -> bool:
     )
 
 
-def matches(spec: Object, node: Object) -> bool:
+def matches(spec: Mapping[str, Any], node: Mapping[str, Any]) -> bool:
     """Node selector and required node affinity of a pod's ``spec``."""
     labels = labels_of(node)
     if any(labels.get(key) != value for key, value in (spec.get("nodeSelector") or {}).items()):

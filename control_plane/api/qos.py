@@ -5,7 +5,8 @@ Source: kubernetes/pkg/apis/core/v1/helper/qos.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from control_plane.api import quantity
 from control_plane.api.meta import Object
@@ -13,12 +14,12 @@ from control_plane.api.meta import Object
 _NONE: Final[Object] = {}
 
 
-def of_spec(spec: Object) -> str:
+def of_spec(spec: Mapping[str, Any]) -> str:
     """Guaranteed, Burstable or BestEffort."""
     return of_resources(counted(spec))
 
 
-def counted(spec: Object) -> list[Object]:
+def counted(spec: Mapping[str, Any]) -> list[Object]:
     """The ``resources`` that decide: the pod's own if it has some, else those of its containers."""
     level = spec.get("resources")
     if level and (level.get("requests") or level.get("limits")):

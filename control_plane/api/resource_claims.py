@@ -8,7 +8,8 @@ Source: k8s.io/dynamic-resource-allocation/resourceclaim.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from control_plane.api import validation_names
 from control_plane.api.meta import Object, is_controlled_by, key_of, name_of, uid_of
@@ -28,11 +29,11 @@ def may_be_claimed(resource: str) -> bool:
     return resource.startswith(CLASS_PREFIX) or validation_names.is_extended_resource(resource)
 
 
-def entries(pod: Object) -> list[Object]:
+def entries(pod: Mapping[str, Any]) -> list[Object]:
     return (pod.get("spec") or {}).get("resourceClaims") or []
 
 
-def claim_name(pod: Object, entry: Object) -> str | None:
+def claim_name(pod: Mapping[str, Any], entry: Mapping[str, Any]) -> str | None:
     """The claim of an entry: None while it is not made yet, empty if the entry needs none."""
     if entry.get("resourceClaimName") is not None:
         return str(entry["resourceClaimName"])
@@ -42,13 +43,13 @@ def claim_name(pod: Object, entry: Object) -> str | None:
     return None
 
 
-def extended_claim_name(pod: Object) -> str:
+def extended_claim_name(pod: Mapping[str, Any]) -> str:
     """The claim that stands for the pod's extended resources; empty if devices of no driver do."""
     status = (pod.get("status") or {}).get("extendedResourceClaimStatus") or {}
     return str(status.get("resourceClaimName") or "")
 
 
-def claimed_resources(pod: Object, container: str) -> dict[str, list[str]]:
+def claimed_resources(pod: Mapping[str, Any], container: str) -> dict[str, list[str]]:
     """Extended resources of a container that are devices of a claim, each with its requests in there."""
     found: dict[str, list[str]] = {}
     status = (pod.get("status") or {}).get("extendedResourceClaimStatus") or {}
@@ -58,7 +59,7 @@ def claimed_resources(pod: Object, container: str) -> dict[str, list[str]]:
     return found
 
 
-def named(pod: Object) -> Iterator[tuple[str, bool]]:
+def named(pod: Mapping[str, Any]) -> Iterator[tuple[str, bool]]:
     """All claims that a pod has by now, and whether each was made for it alone."""
     for entry in entries(pod):
         if name := claim_name(pod, entry):
@@ -67,11 +68,11 @@ def named(pod: Object) -> Iterator[tuple[str, bool]]:
         yield name, True
 
 
-def claim_names(pod: Object) -> Iterator[str]:
+def claim_names(pod: Mapping[str, Any]) -> Iterator[str]:
     return (name for name, _ in named(pod))
 
 
-def ownership_problem(pod: Object, entry: Object, claim: Object) -> str:
+def ownership_problem(pod: Mapping[str, Any], entry: Mapping[str, Any], claim: Object) -> str:
     """Why a claim is not the pod's; empty if it is. One that the pod names itself may be anybody's."""
     if entry.get("resourceClaimName") is not None or is_controlled_by(claim, pod):
         return ""
@@ -87,10 +88,10 @@ def users_of(claim: Object) -> list[Object]:
     return (claim.get("status") or {}).get("reservedFor") or []
 
 
-def is_reserved_for(pod: Object, claim: Object) -> bool:
+def is_reserved_for(pod: Mapping[str, Any], claim: Object) -> bool:
     return any(user.get("uid") == uid_of(pod) for user in users_of(claim))
 
 
-def user(pod: Object) -> Object:
+def user(pod: Mapping[str, Any]) -> Object:
     """A pod, as an entry of ``status.reservedFor``."""
     return {"resource": "pods", "name": name_of(pod), "uid": uid_of(pod)}

@@ -5,15 +5,15 @@ Source: k8s.io/api/core/v1/toleration.go (ToleratesTaint).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
-from control_plane.api.meta import Object
 from control_plane.api.validation_names import is_decimal_integer
 
 _INT64 = 1 << 63
 
 
-def tolerates(toleration: Object, taint: Object) -> bool:
+def tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
     """An empty effect or key stands for all of them; ``Gt`` and ``Lt`` compare values as numbers."""
     if toleration.get("effect") and toleration["effect"] != taint.get("effect"):
         return False
@@ -32,5 +32,5 @@ def tolerates(toleration: Object, taint: Object) -> bool:
     return int(value) > int(limit) if operator == "Gt" else operator == "Lt" and int(value) < int(limit)
 
 
-def any_tolerates(tolerations: Iterable[Object], taint: Object) -> bool:
+def any_tolerates(tolerations: Iterable[Mapping[str, Any]], taint: Mapping[str, Any]) -> bool:
     return any(tolerates(toleration, taint) for toleration in tolerations)

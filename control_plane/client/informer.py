@@ -14,10 +14,10 @@ import contextlib
 import logging
 import random
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import NamedTuple
+from typing import Any, Generic, NamedTuple
 
 from control_plane.api.errors import StatusError, is_gone, is_not_found
-from control_plane.api.meta import Object, ObjectKey, key_of, resource_version_of, uid_of
+from control_plane.api.meta import ObjectKey, ObjectT, key_of, resource_version_of, uid_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.rest import Client, Unavailable
 from control_plane.lib.clock import Clock, RealClock
@@ -33,11 +33,11 @@ _MAY_BE_MISSING = frozenset({"clustertrustbundles", "devicetaintrules", "podcert
 _SHORT_WATCH = 1.0
 _PAGE = 500
 
-IndexFunction = Callable[[Object], Iterable[str]]
-Transform = Callable[[Object], Object]
+IndexFunction = Callable[[ObjectT], Iterable[str]]
+Transform = Callable[[Any], Any]
 
 
-def drop_managed_fields(obj: Object) -> Object:
+def drop_managed_fields(obj: ObjectT) -> ObjectT:
     """The default transform: managed fields are large and no component of ours reads them."""
     meta = obj.get("metadata")
     if meta and "managedFields" in meta:
@@ -46,30 +46,30 @@ def drop_managed_fields(obj: Object) -> Object:
 
 
 class Handler(NamedTuple):
-    on_add: Callable[[Object], object] | None
-    on_update: Callable[[Object, Object], object] | None
-    on_delete: Callable[[Object], object] | None
+    on_add: Callable[[Any], object] | None
+    on_update: Callable[[Any, Any], object] | None
+    on_delete: Callable[[Any], object] | None
 
 
-class Lister:
+class Lister(Generic[ObjectT]):
     """Synchronous reads from the local copy. Objects are shared: do not change them."""
 
     def __init__(self) -> None:
-        self._objects: dict[ObjectKey, Object] = {}
-        self._namespaces: dict[str, dict[str, Object]] = {}
-        self._index_functions: dict[str, IndexFunction] = {}
-        self._indexes: dict[str, dict[str, dict[ObjectKey, Object]]] = {}
+        self._objects: dict[ObjectKey, ObjectT] = {}
+        self._namespaces: dict[str, dict[str, ObjectT]] = {}
+        self._index_functions: dict[str, IndexFunction[ObjectT]] = {}
+        self._indexes: dict[str, dict[str, dict[ObjectKey, ObjectT]]] = {}
 
     def __len__(self) -> int:
         return len(self._objects)
 
-    def get(self, name: str, namespace: str = "") -> Object | None:
+    def get(self, name: str, namespace: str = "") -> ObjectT | None:
         return self._objects.get(ObjectKey(namespace, name))
 
-    def by_key(self, key: ObjectKey) -> Object | None:
+    def by_key(self, key: ObjectKey) -> ObjectT | None:
         return self._objects.get(key)
 
-    def list(self, namespace: str = "") -> builtins.list[Object]:
+    def list(self, namespace: str = "") -> builtins.list[ObjectT]:
         if namespace:
             return list(self._namespaces.get(namespace, {}).values())
         return list(self._objects.values())
@@ -77,7 +77,7 @@ class Lister:
     def keys(self) -> builtins.list[ObjectKey]:
         return list(self._objects)
 
-    def by_index(self, index: str, value: str) -> builtins.list[Object]:
+    def by_index(self, index: str, value: str) -> builtins.list[ObjectT]:
         """Objects for which the named index function gave ``value``."""
         return list(self._indexes[index].get(value, {}).values())
 
@@ -85,7 +85,7 @@ class Lister:
         """How many ``by_index`` would give."""
         return len(self._indexes[index].get(value, ()))
 
-    def add_index(self, name: str, function: IndexFunction) -> None:
+    def add_index(self, name: str, function: IndexFunction[ObjectT]) -> None:
         """Adding the same index twice is fine."""
         if name in self._index_functions:
             return
@@ -94,11 +94,11 @@ class Lister:
         for key, obj in self._objects.items():
             self._put_index(name, key, obj)
 
-    def _put_index(self, name: str, key: ObjectKey, obj: Object) -> None:
+    def _put_index(self, name: str, key: ObjectKey, obj: ObjectT) -> None:
         for value in self._index_functions[name](obj):
             self._indexes[name].setdefault(value, {})[key] = obj
 
-    def _remove_index(self, name: str, key: ObjectKey, obj: Object) -> None:
+    def _remove_index(self, name: str, key: ObjectKey, obj: ObjectT) -> None:
         index = self._indexes[name]
         for value in self._index_functions[name](obj):
             entries = index.get(value)
@@ -107,7 +107,7 @@ class Lister:
                 if not entries:
                     del index[value]
 
-    def put(self, obj: Object) -> Object | None:
+    def put(self, obj: ObjectT) -> ObjectT | None:
         """Stores an object; returns the one it replaces."""
         key = key_of(obj)
         old = self._objects.get(key)
@@ -119,7 +119,7 @@ class Lister:
         self._namespaces.setdefault(key.namespace, {})[key.name] = obj
         return old
 
-    def remove(self, key: ObjectKey) -> Object | None:
+    def remove(self, key: ObjectKey) -> ObjectT | None:
         old = self._objects.pop(key, None)
         if old is not None:
             for name in self._index_functions:
@@ -131,7 +131,7 @@ class Lister:
         return old
 
 
-class Informer:
+class Informer(Generic[ObjectT]):
     """One resource (optionally narrowed by namespace or selectors). ``run`` until cancelled.
 
     ``skip_routine``: as for ``Client.watch``."""
@@ -150,7 +150,7 @@ class Informer:
     ) -> None:
         self.resource = resource
         self._skip_routine = skip_routine
-        self.lister = Lister()
+        self.lister: Lister[ObjectT] = Lister()
         self._client = client
         self._namespace = namespace
         self._label_selector = label_selector
@@ -164,9 +164,9 @@ class Informer:
     def add_handler(
         self,
         *,
-        on_add: Callable[[Object], object] | None = None,
-        on_update: Callable[[Object, Object], object] | None = None,
-        on_delete: Callable[[Object], object] | None = None,
+        on_add: Callable[[ObjectT], object] | None = None,
+        on_update: Callable[[ObjectT, ObjectT], object] | None = None,
+        on_delete: Callable[[ObjectT], object] | None = None,
     ) -> None:
         """Registers callbacks; present objects are told as added at once."""
         self._handlers.append(Handler(on_add, on_update, on_delete))
@@ -174,11 +174,11 @@ class Informer:
             for obj in self.lister.list():
                 on_add(obj)
 
-    def on_change(self, callback: Callable[[Object], object]) -> None:
+    def on_change(self, callback: Callable[[ObjectT], object]) -> None:
         """One callback for add, update (the new object) and delete (the last state)."""
         self.add_handler(on_add=callback, on_update=lambda _, new: callback(new), on_delete=callback)
 
-    def add_index(self, name: str, function: IndexFunction) -> None:
+    def add_index(self, name: str, function: IndexFunction[ObjectT]) -> None:
         self.lister.add_index(name, function)
 
     @property
@@ -258,7 +258,7 @@ class Informer:
         self._resource_version = page.resource_version
         self._synced.set()
 
-    def _apply(self, event_type: str, obj: Object) -> None:
+    def _apply(self, event_type: str, obj: Any) -> None:
         if event_type != "BOOKMARK":
             obj = self._transform(obj)
             present = self.lister.by_key(key_of(obj))
@@ -268,13 +268,13 @@ class Informer:
                 self._remove(key_of(obj), obj)
         self._resource_version = resource_version_of(obj)
 
-    def learn(self, obj: Object) -> None:
+    def learn(self, obj: ObjectT) -> None:
         """Takes in the answer to a write of ours before the watch tells of it, so that the next look at the
         cache sees it. What the watch has passed already is ignored: the object may be gone since."""
         if _is_newer(resource_version_of(obj), self._resource_version):
             self._put(self._transform({**obj, "metadata": dict(obj["metadata"])}))
 
-    def _put(self, obj: Object) -> None:
+    def _put(self, obj: ObjectT) -> None:
         present = self.lister.by_key(key_of(obj))
         if present is not None:
             known, version = resource_version_of(present), resource_version_of(obj)
@@ -292,7 +292,7 @@ class Informer:
         elif resource_version_of(old) != resource_version_of(obj):
             self._tell(lambda handler: handler.on_update and handler.on_update(old, obj))
 
-    def _remove(self, key: ObjectKey, final: Object | None = None) -> None:
+    def _remove(self, key: ObjectKey, final: ObjectT | None = None) -> None:
         old = self.lister.remove(key)
         if old is not None:
             last = final or old
@@ -322,7 +322,7 @@ class SharedInformerFactory:
         self._client = client
         self._made = made
         self._clock: Clock = clock or RealClock()
-        self._informers: dict[tuple[GroupVersionResource, str, str, str], Informer] = {}
+        self._informers: dict[tuple[GroupVersionResource, str, str, str], Informer[Any]] = {}
         self._group: asyncio.TaskGroup | None = None
 
     def informer(
@@ -334,7 +334,7 @@ class SharedInformerFactory:
         field_selector: str = "",
         transform: Transform = drop_managed_fields,
         skip_routine: bool = False,
-    ) -> Informer:
+    ) -> Informer[ObjectT]:
         """The first caller's ``transform`` and ``skip_routine`` count."""
         key = (resource, namespace, label_selector, field_selector)
         found = self._informers.get(key)

@@ -14,13 +14,13 @@ import contextlib
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Literal, Protocol
+from typing import Any, Literal, Protocol, cast
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, name_of, namespace_of
+from control_plane.api.meta import Object, ObjectT, name_of, namespace_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import responses, streams
 from control_plane.client.config import ClientConfig
@@ -259,7 +259,7 @@ class Client:
         params: Parameters | None = None,
         body: object | None = None,
         content_type: str = "application/json",
-    ) -> Object:
+    ) -> ObjectT:
         data = await self.raw(
             method,
             path,
@@ -267,11 +267,11 @@ class Client:
             body=None if body is None else self._encode(body),
             content_type=None if body is None else content_type,
         )
-        return responses.decoded(responses.OBJECT, data, f"{method} {path}")
+        return cast(ObjectT, responses.decoded(responses.OBJECT, data, f"{method} {path}"))
 
     async def get(
         self, resource: GroupVersionResource, name: str, namespace: str = "", *, subresource: str = ""
-    ) -> Object:
+    ) -> ObjectT:
         return await self._json("GET", resource.path(namespace, name, subresource))
 
     async def list(
@@ -311,12 +311,12 @@ class Client:
     async def create(
         self,
         resource: GroupVersionResource,
-        obj: Object,
+        obj: Mapping[str, Any],
         namespace: str = "",
         *,
         name: str = "",
         subresource: str = "",
-    ) -> Object:
+    ) -> ObjectT:
         """``name`` and ``subresource`` together address e.g. ``pods/<name>/binding``."""
         path = resource.path(namespace or namespace_of(obj), name, subresource)
         if not subresource:  # custom resources have to say what they are
@@ -324,12 +324,17 @@ class Client:
         return await self._json("POST", path, None, obj)
 
     async def update(
-        self, resource: GroupVersionResource, obj: Object, *, subresource: str = "", namespace: str = ""
-    ) -> Object:
+        self,
+        resource: GroupVersionResource,
+        obj: Mapping[str, Any],
+        *,
+        subresource: str = "",
+        namespace: str = "",
+    ) -> ObjectT:
         path = resource.path(namespace or namespace_of(obj), name_of(obj), subresource)
         return await self._json("PUT", path, None, obj)
 
-    async def update_status(self, resource: GroupVersionResource, obj: Object) -> Object:
+    async def update_status(self, resource: GroupVersionResource, obj: Mapping[str, Any]) -> ObjectT:
         return await self.update(resource, obj, subresource="status")
 
     async def patch(
@@ -343,7 +348,7 @@ class Client:
         subresource: str = "",
         field_manager: str = "",
         force: bool = False,
-    ) -> Object:
+    ) -> ObjectT:
         params: dict[str, str] = {}
         if field_manager:
             params["fieldManager"] = field_manager

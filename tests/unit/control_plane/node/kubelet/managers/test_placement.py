@@ -190,7 +190,9 @@ def test_another_policy_than_before_needs_a_drained_node(tmp_path: Path) -> None
 
 
 def test_without_policies_the_managers_are_not_even_loaded() -> None:
-    script = "import sys, control_plane.node.kubelet.kubelet; "
+    script = (
+        "import sys, control_plane.node.kubelet.kubelet; "
         "print('control_plane.node.kubelet.managers' in sys.modules)"
+    )
     answer = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert answer.stdout == "False\n"

@@ -1,0 +1,36 @@
+"""The generated TypedDicts."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+
+from control_plane.api import generate_types, v1
+
+
+def test_the_stub_matches_the_schema():
+    assert generate_types.STUB.read_text() == generate_types.render()
+
+
+def test_the_types_do_not_prune_or_check_at_run_time():
+    assert msgspec.json.decode(b'{"newer": 1}', type=v1.Pod) == {"newer": 1}
+
+
+def test_mypy_finds_misspelt_fields(tmp_path):
+    shutil.copy(generate_types.STUB, tmp_path)
+    plugin = Path(__file__).parents[4] / "scripts/mypy_fields.py"
+    (tmp_path / "mypy.ini").write_text(f"[mypy]\nplugins = {plugin}\n")
+    code = """import v1
+pod: v1.Pod
+pod["spec"].get("nodeName")
+pod["spec"]["nodename"]
+(pod.get("status") or {}).get("podIp")
+pod.get("metadata", {}).get("label")
+"""
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "-c", code], cwd=tmp_path, capture_output=True, text=True
+    )
+    errors = [line.split('"')[-2] for line in done.stdout.splitlines() if "error:" in line]
+    assert errors == ["nodename", "podIp", "label"]
