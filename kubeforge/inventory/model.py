@@ -120,27 +120,6 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         return f"https://{families.in_url(self.api_host)}:{self.settings.api.port}"
 
     @property
-    def api_names(self) -> tuple[str, ...]:
-        """Names and addresses under which the API is reached: those of each API server's certificate."""
-        api = self.settings.api
-        names = [
-            "kubernetes",
-            "kubernetes.default",
-            "kubernetes.default.svc",
-            f"kubernetes.default.svc.{self.settings.cluster_domain}",
-            "localhost",
-            *(machine.name for machine in self.control_plane),
-            "127.0.0.1",
-            str(self.service_address),
-            *(machine.address for machine in self.control_plane),
-            *(machine.address for machine in self.load_balancer),
-            self.api_host,
-            *([str(api.vip)] if api.vip else []),
-            *api.extra_sans,
-        ]
-        return tuple(dict.fromkeys(names))
-
-    @property
     def cloud_provider(self) -> str:
         """The provider of the cloud-controller-manager; empty for clusters that have none."""
         settings = self.settings

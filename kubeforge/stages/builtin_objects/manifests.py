@@ -20,6 +20,7 @@ from kubeforge.config import dns, node_storage
 from kubeforge.inventory import hybrid, model
 from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
+from kubeforge.stages.pki import apiserver_sans
 
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
 DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
@@ -148,7 +149,7 @@ def values(
         "api_url": inventory.api_url,
         "ca": ca,
         "machines": {one.name: [*filter(None, (one.address, one.second))] for one in inventory.cluster},
-        "api_names": list(inventory.api_names),
+        "api_names": list(apiserver_sans.for_cluster(inventory)),
         "bootstrap_token": bootstrap_token,
         "bootstrap_expiration": expiration,
         "joining": sorted(joining),

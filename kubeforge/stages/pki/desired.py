@@ -16,6 +16,7 @@ import msgspec
 from control_plane.lib.tls import certificates
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
+from kubeforge.stages.pki import apiserver_sans
 
 Ca = Literal["ca", "etcd/ca", "front-proxy-ca"]
 AUTHORITIES: dict[Ca, str] = {"ca": "kubernetes", "etcd/ca": "etcd-ca", "front-proxy-ca": "front-proxy-ca"}
@@ -114,7 +115,9 @@ def _etcd_leaves(machine: model.Machine) -> tuple[Leaf, ...]:
 
 
 def _control_plane_leaves(inventory: model.Inventory) -> tuple[Leaf, ...]:
-    server = certificates.Subject(common_name="kube-apiserver", usages=("server",), sans=inventory.api_names)
+    server = certificates.Subject(
+        common_name="kube-apiserver", usages=("server",), sans=apiserver_sans.for_cluster(inventory)
+    )
     # Its rights are in templates/addons: kubelets' APIs and nothing else.
     kubelet = _client("kube-apiserver-kubelet-client")
     leaves = (

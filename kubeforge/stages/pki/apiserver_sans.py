@@ -1,0 +1,26 @@
+"""Decides the subject alternative names (SANs) of the API server's certificate."""
+
+from __future__ import annotations
+
+from kubeforge.inventory import model
+
+
+def for_cluster(inventory: model.Inventory) -> tuple[str, ...]:
+    """Return every name and address by which clients reach the API. All API servers share the list."""
+    api = inventory.settings.api
+    names = [
+        "kubernetes",
+        "kubernetes.default",
+        "kubernetes.default.svc",
+        f"kubernetes.default.svc.{inventory.settings.cluster_domain}",
+        "localhost",
+        *(machine.name for machine in inventory.control_plane),
+        "127.0.0.1",
+        str(inventory.service_address),
+        *(machine.address for machine in inventory.control_plane),
+        *(machine.address for machine in inventory.load_balancer),
+        inventory.api_host,
+        *([str(api.vip)] if api.vip else []),
+        *api.extra_sans,
+    ]
+    return tuple(dict.fromkeys(names))
