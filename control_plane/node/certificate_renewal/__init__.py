@@ -1,6 +1,6 @@
-"""Renews a machine's own certificates in time, so that a cluster that nobody touches lives on.
+"""Renews a machine's certificates before they expire, so that an unattended cluster keeps working.
 
-A timer starts it (role `renewal`). ``renew`` decides by the clock it is given and writes the files, ``units``
-has services take them up. A control-plane machine has the authorities' keys and signs itself; a worker asks
-the API, by its kubelet's certificate. Kubelets renew theirs without it.
+A timer from the role `renewal` starts it. ``renew`` reissues the certificates that are due, and ``units``
+restarts the services that use them. A control-plane machine signs with its CA keys. A worker submits a CSR
+with its kubelet's credentials. Kubelets rotate their own certificates.
 """

@@ -25,18 +25,18 @@ from control_plane.node.kubelet.certificates import requests
 log = logging.getLogger("control_plane.node.certificate_renewal")
 
 _ANSWER = 120.0
-"""Seconds for the control plane to sign; the timer comes again."""
+"""Seconds to wait for a CSR to be signed. The next timer run retries."""
 _LEASE = LeaderElectionConfig(
     name="kubeforge-renewal",
     identity=socket.gethostname(),
-    # The API may be away while this machine's own server, or the only one, starts anew.
+    # The API may be unavailable while this machine's API server, possibly the only one, restarts.
     lease_duration=300.0,
     renew_deadline=240.0,
 )
 _TURN = 900.0
-"""Seconds to wait for the other machines; then something is wrong with them, and certificates do not wait."""
+"""Seconds to wait for other machines to finish restarting. After that, renewal proceeds anyway."""
 _SILENCE = 30.0
-"""Seconds after which an API that does not answer has nothing to lose by a restart."""
+"""Seconds after which an unresponsive API is considered down, so that a restart does no harm."""
 
 
 async def _ask(tree: Path, subject: certificates.Subject, key: certificates.PrivateKey) -> bytes:
@@ -47,7 +47,7 @@ async def _ask(tree: Path, subject: certificates.Subject, key: certificates.Priv
 
 
 async def _take_up(tree: Path) -> None:
-    """Restart what has to be; of control-plane machines, one after another."""
+    """Restarts the services with renewed files, on one control-plane machine at a time."""
 
     async def restart() -> None:
         for unit in outdated:
@@ -87,7 +87,7 @@ async def _run(tree: Path, renew_before: datetime.timedelta) -> None:
         for path in await renew.renew(tree, now, renew_before, lambda who, key: _ask(tree, who, key)):
             log.info("renewed %s", path)
     finally:
-        # Also where another one could not be renewed.
+        # Restart them even if another certificate could not be renewed.
         await _take_up(tree)
 
 

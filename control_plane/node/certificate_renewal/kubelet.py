@@ -1,6 +1,7 @@
-"""Has a kubelet's certificates signed anew, long before they end: their authority is replaced.
+"""Reissues a kubelet's certificates early, during a CA rotation.
 
-Entry point: ``python -m control_plane.node.certificate_renewal.kubelet``. The kubelet takes them up when it is started again.
+Run it as ``python -m control_plane.node.certificate_renewal.kubelet``. The kubelet loads the new certificates
+when it restarts.
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ from control_plane.node.kubelet.certificates import manager, requests, store
 
 KUBECONFIG = "/etc/kubernetes/kubelet.conf"
 _ANSWER = 60.0
-"""Seconds for the control plane to sign."""
+"""Seconds to wait for the CSRs to be signed."""
 
 
 async def renew(kubeconfig: str) -> None:
-    """Raises: ConfigError, RequestRefused, StatusError, Unavailable, TimeoutError, OSError."""
+    """Requests new client and serving certificates for the kubelet.
+
+    Raises: ConfigError, RequestRefused, StatusError, Unavailable, TimeoutError, OSError.
+    """
     config = load_kubeconfig(kubeconfig)
     folder = str(Path(config.certificate_file).parent)
     async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
@@ -33,7 +37,7 @@ async def renew(kubeconfig: str) -> None:
 
 
 async def _renew(client: Client, held: store.CertificateStore, signer: str) -> None:
-    """A kubelet with a serving certificate from elsewhere has none here."""
+    """Renews one certificate. An externally provided one is not in the store and is skipped."""
     if not Path(held.current).exists():
         return
     old = x509.load_pem_x509_certificate(Path(held.current).read_bytes())

@@ -1,4 +1,4 @@
-"""What is due in a machine's `/etc/kubernetes`, made anew for the same names and the same time."""
+"""Reissues the expiring certificates in `/etc/kubernetes` with the same names and lifetime."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from control_plane.lib.tls import certificate_files, certificates
 
 AUTHORITIES = ("pki/ca", "pki/etcd/ca", "pki/front-proxy-ca")
 Ask = Callable[[certificates.Subject, certificates.PrivateKey], Awaitable[bytes]]
-"""Has a client's certificate signed elsewhere."""
+"""Gets a client certificate signed remotely."""
 
 
 class NoAuthority(Exception):
-    """Nobody can sign a certificate that ends soon; ``kubeforge up`` on the operator's computer can."""
+    """An expiring certificate cannot be signed here. ``kubeforge up`` on the admin host can renew it."""
 
     def __init__(self, path: str) -> None:
         super().__init__(f"{path} expires soon, and its CA's key is not on this machine")
 
 
 async def renew(tree: Path, now: datetime.datetime, renew_before: datetime.timedelta, ask: Ask) -> list[str]:
-    """Renew what is due; return the paths of its certificates.
+    """Renews the certificates that are due and returns their paths.
 
     Raises: NoAuthority, and what ``ask`` raises.
     """

@@ -1,7 +1,7 @@
-"""Has services take up renewed files: those that began before their files are restarted.
+"""Restarts the services whose certificates changed after they started.
 
-etcd reads its certificates for each connection, so it is not among them. Nothing is remembered: what a run
-that was broken off has left is found by the next one.
+etcd is not included, because it reloads its certificates for each connection. No state is kept, so the next
+run finishes the work of an interrupted one.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def began(unit: str) -> float | None:
 
 
 def outdated(tree: Path, began_at: Mapping[str, float | None]) -> list[str]:
-    """Return the running units whose files are newer than they."""
+    """Returns the running units whose files were modified after they started."""
     found = []
     for unit, patterns in READS.items():
         since = began_at.get(unit)
@@ -55,5 +55,8 @@ def outdated(tree: Path, began_at: Mapping[str, float | None]) -> list[str]:
 
 
 def restart(unit: str) -> None:
-    """Returns when it is ready again. Raises: subprocess.CalledProcessError."""
+    """Restarts a unit and waits until it is ready.
+
+    Raises: subprocess.CalledProcessError.
+    """
     subprocess.run(["systemctl", "restart", unit], check=True)

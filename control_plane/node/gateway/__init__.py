@@ -1,10 +1,10 @@
-"""The ways into the cluster: an HAProxy on each node, configured from Ingresses and Gateways.
+"""The Ingress and Gateway API controller, which configures an HAProxy on each node.
 
-``ingress`` makes of Ingresses one ``model`` of sites, backends and certificates; ``entrances`` does so for
-Gateways, by way of ``listeners``, ``attachment`` and ``rules``. ``files`` writes it as HAProxy's
-configuration. All of that is pure; ``process`` talks to HAProxy, ``agent`` keeps it as the API says. What
-people write (hosts, paths, headers) stands in HAProxy's maps, which are data, or encoded in its files.
+``ingress`` compiles Ingresses into a ``model`` of sites, backends and certificates. ``gateway_api`` does the
+same for Gateways, using ``listeners``, ``attachment`` and ``rules``. ``haproxy_config`` renders the model.
+Those modules do no I/O: ``haproxy_process`` controls HAProxy and ``agent`` reconciles it with the API. User
+input (hosts, paths, headers) reaches HAProxy only as map data or in encoded form.
 
-The controller manager reads the same objects with the same functions: it tells people what is wrong with
-them, and gives the nodes' gateways the right to read the Secrets that they need.
+The controller manager uses the same functions to report errors in these objects, and to grant the gateways
+access to the Secrets that they need.
 """

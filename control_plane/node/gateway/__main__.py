@@ -1,4 +1,4 @@
-"""Entry point of gateway: configures the node's HAProxy by the API's Ingresses."""
+"""Entry point of gateway, which configures the node's HAProxy from Ingresses and Gateways."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from control_plane.node.gateway.agent import Agent
 from control_plane.node.gateway.haproxy_process import Process
 
 _AUTHORITIES = Path("/etc/ssl/certs/ca-certificates.crt")
-"""Those that the machine trusts."""
+"""The system CA bundle."""
 FLAG_SET = FlagSet(
     "gateway",
     (
@@ -57,7 +57,10 @@ FLAG_SET = FlagSet(
 
 
 def settings_of(values: Values) -> haproxy_config.Settings:
-    """Raises ``UsageError``."""
+    """Validates the flags and builds the HAProxy settings.
+
+    Raises: ``UsageError``.
+    """
     addresses = {name: values.string(f"{name}-bind-address") for name in ("http", "https", "metrics")}
     for name, text in addresses.items():
         host, _, port = text.rpartition(":")
@@ -86,7 +89,10 @@ def settings_of(values: Values) -> haproxy_config.Settings:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
-    """Until ``stop``. Raises: UsageError."""
+    """Runs the gateway until ``stop`` is set.
+
+    Raises: UsageError.
+    """
     settings = settings_of(values)
     try:
         config = load_kubeconfig(values.string("kubeconfig"))

@@ -1,4 +1,4 @@
-"""Keeps a node's HAProxy as the API says: any change leads to one look at everything."""
+"""Reconciles a node's HAProxy with the API. Any change triggers a full sync."""
 
 from __future__ import annotations
 
@@ -54,13 +54,13 @@ _Item = tuple[GroupVersionResource, Object]
 
 
 def index_slices(item: Object) -> list[str]:
-    """By Service."""
+    """Indexes EndpointSlices by Service."""
     name = labels_of(item).get(SERVICE_NAME)
     return [f"{namespace_of(item)}/{name}"] if name else []
 
 
 def labels_alone(item: Object) -> Object:
-    """Of a namespace."""
+    """Strips a Namespace down to its identity and labels."""
     meta = item["metadata"]
     return {
         "metadata": {
@@ -70,7 +70,7 @@ def labels_alone(item: Object) -> Object:
 
 
 def slim_slice(item: Object) -> Object:
-    """What tells where pods listen: there are many of these."""
+    """Strips an EndpointSlice down to the fields needed for routing, to save memory."""
     meta = item.get("metadata") or {}
     kept = ("name", "namespace", "uid", "resourceVersion", "labels")
     endpoints = [
@@ -86,7 +86,7 @@ def slim_slice(item: Object) -> Object:
 
 
 class Agent:
-    """``problem`` says why HAProxy is not as it should be."""
+    """The gateway's reconciler. ``problem`` says why HAProxy is out of sync, if it is."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class Agent:
         self._slices.on_change(self._on_slice)
         self._namespaces.add_handler(on_add=self._trigger, on_update=self._on_namespace)
         self._left_out: dict[str, str] = {}
-        """Generations of objects with which HAProxy takes no configuration, by their uids."""
+        """The generations, by UID, of the objects that make HAProxy reject the configuration."""
         self._accepted: set[tuple[str, str]] = set()
         """Uids and generations of the objects in the last configuration that HAProxy accepted."""
         self._occupied: set[int] = set()
@@ -133,7 +133,7 @@ class Agent:
         self._controller.enqueue("sync")
 
     def _on_certificates(self, item: Object) -> None:
-        """What was left out may have been so for these."""
+        """Retries the excluded objects, because this certificate may have been the cause."""
         self._left_out.clear()
         self._trigger(item)
 
@@ -146,7 +146,7 @@ class Agent:
             self._trigger(new)
 
     async def prepare(self) -> None:
-        """HAProxy starts beside this process and needs something to start with.
+        """Installs an initial configuration for HAProxy, which starts alongside this process.
 
         Raises: CommandError, OSError.
         """
@@ -161,7 +161,7 @@ class Agent:
             await informer.wait_for_sync()
         await self.kinds.wait_for_sync()
         self._watch_certificates()
-        # Else HAProxy, which runs on with what it has, would be without its certificates for a moment.
+        # Without this wait, the first sync would briefly remove the running HAProxy's certificates.
         await self.secrets.wait(_FIRST_CERTIFICATES)
         await self.config_maps.wait(_FIRST_CERTIFICATES)
         self._controller.enqueue("sync")
@@ -178,7 +178,7 @@ class Agent:
         return uid_of(item) not in self._left_out or self._left_out[uid_of(item)] != _generation(item)
 
     def _plan(self, items: Iterable[_Item]) -> Plan:
-        """Of these Ingresses, Gateways, ListenerSets and routes."""
+        """Compiles the given Ingresses, Gateways, ListenerSets and routes."""
         by_kind: dict[GroupVersionResource, list[Object]] = {
             kind: [] for kind in (INGRESSES, GATEWAYS, LISTENER_SETS, *ROUTES)
         }
@@ -213,7 +213,10 @@ class Agent:
         return merged(ingresses, gateways.plan)
 
     def _wanted(self, items: Iterable[_Item]) -> haproxy_config.Files:
-        """Raises: Refused, for any error that an object may have caused; OSError."""
+        """Renders the desired HAProxy files.
+
+        Raises: Refused, for any error that an object may have caused; OSError.
+        """
         with _as_refusal():
             plan = self._plan(items)
         plan = self._without_occupied(plan)
@@ -235,7 +238,7 @@ class Agent:
                 passed = await self._leave_out(items)
                 if len(passed) == len(items):
                     raise
-                # Soon again, for the objects that were postponed.
+                # Requeue soon for the objects that were postponed.
                 return min(await self._sync(passed), _AGAIN)
         except (HAProxyError, subprocesses.CommandError, OSError) as error:
             self._told = None
@@ -251,7 +254,7 @@ class Agent:
         return delay
 
     def _items(self) -> list[_Item]:
-        """The objects that are not left out. A route does no harm without its Gateway, so it comes later."""
+        """Returns the objects that are not excluded. Routes come last, as they depend on Gateways."""
         objects = self.kinds.objects()
         classes = self._classes.lister.list()
         items = [
@@ -305,7 +308,7 @@ class Agent:
         return [item for item in items if uid_of(item[1]) not in skipped]
 
     def _without_occupied(self, plan: Plan) -> Plan:
-        """HAProxy would not start with a port that another program has."""
+        """Drops the frontends whose ports another program uses, because HAProxy would fail to start."""
         theirs = used_ports.by_others({one.port for one in plan.frontends})
         for port in theirs - self._occupied:
             log.warning(
@@ -316,7 +319,7 @@ class Agent:
         return msgspec.structs.replace(plan, frontends=kept)
 
     async def _apply(self, wanted: haproxy_config.Files) -> float:
-        """Files first: an HAProxy that is away may be so for what the old ones say."""
+        """Installs the files, then updates HAProxy, which may be down because of the old files."""
         rest = self._reloaded + _BETWEEN_RELOADS - self._clock.monotonic()
         if rest > 0 and wanted.generation != self._generation:
             return rest

@@ -46,8 +46,12 @@ def _are_public_entry_points(value: str) -> bool:
 
 
 class Rule(NamedTuple):
-    """``names``: glob patterns, separated by spaces, for the part after the slash. ``prefix``: a glob pattern
-    for the part before it; empty for all ``CONTROLLERS``. ``is_open``: whether a value restricts nothing."""
+    """Assigns an effect to matching annotations.
+
+    ``names`` has space-separated glob patterns for the part after the slash. ``prefix`` is a glob pattern for
+    the part before it, or empty for all ``CONTROLLERS``. ``is_open`` returns whether a value restricts
+    nothing.
+    """
 
     effect: Effect
     names: str

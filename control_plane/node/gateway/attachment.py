@@ -1,4 +1,4 @@
-"""Which routes belong to which listeners.
+"""Decides which routes attach to which listeners.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/shared_types.go (ParentReference, RouteConditionReason).
 """
@@ -19,7 +19,7 @@ from control_plane.node.gateway.route_conditions import State
 
 
 class Parent(msgspec.Struct, frozen=True):
-    """What comes of one ``parentRef``: listeners with the hosts that the route has there."""
+    """A resolved ``parentRef``: the attached listeners, each with the route's hostnames on it."""
 
     reference: Object
     accepted: State
@@ -29,7 +29,7 @@ class Parent(msgspec.Struct, frozen=True):
 def parents(
     route: Object, listeners: Mapping[Owner, Sequence[Listener]], labels: Mapping[str, Mapping[str, str]]
 ) -> list[Parent]:
-    """Those that are Gateways of ours, or belong to one. ``labels``: the namespaces'."""
+    """Resolves the parentRefs to our Gateways and ListenerSets. ``labels`` has the namespace labels."""
     found = []
     for reference in route["spec"].get("parentRefs") or ():
         if reference.get("group", GROUP) != GROUP:

@@ -1,6 +1,6 @@
-"""How a rule has its requests handled → lines of HAProxy's backends: timeouts, retries, sessions.
+"""Translates a rule's timeouts, retries and session persistence into HAProxy directives.
 
-Retries and sessions are in the experimental channel of Gateway API's definitions alone.
+Retries and session persistence exist only in the experimental channel of the Gateway API CRDs.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and shared_types.go; GEP-1731, GEP-1619.
 """
@@ -18,11 +18,14 @@ from control_plane.node.gateway.references import Problem
 _UNIT = {"h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 _ENDLESS = 86_400_000
 _CODES = {404, 408, 425, 500, 501, 502, 503, 504}
-"""Those that HAProxy can ask another pod for."""
+"""The status codes on which HAProxy can retry."""
 
 
 def lines(route: Object, number: int) -> list[str]:
-    """Of the rule with this number. Raises: Problem."""
+    """Returns the backend directives for the rule at index ``number``.
+
+    Raises: Problem.
+    """
     rule = route["spec"]["rules"][number]
     found = [*_timeouts(rule.get("timeouts") or {}), *_retries(rule.get("retry") or {})]
     session = rule.get("sessionPersistence")
@@ -30,12 +33,12 @@ def lines(route: Object, number: int) -> list[str]:
         return found
     if sum(one.get("weight", 1) > 0 for one in rule.get("backendRefs") or ()) > 1:
         raise Problem("UnsupportedValue", "sessionPersistence with several backendRefs is not supported")
-    # Told apart by their names: one host has the cookies of all its rules.
+    # Each rule needs its own cookie name, because all rules of a host share their cookies.
     return [*found, *_session(session, f"session-{digest((key_of(route), number))}", digest(uid_of(route)))]
 
 
 def _timeouts(timeouts: Object) -> Iterator[str]:
-    """HAProxy measures from the last that it heard of the pod. 0, for none, is the longest there is."""
+    """Yields the server timeout, which in HAProxy measures inactivity. 0 (disabled) is the maximum."""
     if given := [_milliseconds(value) or _ENDLESS for value in timeouts.values() if value]:
         yield f"timeout server {min(*given, _ENDLESS)}ms"
 
@@ -45,7 +48,10 @@ def _milliseconds(duration: str) -> int:
 
 
 def _retries(retry: Object) -> Iterator[str]:
-    """Raises: Problem."""
+    """Yields the retry directives.
+
+    Raises: Problem.
+    """
     if retry.get("backoff"):
         raise Problem("UnsupportedValue", "retry.backoff is not supported")
     codes = sorted(retry.get("codes") or ())
@@ -58,7 +64,12 @@ def _retries(retry: Object) -> Iterator[str]:
 
 
 def _session(session: Object, name: str, key: str) -> Iterator[str]:
-    """The cookie names a pod by its address and ``key``, on all nodes the same way. Raises: Problem."""
+    """Yields the directives for a session cookie.
+
+    Its value is derived from the pod's address and ``key``, so it is valid on every node.
+
+    Raises: Problem.
+    """
     if session.get("type", "Cookie") != "Cookie":
         raise Problem("UnsupportedValue", f"sessionPersistence of type {session['type']} is not supported")
     cookie = f"cookie {name_of(session.get('sessionName') or name)} insert indirect nocache httponly dynamic"

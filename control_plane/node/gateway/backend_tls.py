@@ -1,7 +1,7 @@
-"""BackendTLSPolicies: which pods are spoken to by TLS, and how they prove who they are.
+"""Implements BackendTLSPolicy: which backends use TLS and how their certificates are verified.
 
-A Service whose policy is refused is not served: requests for it are answered with an error, never passed on
-in plain text. Ingresses and TCPRoutes are not concerned.
+If a Service's policy is rejected, its requests fail and are never sent in plain text. Ingresses and TCPRoutes
+are not affected.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/backendtlspolicy_types.go and policy_types.go.
 """
@@ -22,20 +22,22 @@ _HOST = re.compile(r"[a-z0-9.-]+")
 
 
 class PolicyVerdict(msgspec.Struct, frozen=True):
+    """The status to report for a BackendTLSPolicy."""
+
     policy: Object
     gateways: tuple[tuple[ObjectKey, States], ...]
-    """Those with routes to its Services."""
+    """The conditions for each Gateway that has routes to the policy's Services."""
 
 
 class _Read(msgspec.Struct, frozen=True):
-    """``tls`` is None for a policy that is refused."""
+    """A parsed policy. ``tls`` is None if it was rejected."""
 
     tls: Tls | None
     states: States
 
 
 def config_maps_of(policies: Iterable[Object]) -> set[ObjectKey]:
-    """Those with the authorities' certificates."""
+    """Returns the ConfigMaps with CA certificates that the policies reference."""
     return {
         ObjectKey(namespace_of(one), wanted["name"])
         for one in policies
@@ -49,7 +51,7 @@ def _is_config_map(wanted: Object) -> bool:
 
 
 class Policies:
-    """``authorities`` has the certificates that are used."""
+    """Looks up the policy of a Service port. ``authorities`` collects the CA bundles in use."""
 
     def __init__(
         self,
@@ -62,7 +64,7 @@ class Policies:
         self._services = services
         self._read: dict[ObjectKey, _Read] = {}
         self._by_target: dict[tuple[ObjectKey, str], Object] = {}
-        """By Service and the name of its port, which may be empty: the oldest one has it."""
+        """Policies by Service and optional port name. The oldest policy wins."""
         self._policies = sorted(policies, key=sort_key)
         self._gateways: dict[ObjectKey, set[ObjectKey]] = {}
         for one in self._policies:
@@ -71,21 +73,21 @@ class Policies:
                 self._by_target.setdefault(target, one)
 
     def covers(self, service: ObjectKey, port: Object) -> bool:
-        """Whether a policy is for this port."""
+        """Whether a policy applies to this port."""
         return self._of(service, port) is not None
 
     def tls(self, service: ObjectKey, port: Object) -> Tls | None:
-        """None for a port that must not be reached, as its policy is refused."""
+        """Returns the port's TLS settings, or None if its policy was rejected and it must not be used."""
         policy = self._of(service, port)
         return self._read[key_of(policy)].tls if policy else None
 
     def _of(self, service: ObjectKey, port: Object) -> Object | None:
-        """What is said of a port comes before what is said of its Service."""
+        """Returns the policy for the port, or else the one for the whole Service."""
         own = self._by_target.get((service, str(port.get("name") or "")))
         return own or self._by_target.get((service, ""))
 
     def use(self, gateway: ObjectKey, services: Iterable[ObjectKey]) -> None:
-        """Routes of a Gateway lead to these."""
+        """Records that a Gateway has routes to these Services."""
         for one in services:
             self._gateways.setdefault(one, set()).add(gateway)
 
@@ -139,7 +141,10 @@ class Policies:
         return _Read(Tls(name, made.name), _states(State(True, "Accepted"), resolved))
 
     def _pem(self, policy: Object, wanted: Object) -> bytes:
-        """Raises: Unusable."""
+        """Returns the CA bundle of a ``caCertificateRef``.
+
+        Raises: Unusable.
+        """
         if not _is_config_map(wanted):
             raise keys.Unusable(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")
         config_map = self._config_maps.get(ObjectKey(namespace_of(policy), wanted["name"]))
@@ -152,7 +157,7 @@ class Policies:
 
 
 def _targets(policy: Object) -> list[tuple[ObjectKey, str]]:
-    """Services, with a port's name or nothing."""
+    """Returns the targeted Services, each with a port name or an empty string."""
     return [
         (ObjectKey(namespace_of(policy), one["name"]), str(one.get("sectionName") or ""))
         for one in policy["spec"]["targetRefs"]
@@ -165,7 +170,7 @@ def _states(accepted: State, resolved: State | None = None) -> States:
 
 
 def _unsupported(policy: Object) -> str:
-    """What would be less safe if it were passed over."""
+    """Describes an unsupported setting that would be unsafe to ignore, if there is one."""
     validation = policy["spec"]["validation"]
     known = validation.get("wellKnownCACertificates")
     if known not in (None, "", "System"):

@@ -1,4 +1,4 @@
-"""Where HAProxy listens: ``*`` is every address of the machine, of both IP families where it has them."""
+"""Renders HAProxy's ``bind`` lines. ``*`` means all addresses, including IPv6 if it is available."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from control_plane.node.gateway.model import Clients
 
 
 def has_ipv6() -> bool:
-    """Whether the kernel has IPv6: HAProxy would not start with an address of a family that is not there."""
+    """Whether the kernel supports IPv6. Without it, an IPv6 bind would stop HAProxy from starting."""
     try:
         socket.socket(socket.AF_INET6).close()
     except OSError:
@@ -17,7 +17,10 @@ def has_ipv6() -> bool:
 
 
 def line(address: str, options: str = "", *, ipv6: bool) -> str:
-    """One for both families: they share their certificates. IPv4 clients keep their own form of address."""
+    """Returns one bind line for both IP families, so that they share certificates.
+
+    ``v6only`` keeps IPv4 clients from appearing with IPv4-mapped addresses.
+    """
     host, _, port = address.rpartition(":")
     if host == "*" and ipv6:
         return f"bind *:{port},[::]:{port} v6only{options}"
@@ -25,7 +28,7 @@ def line(address: str, options: str = "", *, ipv6: bool) -> str:
 
 
 def tls(certificates: str, clients: Clients | None, *, is_http: bool = True) -> str:
-    """The options of a port that ends TLS. ``certificates``: the file with the list of them."""
+    """Returns the bind options for TLS termination. ``certificates`` is the crt-list file."""
     asked = ""
     if clients is not None:
         how = "required" if clients.is_required else "optional ca-ignore-err all crt-ignore-err all"

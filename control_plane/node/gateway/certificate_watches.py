@@ -1,4 +1,4 @@
-"""Secrets and ConfigMaps with certificates, each watched by its name: a gateway may read no others."""
+"""Watches certificate Secrets and ConfigMaps by name, because a gateway may not read any others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from control_plane.lib.clock import Clock
 
 
 class Named:
-    """Of one kind. ``changed`` is called with each one that has changed."""
+    """Watches named objects of one kind and calls ``changed`` with each one that changes."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class Named:
             self._watched.clear()
 
     def watch(self, keys: Iterable[ObjectKey]) -> None:
-        """These from now on, and no others."""
+        """Replaces the set of watched objects."""
         wanted = set(keys)
         for key in self._watched.keys() - wanted:
             self._watched.pop(key)[1].cancel()
@@ -64,7 +64,7 @@ class Named:
         }
 
     async def wait(self, seconds: float) -> None:
-        """Until all have been asked for, or the time is over: one that may not be read holds up no others."""
+        """Waits for the watches to sync, with a timeout so that a forbidden object cannot block others."""
         try:
             async with asyncio.timeout(seconds):
                 for informer, _ in list(self._watched.values()):

@@ -1,7 +1,7 @@
-"""Certificates of clients: whom the ports of a Gateway that end TLS let in.
+"""Client certificate validation on the Gateway ports that terminate TLS.
 
-It is said of ports, not of hosts: a client may use one connection for all hosts of a port. A port whose
-authorities cannot be had is not served.
+It is configured per port, because a client can use one connection for all hosts of a port. A port whose CA
+certificates cannot be loaded is not served.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go (FrontendTLSConfig); GEP-91.
 """
@@ -18,8 +18,11 @@ _INSECURE = "AllowInsecureFallback"
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """``clients``: None for a port that asks for nothing. ``unresolved``: a reference that leads nowhere;
-    ``refused``: why the port is not served, as none leads anywhere."""
+    """A port's client validation. ``clients`` is None if no certificate is requested.
+
+    ``unresolved`` is set if a CA reference is invalid. ``refused`` is set if all are, and the port is then
+    not served.
+    """
 
     clients: Clients | None = None
     unresolved: Problem | None = None
@@ -27,7 +30,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Validations:
-    """``authorities`` has the certificates that are used."""
+    """Resolves client validation for each port. ``authorities`` collects the CA bundles in use."""
 
     def __init__(self, references: References) -> None:
         self.authorities: dict[str, Authorities] = {}
@@ -57,7 +60,7 @@ def _frontend(gateway: Object) -> Object:
 
 
 def _validation(gateway: Object, port: int) -> Object:
-    """What is said of a port comes before what is said of all."""
+    """Returns the port's validation settings, or else the Gateway's default."""
     frontend = _frontend(gateway)
     own = [one["tls"] for one in frontend.get("perPort") or () if one["port"] == port]
     return [*own, frontend.get("default") or {}][0].get("validation") or {}
@@ -70,12 +73,12 @@ def _validations(gateway: Object) -> list[Object]:
 
 
 def is_insecure(gateway: Object) -> bool:
-    """Whether a port lets clients in whatever they show."""
+    """Whether any port accepts clients without a valid certificate."""
     return any(one.get("mode") == _INSECURE for one in _validations(gateway))
 
 
 def config_maps_of(gateway: Object, grants: Grants) -> set[ObjectKey]:
-    """Those with the authorities, as far as it may refer to them."""
+    """Returns the CA ConfigMaps that the Gateway references and is permitted to use."""
     namespace = key_of(gateway).namespace
     return {
         key

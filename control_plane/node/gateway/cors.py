@@ -1,4 +1,4 @@
-"""The filter CORS: HAProxy answers preflight requests, and tells browsers who may read other answers.
+"""Implements the CORS filter: HAProxy answers preflight requests and adds CORS response headers.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go (HTTPCORSFilter); fetch.spec.whatwg.org, 3.2.
 """
@@ -15,7 +15,10 @@ _ALLOWED = "{ var(txn.origin) -m found }"
 
 
 def lines(cors: Object) -> Iterator[str]:
-    """Raises: Problem."""
+    """Yields the HAProxy directives for a CORS filter.
+
+    Raises: Problem.
+    """
     for origin in cors.get("allowOrigins") or ():
         yield f"http-request set-var(txn.origin) req.hdr(origin) if {_is(str(origin))}"
     headers = [("Access-Control-Allow-Origin", "%[var(txn.origin)]")]
@@ -39,14 +42,14 @@ def lines(cors: Object) -> Iterator[str]:
 
 
 def _list(values: Sequence[str], asked: str) -> str:
-    """``*`` allows what is ``asked``, which also holds where browsers do not take ``*``."""
+    """Renders a list. ``*`` echoes the requested value, which works where browsers reject ``*``."""
     if "*" in values and asked:
         return asked
     return text(", ".join(values))
 
 
 def _is(origin: str) -> str:
-    """A ``*`` stands for any number of labels."""
+    """Returns a condition that matches an origin, in which ``*`` matches any number of labels."""
     first, star, last = origin.partition("*")
     start, end = (part.encode().hex().upper() for part in (first, last))
     if not star:

@@ -1,7 +1,6 @@
-"""Prints a new certificate and its key, for those who ask for a host without one.
+"""Prints a new default certificate and key, for hosts that have no certificate.
 
-A program of its own: the libraries that it needs take 10 MiB, which a gateway without certificates need not
-keep.
+It is a separate program so that a gateway without certificates does not keep 10 MiB of libraries loaded.
 """
 
 from __future__ import annotations

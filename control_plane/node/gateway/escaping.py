@@ -1,4 +1,4 @@
-"""What people write, in HAProxy's configuration: letters, digits and ``%`` alone."""
+"""Percent-encodes user input so that it is safe in HAProxy's configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from control_plane.node.gateway.references import Problem
 
 
 def text(value: str) -> str:
-    """In a log format. Raises: Problem."""
+    """Encodes a value for an HAProxy log-format string.
+
+    Raises: Problem.
+    """
     encoded = quote(value, safe="").replace("~", "%7E")
     if len(encoded) > limits.FILTER_TEXT_BYTES:
         raise Problem("UnsupportedValue", f"a value of {len(value)} characters is too long")

@@ -1,4 +1,4 @@
-"""Filters of routes → what HAProxy does with a request on its way."""
+"""Translates route filters into HAProxy directives."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ _WELL_KNOWN = {"http": 80, "https": 443}
 
 
 def name_of(name: str) -> str:
-    """Of a header or parameter. Raises: Problem."""
+    """Validates and returns a header or query parameter name.
+
+    Raises: Problem.
+    """
     if _NAME.fullmatch(name):
         return name
     raise Problem("UnsupportedValue", f"the name {name!r} is not supported")
 
 
 class Prefix(msgspec.Struct, frozen=True):
-    """The path that a rule matches, for filters that put another one into its place."""
+    """The path prefix that a rule matches, for filters that replace it."""
 
     path: str
 
@@ -35,7 +38,9 @@ class Prefix(msgspec.Struct, frozen=True):
 def lines(
     filters: list[Object], prefix: Prefix | None, mirrored: Callable[[Object], Iterable[str]]
 ) -> list[str]:
-    """In order; a redirect comes last, because it is the answer. ``mirrored`` makes those of a mirror.
+    """Returns the directives in order, with any redirect last because it ends processing.
+
+    ``mirrored`` renders a RequestMirror filter.
 
     Raises: Problem.
     """
@@ -94,7 +99,10 @@ def _path(change: Object | None, prefix: Prefix | None) -> Iterator[str]:
 
 
 def _redirect(redirect: Object) -> Iterator[str]:
-    """Its port is the given one, else that of the given scheme, else the listener's; known ones go unsaid."""
+    """Yields the directives for a redirect.
+
+    The port defaults to that of the filter's scheme, then to the listener's. Well-known ports are omitted.
+    """
     scheme, port = redirect.get("scheme"), redirect.get("port")
     host = _host(redirect["hostname"]) if redirect.get("hostname") else "%[var(txn.host)]"
     code = int(redirect.get("statusCode") or 302)

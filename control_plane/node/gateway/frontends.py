@@ -1,7 +1,7 @@
-"""The ports of Gateways → HAProxy's frontends and maps, pure.
+"""Renders Gateway ports as HAProxy frontends and maps.
 
-A request is led by its host to a place and there by its path to a backend, both by lookups in maps. Rules
-are for what depends on more than that (methods, headers, parameters), and for what is shared out by weight.
+Map lookups route a request by host to a ``Place`` and then by path to a backend. Rules are needed only for
+method, header and query matches, and for weighted splits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _PORTS = {"http": 80, "https": 443}
 
 
 def maps(plan: Plan) -> dict[str, list[str]]:
-    """Lines of files, by name."""
+    """Returns the lines of the map files, by file name."""
     if not plan.frontends:
         return {}
     found: dict[str, list[str]] = {EXACT: [], PREFIX: []}
@@ -41,7 +41,7 @@ def maps(plan: Plan) -> dict[str, list[str]]:
 
 
 def certificates(frontend: Frontend) -> Iterator[str]:
-    """The first is for those who ask for a host that none is for."""
+    """Yields the crt-list entries. The first is the default for unknown hosts."""
     for name, host in frontend.certificates:
         yield f"{name}.pem" if host == ANY else f"{name}.pem {host}"
 
@@ -51,19 +51,19 @@ def _file(frontend: Frontend, name: str) -> str:
 
 
 def _ordered(frontend: Frontend) -> list[tuple[int, Place]]:
-    """The more a place says of its hosts, the earlier it stands: HAProxy takes the first that fits."""
+    """Numbers the hosts from most to least specific, because HAProxy uses the first match."""
     return list(enumerate(sorted(frontend.places, key=lambda one: hosts.precision(one.host), reverse=True)))
 
 
 def _name(choices: tuple[Choice, ...]) -> str:
-    """The target, or a name for several of which one is to be found."""
+    """Returns the only target, or a placeholder name if conditions have to choose one."""
     if len(choices) == 1 and not choices[0].conditions:
         return choices[0].target
     return f"choice-{digest(choices)}"
 
 
 def list_of(frontend: Frontend) -> str:
-    """The file with its certificates."""
+    """Returns the name of the frontend's crt-list file."""
     return _file(frontend, "certificates.list")
 
 
@@ -72,7 +72,7 @@ def is_stream(frontend: Frontend) -> bool:
 
 
 def lookups(plan: Plan, frontend: Frontend, unless: str = "") -> Iterator[str]:
-    """Find ``txn.backend`` by ``txn.host`` and ``txn.path``, where the ACL ``unless`` does not hold."""
+    """Yields rules that set ``txn.backend`` from host and path, unless the ACL ``unless`` matches."""
     step = "tcp-request content" if is_stream(frontend) else "http-request"
     place = "txn.backend" if is_stream(frontend) else "txn.place"
     only = f" !{unless}" if unless else ""
@@ -115,13 +115,12 @@ def _acl(condition: Condition) -> str:
 
 
 def _pattern(condition: Condition) -> str:
-    """The file with it."""
+    """Returns the name of the file that holds the condition's pattern."""
     return f"pattern-{digest(condition.value)}"
 
 
 def _holds(condition: Condition) -> str:
-    """What people write is compared as hexadecimal digits, or stands in a file of its own: in the
-    configuration it is nothing else."""
+    """Renders a condition. User input is compared in hexadecimal or read from a file, never inlined."""
     found = {
         "method": "method",
         "path": "path",
@@ -145,7 +144,7 @@ def _splits(plan: Plan, frontend: Frontend, step: str) -> Iterator[str]:
 
 
 def _split(split: Split, step: str) -> Iterator[str]:
-    """One after the other has its part of what the ones before it have left."""
+    """Yields rules in which each backend in turn takes its share of the remaining requests."""
     left = sum(weight for _, weight in split.shares)
     for backend, weight in split.shares:
         dice = f" {{ rand({left}) lt {weight} }}" if weight < left else ""
@@ -155,14 +154,14 @@ def _split(split: Split, step: str) -> Iterator[str]:
 
 
 def told(frontend: Frontend) -> Iterator[str]:
-    """What redirects need to know."""
+    """Yields rules that set the scheme and port variables for redirects."""
     yield f"http-request set-var(txn.scheme) str({frontend.protocol})"
     if frontend.public != _PORTS[frontend.protocol]:
         yield f"http-request set-var(txn.port) str(:{frontend.public})"
 
 
 def greeting(frontend: Frontend) -> Iterator[str]:
-    """Finds the host that a TLS connection is for."""
+    """Yields rules that set ``txn.host`` from the TLS SNI."""
     if frontend.protocol == "passthrough":
         yield "tcp-request inspect-delay 10s"
         yield "tcp-request content reject if !{ req.ssl_hello_type 1 }"

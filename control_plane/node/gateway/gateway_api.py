@@ -1,4 +1,4 @@
-"""Gateways and their routes → the model, and what their statuses have to say."""
+"""Compiles Gateways and their routes into the routing model, and computes their status."""
 
 from __future__ import annotations
 
@@ -48,13 +48,16 @@ GATEWAY_NAME = "gateway.networking.k8s.io/gateway-name"
 SHARED_SERVICE = ObjectKey("kube-system", "gateway")
 LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 _OPAQUE = ("TLSRoute", "TCPRoute")
-"""Their connections go to pods as they are."""
+"""Route kinds whose connections are forwarded unchanged."""
 _STREAMS = ("passthrough", "terminate", "tcp")
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """What of the API is looked at. ``port_of`` is where HAProxy listens for a Gateway's port, 0 as long as
-    nobody knows; None where all Gateways share the nodes' addresses."""
+    """The API objects from which Gateways are compiled.
+
+    ``port_of`` maps a Gateway's port to HAProxy's, or to 0 if that is not known yet. It is None if all
+    Gateways share the node addresses.
+    """
 
     objects: Mapping[GroupVersionResource, list[Object]]
     namespaces: Iterable[Object]
@@ -66,7 +69,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
 
 class SetVerdict(msgspec.Struct, frozen=True):
-    """Of a ListenerSet; ``listeners`` as those of a Gateway."""
+    """The status to report for a ListenerSet. ``listeners`` is as in ``GatewayVerdict``."""
 
     listener_set: Object
     states: States
@@ -74,20 +77,26 @@ class SetVerdict(msgspec.Struct, frozen=True):
 
 
 class GatewayVerdict(msgspec.Struct, frozen=True):
+    """The status to report for a Gateway."""
+
     gateway: Object
     states: States
     listeners: tuple[tuple[Listener, int], ...]
-    """With the number of routes that belong to each."""
+    """Each listener with its number of attached routes."""
     sets: tuple[SetVerdict, ...] = ()
 
 
 class RouteVerdict(msgspec.Struct, frozen=True):
+    """The status to report for a route."""
+
     route: Object
     parents: tuple[tuple[Object, States], ...]
-    """By the references to them."""
+    """Each parentRef with its conditions."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
+    """The routing plan and the status of all objects that it was compiled from."""
+
     plan: Plan
     gateways: tuple[GatewayVerdict, ...] = ()
     routes: tuple[RouteVerdict, ...] = ()
@@ -107,7 +116,10 @@ def is_our_class(item: Object) -> bool:
 
 
 def service_of(gateway: ObjectKey) -> ObjectKey:
-    """The Service whose address is the Gateway's, where there are load balancers. Source: GEP-1762."""
+    """Returns the key of the LoadBalancer Service that provides the Gateway's address.
+
+    Source: GEP-1762.
+    """
     name = f"{gateway.name}-{CLASS}"
     fits = re.fullmatch(r"[a-z][-a-z0-9]{,62}", name)
     return ObjectKey(gateway.namespace, name if fits else f"gateway-{digest(gateway.name)}")
@@ -119,12 +131,12 @@ def label_of(name: str) -> str:
 
 
 def is_balanced(services: Mapping[ObjectKey, Object]) -> bool:
-    """Whether Gateways have addresses of their own: the controller has this Service where they can."""
+    """Whether each Gateway gets its own load balancer, which the shared Service's presence indicates."""
     return LABELS.items() <= labels_of(services.get(SHARED_SERVICE) or {}).items()
 
 
 def ports_of(services: Mapping[ObjectKey, Object]) -> Callable[[ObjectKey, int], int]:
-    """HAProxy listens on the node ports of a Gateway's Service: nobody else has them."""
+    """Maps Gateway ports to their Service's node ports, which HAProxy can bind without conflicts."""
 
     def own(gateway: ObjectKey, port: int) -> int:
         service = services.get(service_of(gateway)) or {}
@@ -139,7 +151,7 @@ def ports_of(services: Mapping[ObjectKey, Object]) -> Callable[[ObjectKey, int],
 
 
 def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
-    """Those with certificates for clients and for pods, as far as they may be read."""
+    """Returns the listener and backend certificate Secrets that are referenced with permission."""
     grants = Grants(objects.get(kinds.GRANTS, ()))
     return {
         key
@@ -157,12 +169,12 @@ def _certificate_references(item: Object) -> Iterable[Object]:
 
 
 def _for_pods(gateway: Object) -> Object | None:
-    """Its reference to the certificate that it shows to pods."""
+    """Returns the reference to the client certificate that the Gateway presents to backends."""
     return ((gateway["spec"].get("tls") or {}).get("backend") or {}).get("clientCertificateRef")
 
 
 def _with_listeners(objects: Mapping[GroupVersionResource, list[Object]]) -> Iterable[tuple[Owner, Object]]:
-    """Gateways of ours, and the ListenerSets of those that let some in."""
+    """Yields our Gateways, and the ListenerSets of those that allow any."""
     sets = listener_sets.by_gateway(objects.get(kinds.LISTENER_SETS, ()))
     for gateway in ours(objects):
         yield Owner("Gateway", key_of(gateway)), gateway
@@ -172,7 +184,7 @@ def _with_listeners(objects: Mapping[GroupVersionResource, list[Object]]) -> Ite
 
 
 def config_maps_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:
-    """Those with the authorities of pods' and clients' certificates, as far as they may be read."""
+    """Returns the backend and client CA ConfigMaps that are referenced with permission."""
     grants = Grants(objects.get(kinds.GRANTS, ()))
     return backend_tls.config_maps_of(objects.get(kinds.BACKEND_TLS, ())).union(
         *(client_certificates.config_maps_of(one, grants) for one in ours(objects))
@@ -200,14 +212,14 @@ class _Planner:
         self._validations = client_certificates.Validations(self._references)
         self._pems: dict[ObjectKey, bytes] = {}
         self._shown: dict[ObjectKey, str] = {}
-        """The names of the certificates that pods are shown, by Gateway."""
+        """The name of each Gateway's backend client certificate."""
         self._unresolved: dict[ObjectKey, Problem] = {}
-        """Why a Gateway has none to show."""
+        """Why a Gateway's backend client certificate could not be resolved."""
         self._backends: dict[str, Backend] = {}
         self._splits: dict[str, Split] = {}
         self._attached: Counter[tuple[Owner, str]] = Counter()
         self._matches: dict[tuple[int, str, str], list[rules.Match]] = {}
-        """By port, the listener's host and the route's."""
+        """Matches by port, listener hostname and route hostname."""
 
     def plan(self) -> Outcome:
         mine = ours(self._cluster.objects)
@@ -289,7 +301,7 @@ class _Planner:
                 continue
             for listener, names in parent.listeners:
                 self._attached[listener.owner, listener.name] += 1
-                # What a listener has decrypted may be encrypted anew for the pods.
+                # Traffic that a listener decrypts may be re-encrypted for the backend.
                 how = by_policy or listener.protocol == "terminate", self._shown.get(listener.gateway, "")
                 here = further.get(how) or self._made(route, by_policy=how[0], certificate=how[1])
                 further[how] = here
@@ -311,7 +323,7 @@ class _Planner:
             return rules.Rules(count=1, refused=[problem])
 
     def _frontend(self, sharing: list[Listener]) -> Frontend:
-        """Of a port, for all listeners that have it."""
+        """Builds the frontend for all listeners that share a port."""
         port, protocol = sharing[0].port, sharing[0].protocol
         by_listener: dict[str, list[str]] = {one.host: [] for one in sharing}
         for number, outer, host in self._matches:
@@ -319,7 +331,8 @@ class _Planner:
                 by_listener[outer].append(host)
         places = []
         for host in sorted({*by_listener, *(host for each in by_listener.values() for host in each)}):
-            # The listener that says most of a host has all its requests, and in it the routes that do.
+            # The most specific listener gets all of a host's requests, and within it the most specific
+            # routes.
             outer = hosts.closest(by_listener, host)
             inner = hosts.closest(by_listener[outer], host)
             matches = dict.fromkeys(self._matches.get((port, outer, inner), ()))
@@ -349,7 +362,7 @@ class _Planner:
 
 
 def _place(host: str, matches: list[rules.Match], is_stream: bool) -> Place:
-    """``matches``: in order. Each path has all the choices that are left to it."""
+    """Builds a host's routing from ordered ``matches``. Each path lists all choices that can apply."""
     if is_stream:
         return Place(host, target=matches[0].choice.target if matches else "")
     paths = []
@@ -365,7 +378,7 @@ def _place(host: str, matches: list[rules.Match], is_stream: bool) -> Place:
 
 
 def _fits(match: rules.Match, path: str, is_prefix: bool) -> bool:
-    """Whether it is for all requests that come to ``path``."""
+    """Whether the match covers all requests that are routed to ``path``."""
     if match.is_prefix:
         return f"{path}/".startswith(match.path)
     return not is_prefix and match.path == path

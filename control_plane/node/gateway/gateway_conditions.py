@@ -1,4 +1,4 @@
-"""What the conditions of a Gateway say.
+"""Computes the status conditions of a Gateway.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go (GatewayConditionType and its reasons).
 """
@@ -15,7 +15,7 @@ from control_plane.node.gateway.route_conditions import State, States
 
 
 def states(gateway: Object, mine: Sequence[Listener], unresolved: Problem | None) -> States:
-    """``mine``: its own listeners; ``unresolved``: a reference of its own that leads nowhere."""
+    """Returns a Gateway's conditions, given its listeners and its unresolved reference, if any."""
     accepted = _accepted(gateway, mine)
     found = {
         "Accepted": accepted,

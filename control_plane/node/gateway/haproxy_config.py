@@ -1,8 +1,8 @@
-"""The model → HAProxy's files, pure.
+"""Renders the routing model as HAProxy's configuration files.
 
-A request is led in two steps, by its host to a site and by the path to a backend, both by lookups in maps
-whose cost does not grow with their size. Servers are slots: pods come and go in them while HAProxy runs, and
-only another set of files (``Files.generation``) needs a new process.
+Map lookups, whose cost does not grow with the map, route a request by host to a site and then by path to a
+backend. Servers are slots that are updated at run time as pods change. Only a new ``Files.generation``
+requires a reload.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ _FEWEST = 4
 _REWRITE_BYTES = 5120
 _HOSTS_PER_LINE = 50
 Slots = Mapping[str, tuple[Endpoint | None, ...]]
-"""The places for a backend's pods."""
+"""The server slots of each backend."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``timeout``: seconds for a pod to answer; ``socket``: where HAProxy is given commands; ``ipv6``: if the
-    machine has it; ``authorities``: a file with those that it trusts."""
+    """Node-level HAProxy settings.
+
+    ``timeout`` is the backend timeout in seconds, ``socket`` the admin socket, and ``authorities`` the system
+    CA bundle. ``ipv6`` says whether the machine supports IPv6.
+    """
 
     http: str = "*:80"
     https: str = "*:443"
@@ -44,18 +47,20 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Files(msgspec.Struct, frozen=True):
+    """A complete set of configuration files. A different ``generation`` requires a reload."""
+
     generation: str
     contents: dict[str, bytes]
 
 
 def placed(before: Slots, backends: Sequence[Backend]) -> Slots:
-    """Pods stay where they are; a backend gets more places, or fewer, by powers of two."""
+    """Assigns endpoints to slots, keeping existing assignments. Slot counts are powers of two."""
     return {one.name: _placed(before.get(one.name, ()), one.endpoints) for one in backends}
 
 
 def _placed(before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]) -> tuple[Endpoint | None, ...]:
     size = max(_FEWEST, 1 << (len(wanted) - 1).bit_length()) if wanted else _FEWEST
-    # A place more than needed costs little, a new process more: it shrinks late.
+    # Shrink late, because spare slots cost less than a reload.
     size = len(before) if size <= len(before) <= 4 * size else size
     staying = set(wanted).intersection(before[:size])
     slots = [one if one in staying else None for one in before[:size]] + [None] * (size - len(before))
@@ -64,7 +69,10 @@ def _placed(before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]) -> tu
 
 
 def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: bytes) -> Files:
-    """Raises: ValueError for a line that HAProxy would not read as one entry."""
+    """Renders all of HAProxy's files for a plan.
+
+    Raises: ValueError for a line that HAProxy would not read as one entry.
+    """
     shared = {
         DEFAULT_CERTIFICATE: default_certificate,
         **{f"{one.name}.pem": one.pem for one in plan.certificates},
@@ -118,7 +126,7 @@ def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
 
 
 def _shared(settings: Settings) -> dict[int, str]:
-    """The Ingresses' ports, which may be Gateways' too, and their protocols."""
+    """Returns the protocols of the Ingress ports, which Gateways may share."""
     return {
         int(bind.rpartition(":")[2]): name
         for name, bind in (("http", settings.http), ("https", settings.https))
@@ -134,7 +142,7 @@ def _lines(lines: Iterable[str]) -> bytes:
 
 
 def _text(lines: Iterable[str]) -> bytes:
-    """Raises: ValueError."""
+    """Joins lines into a file. Raises: ValueError unless they are printable ASCII."""
     entries = list(lines)
     for line in entries:
         if not (line.isascii() and line.isprintable()):
@@ -143,7 +151,7 @@ def _text(lines: Iterable[str]) -> bytes:
 
 
 def _certificates(plan: Plan, settings: Settings) -> Iterator[str]:
-    """The first is for those who ask for no host that is here."""
+    """Yields the crt-list entries. The first is the default for unknown hosts."""
     yield f"{DEFAULT_CERTIFICATE} kubeforge.invalid"
     for one in plan.certificates:
         for start in range(0, len(one.hosts), _HOSTS_PER_LINE):
@@ -201,7 +209,7 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
 
 
 def _frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[str]:
-    """Of Gateways alone."""
+    """Renders a frontend that only Gateways use."""
     is_http = not frontends.is_stream(frontend)
     secure = ""
     if frontend.certificates:
@@ -224,7 +232,7 @@ def _frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[st
 def _requests(
     plan: Plan, gateways: Frontend | None, settings: Settings, scheme: str, *, port: int, ingresses: bool
 ) -> Iterator[str]:
-    """An Ingress's host comes before Gateways, and these before Ingresses for all hosts."""
+    """Renders HTTP routing: Ingresses with a host first, then Gateways, then catch-all Ingresses."""
     if settings.access_log:
         yield from ("    log global", "    option httplog")
     yield from _HOST.splitlines()
@@ -257,7 +265,11 @@ def _server(endpoint: Endpoint | None) -> str:
 
 
 def _spoken(backend: Backend, settings: Settings) -> str:
-    """How pods are spoken to. A machine that trusts nobody has no certificate that ours would have signed."""
+    """Returns a backend's protocol and TLS options.
+
+    Without a system CA bundle, the default certificate is the CA. It has signed nothing, so verification
+    fails.
+    """
     if backend.tls is None:
         return _PROTOCOLS[backend.protocol]
     trusted = settings.authorities or DEFAULT_CERTIFICATE
@@ -268,8 +280,10 @@ def _spoken(backend: Backend, settings: Settings) -> str:
 
 
 def commands(before: Slots | None, after: Slots) -> list[str]:
-    """What HAProxy is told to have ``after`` in force; all of it when nobody knows what it has. New pods come
-    first, so that a backend is never without any."""
+    """Returns the Runtime API commands that change the slots to ``after``.
+
+    All slots are set if ``before`` is unknown. Additions come first so that a backend is never empty.
+    """
     come, go = [], []
     for name, places in after.items():
         old = before[name] if before is not None else (None,) * len(places)
@@ -378,7 +392,10 @@ _PASSING = """\
     http-request disable-l7-retry if !{{ method GET HEAD OPTIONS }}"""
 
 _CLIENT = "    http-request set-header Client-Cert :%[ssl_c_der,base64]: if { ssl_c_used } { ssl_c_verify 0 }"
-"""Source: RFC 9440, 2.2."""
+"""Passes a verified client certificate to the backend.
+
+Source: RFC 9440, 2.2.
+"""
 
 _REDIRECT = (
     "    http-request redirect scheme https code 308 if { var(txn.site),map_str(secure.map) -m found }"

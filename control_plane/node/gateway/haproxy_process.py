@@ -1,7 +1,7 @@
-"""The running HAProxy: its files, its reloads, the commands that it takes while it runs.
+"""Controls the running HAProxy: installs files, reloads it and sends Runtime API commands.
 
-``current`` leads to the folder with the files in force, from which HAProxy starts by itself too. It tells by
-its ``description`` which of them it runs with, so that nothing has to be remembered here.
+The symlink ``current`` points to the active files, from which HAProxy also starts on its own. HAProxy reports
+its generation in ``description``, so no state is kept here.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ _BATCH = 50
 
 
 class HAProxyError(Exception):
-    """It does not answer, or not as it should."""
+    """HAProxy did not respond, or returned an error."""
 
 
 class Refused(HAProxyError):
-    """It does not take these files."""
+    """HAProxy rejected the configuration."""
 
 
 class Process:
-    """``folder``: for the files; ``admin`` and ``master``: HAProxy's sockets."""
+    """An HAProxy instance with its configuration directory and its admin and master sockets."""
 
     def __init__(self, folder: Path, admin: Path, master: Path, clock: Clock) -> None:
         self._folder = folder
@@ -49,12 +49,12 @@ class Process:
         self._verified = False
 
     def installed(self, name: str) -> bytes | None:
-        """A file in force."""
+        """Returns the contents of an active file, or None if it does not exist."""
         path = self._current / name
         return path.read_bytes() if path.exists() else None
 
     async def install(self, files: Files) -> None:
-        """Puts the files in force for whoever starts next, once HAProxy finds no fault with them.
+        """Validates the files and activates them for the next start or reload.
 
         Raises: Refused, CommandError, OSError.
         """
@@ -77,7 +77,10 @@ class Process:
                 safe_remove.remove_tree(other)
 
     async def fault(self, files: Files) -> str:
-        """What HAProxy would find wrong with them, "" for nothing. Raises: CommandError, OSError."""
+        """Returns HAProxy's validation error for the files, or an empty string.
+
+        Raises: CommandError, OSError.
+        """
         target = self._folder / "tried"
         try:
             return await self._written(files, target)
@@ -85,13 +88,13 @@ class Process:
             safe_remove.remove_tree(target)
 
     async def _written(self, files: Files, target: Path) -> str:
-        """What HAProxy finds wrong with files that are now there."""
+        """Writes the files to ``target`` and returns HAProxy's validation error, if any."""
         safe_remove.remove_tree(target)
         target.mkdir(mode=0o700)
         for name, content in files.contents.items():
             _write(target / name, content)
         try:
-            # Certificates for pods are looked for where it runs, not beside the configuration.
+            # HAProxy resolves backend certificate paths against its working directory.
             await subprocesses.run("haproxy", "-C", str(target), "-c", "-f", str(target / CONFIG))
         except subprocesses.CommandError as error:
             if error.code not in _FAULTY:
@@ -103,7 +106,10 @@ class Process:
         return ""
 
     async def generation(self) -> str:
-        """Of the files that it runs with. Raises: HAProxyError."""
+        """Returns the generation of the running configuration.
+
+        Raises: HAProxyError.
+        """
         for line in (await _ask(self._admin, "show info")).splitlines():
             name, _, value = line.partition(": ")
             if name == "description":
@@ -111,7 +117,7 @@ class Process:
         return ""
 
     async def reload(self, generation: str) -> None:
-        """Returns when a new process has taken over; connections stay with the old one until they end.
+        """Reloads and waits for the new process. The old one keeps its connections until they close.
 
         Raises: HAProxyError.
         """
@@ -127,7 +133,10 @@ class Process:
         raise HAProxyError("HAProxy kept its old configuration; see its log for the reason")
 
     async def tell(self, commands: Sequence[str]) -> None:
-        """Raises: HAProxyError."""
+        """Sends Runtime API commands in batches.
+
+        Raises: HAProxyError.
+        """
         for start in range(0, len(commands), _BATCH):
             answer = await _ask(self._admin, ";".join(commands[start : start + _BATCH]))
             if "No such" in answer:
@@ -135,7 +144,7 @@ class Process:
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Whole or not at all, and for this user alone: there are keys among them."""
+    """Atomically writes a file that only this user can read, because it may hold a key."""
     partial = path.with_name(f".{path.name}")
     with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         file.write(content)
@@ -143,13 +152,16 @@ def _write(path: Path, content: bytes) -> None:
 
 
 async def _ask(socket: Path, text: str) -> str:
-    """Raises: HAProxyError."""
+    """Sends a command to an HAProxy socket and returns the response.
+
+    Raises: HAProxyError.
+    """
     try:
         async with asyncio.timeout(_ANSWER):
             reader, writer = await asyncio.open_unix_connection(str(socket))
             try:
                 writer.write(f"{text}\n".encode())
-                # The master waits for more otherwise.
+                # Otherwise the master waits for more commands.
                 writer.write_eof()
                 return (await reader.read()).decode(errors="replace")
             finally:

@@ -1,4 +1,4 @@
-"""Hosts of listeners and routes: a name, ``*.`` and a name for all below it, or ``ANY``."""
+"""Matches listener and route hostnames: exact names, ``*.`` wildcards and ``ANY``."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ def valid(names: Iterable[str], ingress: Object, faults: list[Fault]) -> list[st
 
 
 def covers(pattern: str, host: str) -> bool:
-    """Whether ``pattern`` stands for all that ``host`` does, which may be a pattern too."""
+    """Whether ``pattern`` matches everything that ``host``, which may be a wildcard, matches."""
     if pattern in (ANY, host):
         return True
     return pattern.startswith("*.") and host != ANY and host.removeprefix("*").endswith(pattern[1:])
 
 
 def common(one: str, other: str) -> str:
-    """The hosts that both stand for; empty where there are none."""
+    """Returns the intersection of two hostnames, or an empty string."""
     if covers(one, other):
         return other
     return one if covers(other, one) else ""
 
 
 def closest(patterns: Iterable[str], host: str) -> str:
-    """The one among those that cover ``host`` that says most; empty without any."""
+    """Returns the most specific pattern that covers ``host``, or an empty string."""
     fitting = [one for one in patterns if covers(one, host)]
     return max(fitting, key=precision, default="")
 
 
 def precision(pattern: str) -> tuple[bool, int]:
-    """What says more is greater."""
+    """A sort key that is greater for more specific hostnames."""
     return not pattern.startswith("*"), len(pattern)

@@ -1,8 +1,10 @@
-"""Ingresses → the model. An older Ingress has its hosts, paths and certificates before a younger one.
+"""Compiles Ingresses into the routing model.
 
-Source: k8s.io/api/networking/v1; where that leaves it open, ingress-nginx: a host's requests never fall back
-to the paths of a less specific host, ``ImplementationSpecific`` is ``Prefix``, and HTTP leads to HTTPS for
-hosts that have a certificate.
+The older Ingress wins a conflict over a host, path or certificate.
+
+Source: k8s.io/api/networking/v1, and ingress-nginx for unspecified behaviour: requests never fall back to the
+paths of a less specific host, ``ImplementationSpecific`` means ``Prefix``, and hosts with a certificate
+redirect to HTTPS.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ _PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """What of the API is looked at, by key."""
+    """The API objects from which Ingresses are compiled."""
 
     ingresses: tuple[Object, ...]
     classes: tuple[Object, ...]
@@ -167,7 +169,7 @@ class _Planner:
         self._faults.append(Fault(ingress, reason, message))
 
     def _sites(self) -> Iterator[Site]:
-        """What no path of a host matches goes to its own default backend, else to that of all."""
+        """Yields the sites. Unmatched paths use the host's default backend, or else the global one."""
         for name in sorted({ANY, *self._routes, *self._aliases}):
             host = self._aliases.get(name, name)
             routes = dict(self._routes.get(host, {}))

@@ -21,6 +21,8 @@ RESTRICTED, IGNORED = "UnsupportedAccessRestriction", "UnsupportedAnnotation"
 
 
 class Backends:
+    """Builds the HAProxy backends of Ingresses and tracks which Ingresses fail closed."""
+
     def __init__(
         self,
         services: Mapping[ObjectKey, Object],

@@ -13,6 +13,8 @@ REDIRECT = "kubeforge.io/ssl-redirect"
 
 
 class Certificates:
+    """Collects the certificate to serve for each Ingress host."""
+
     def __init__(self, secrets: Mapping[ObjectKey, Object], faults: list[Fault]) -> None:
         self._secrets = secrets
         self._faults = faults
@@ -28,7 +30,10 @@ class Certificates:
             yield Certificate(certificate_name(key), tuple(hosts[key]), self._pems[key])
 
     def add(self, ingress: Object, hosts: list[str], *, always_redirects: bool) -> None:
-        """With ``always_redirects``, a host that only has the default certificate redirects too."""
+        """Adds an Ingress's certificates.
+
+        With ``always_redirects``, a host that only has the default certificate redirects too.
+        """
         covered: set[str] = set()
         for tls in (ingress.get("spec") or {}).get("tls") or ():
             named = host_names.valid(tls.get("hosts") or hosts, ingress, self._faults)

@@ -1,4 +1,4 @@
-"""Certificates of Secrets, in the form in which HAProxy reads them."""
+"""Validates certificates from Secrets and ConfigMaps, and converts them to PEM for HAProxy."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from control_plane.node.gateway import limits
 
 
 class Unusable(ValueError):
-    """Why a Secret cannot serve."""
+    """A Secret or ConfigMap has no usable certificate."""
 
 
 def pem_of(secret: Object) -> bytes:
-    """The chain, then its key. Raises: Unusable."""
+    """Returns a TLS Secret's certificate chain followed by its key.
+
+    Raises: Unusable.
+    """
     data = secret.get("data") or {}
     parts = []
     for name in ("tls.crt", "tls.key"):
@@ -33,7 +36,10 @@ def pem_of(secret: Object) -> bytes:
 
 
 def authorities_of(config_map: Object) -> bytes:
-    """The certificates of its key ``ca.crt``. Raises: Unusable."""
+    """Returns the CA certificates in a ConfigMap's ``ca.crt``.
+
+    Raises: Unusable.
+    """
     text = (config_map.get("data") or {}).get("ca.crt")
     if not text:
         raise Unusable("it has no ca.crt")
@@ -42,7 +48,10 @@ def authorities_of(config_map: Object) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def _trusted(bundle: bytes) -> bytes:
-    """Written anew, as of ``_checked``. Raises: Unusable."""
+    """Validates and re-encodes a CA bundle, dropping any other content.
+
+    Raises: Unusable.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
 
@@ -57,8 +66,11 @@ def _trusted(bundle: bytes) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def _checked(certificate: bytes, key: bytes) -> bytes:
-    """Written anew, so that nothing else that stood there gets into HAProxy's file. Raises: Unusable."""
-    # Loaded with the first certificate: gateways that have none do without 10 MiB.
+    """Validates and re-encodes a key pair, so that no other content reaches HAProxy's file.
+
+    Raises: Unusable.
+    """
+    # Imported lazily, which saves 10 MiB in gateways without certificates.
     from cryptography import exceptions, x509
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import rsa
@@ -79,7 +91,7 @@ def _checked(certificate: bytes, key: bytes) -> bytes:
     pem = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain) + private.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    # OpenSSL has the last word, as in HAProxy: it refuses pairs that do not match, and weak keys.
+    # HAProxy uses OpenSSL, which also rejects mismatched pairs and weak keys.
     try:
         tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pem)
     except ssl.SSLError as error:

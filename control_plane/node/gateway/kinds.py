@@ -1,4 +1,4 @@
-"""Gateway API's kinds, each watched from when the API server has it: not every cluster has all."""
+"""Watches each Gateway API kind once it is served, because not every cluster has all the CRDs."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ BACKEND_TLS = GroupVersionResource(GROUP, "v1", "backendtlspolicies", "BackendTL
 ROUTES = (HTTP_ROUTES, GRPC_ROUTES, TLS_ROUTES, TCP_ROUTES)
 ALL = (CLASSES, GATEWAYS, LISTENER_SETS, *ROUTES, GRANTS, BACKEND_TLS)
 _FIRST, _LAST = 1.0, 60.0
-"""Seconds between two looks at what the API server has."""
+"""The bounds of the discovery interval, in seconds."""
 
 
 class Kinds:
-    """``changed`` is called with each object that has changed."""
+    """The informers for Gateway API kinds. ``changed`` is called with each object that changes."""
 
     def __init__(
         self,
@@ -51,11 +51,11 @@ class Kinds:
         self._found: dict[GroupVersionResource, Informer] = {}
 
     async def wait_for_sync(self) -> None:
-        """Until all that the API server has at first is known."""
+        """Waits until the kinds that are served at startup have synced."""
         await self._synced.wait()
 
     async def run(self) -> None:
-        """Looks for kinds as long as some are missing."""
+        """Polls discovery until all kinds are served."""
         pause = _FIRST
         while len(self._found) < len(ALL):
             if await self._look():
@@ -65,7 +65,7 @@ class Kinds:
         await asyncio.Event().wait()
 
     async def _look(self) -> bool:
-        """Whether the API server has told all."""
+        """Starts watching newly served kinds, and returns whether that succeeded."""
         try:
             served = {
                 (version, resource)
@@ -84,7 +84,10 @@ class Kinds:
         return True
 
     async def _served(self, version: str) -> set[str]:
-        """Raises: StatusError, Unavailable, msgspec.MsgspecError."""
+        """Returns the resources that are served in a version of the API group.
+
+        Raises: StatusError, Unavailable, msgspec.MsgspecError.
+        """
         try:
             answer = msgspec.json.decode(await self._client.raw("GET", f"/apis/{GROUP}/{version}"))
         except StatusError as error:
@@ -94,9 +97,9 @@ class Kinds:
         return {str(one["name"]) for one in answer["resources"]}
 
     def learn(self, resource: GroupVersionResource, item: Object) -> None:
-        """Takes in the answer to a write."""
+        """Updates the cache with the result of a write."""
         self._found[resource].learn(item)
 
     def objects(self) -> Mapping[GroupVersionResource, list[Object]]:
-        """Of the kinds that are there."""
+        """Returns the cached objects of each served kind."""
         return {resource: informer.lister.list() for resource, informer in self._found.items()}

@@ -1,4 +1,4 @@
-"""ListenerSets: listeners that a Gateway lets others add to its own.
+"""Implements ListenerSets, which add listeners to a Gateway that allows it.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/listenerset_types.go; GEP-1713.
 """
@@ -18,7 +18,7 @@ from control_plane.node.gateway.route_conditions import State, States, sort_key
 
 
 class Attached(msgspec.Struct, frozen=True):
-    """A ListenerSet that names a Gateway, with none of its listeners where that does not let it in."""
+    """A ListenerSet that references a Gateway. It has no listeners if the Gateway does not allow it."""
 
     item: Object
     states: States
@@ -34,7 +34,7 @@ def owner_of(item: Object) -> Owner:
 
 
 def by_gateway(items: Iterable[Object]) -> dict[ObjectKey, list[Object]]:
-    """In the order in which they win conflicts."""
+    """Groups ListenerSets by Gateway, in order of precedence."""
     found: dict[ObjectKey, list[Object]] = {}
     for one in sorted(items, key=sort_key):
         parent = one["spec"]["parentRef"]
@@ -45,7 +45,7 @@ def by_gateway(items: Iterable[Object]) -> dict[ObjectKey, list[Object]]:
 
 
 def allowed_by(gateway: Object) -> Object:
-    """What its ``allowedListeners`` say of namespaces."""
+    """Returns the Gateway's ``allowedListeners.namespaces``, with the default applied."""
     return {"from": "None", **((gateway["spec"].get("allowedListeners") or {}).get("namespaces") or {})}
 
 
@@ -56,7 +56,7 @@ def attached(
     reader: listeners.Reader,
     labels: Mapping[str, Mapping[str, str]],
 ) -> list[Attached]:
-    """``items`` name this Gateway, whose listeners are ``own``; ``labels``: the namespaces'."""
+    """Attaches ListenerSets to a Gateway whose listeners are ``own``. ``labels`` has namespace labels."""
     earlier, found = list(own), []
     for one in items:
         namespace = namespace_of(one)

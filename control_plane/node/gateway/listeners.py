@@ -1,4 +1,4 @@
-"""The listeners of Gateways and ListenerSets: what each is for, and why one cannot be had.
+"""Validates the listeners of Gateways and ListenerSets and computes their conditions.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/gateway_types.go and listenerset_types.go.
 """
@@ -29,11 +29,11 @@ _PROTOCOLS: dict[tuple[str, str], tuple[Protocol, tuple[str, ...]]] = {
 }
 _NODE_PORTS = range(30000, 32768)
 _MACHINE_PORTS = {22, 111, *range(2379, 2382), 6443, *range(10248, 10270)}
-"""What runs on nodes already: a gateway there would take the port away, or not start."""
+"""The ports of node services. Binding one would break either that service or HAProxy."""
 
 
 class Listener(msgspec.Struct, frozen=True, kw_only=True):
-    """``port`` is HAProxy's own, 0 as long as there is none; ``kinds``: the routes that it takes."""
+    """A validated listener. ``port`` is HAProxy's (0 until assigned); ``kinds`` are its route kinds."""
 
     gateway: ObjectKey
     owner: Owner
@@ -58,7 +58,7 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_whole(self) -> bool:
-        """Whether it can serve, as soon as there is an address."""
+        """Whether the listener can serve as soon as it has an address."""
         return self.is_programmed or self.states["Programmed"].reason == "Pending"
 
     def lets_in(self, namespace: str, labels: Mapping[str, str]) -> bool:
@@ -68,7 +68,7 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_let_in(allowed: Object, own: str, namespace: str, labels: Mapping[str, str]) -> bool:
-    """What ``allowed``, of an object in the namespace ``own``, says of another namespace."""
+    """Whether the rule ``allowed`` of an object in the namespace ``own`` admits ``namespace``."""
     match allowed["from"]:
         case "All":
             return True
@@ -81,10 +81,10 @@ def is_let_in(allowed: Object, own: str, namespace: str, labels: Mapping[str, st
 
 
 class Ports:
-    """Where HAProxy listens for a Gateway's ports.
+    """Assigns the HAProxy port for each Gateway port.
 
-    ``own`` tells it where each Gateway has an address of its own. Without, all Gateways share the nodes':
-    then 80 and 443 are the Ingresses' too, and the oldest Gateway says what a port is for.
+    ``own`` provides it if each Gateway has its own address. Otherwise all Gateways share the node addresses,
+    ports 80 and 443 also serve Ingresses, and the oldest Gateway sets a port's protocol.
     """
 
     def __init__(self, own: Callable[[ObjectKey, int], int] | None) -> None:
@@ -92,7 +92,10 @@ class Ports:
         self._taken: dict[int, tuple[Protocol, Clients | None]] = {80: ("http", None), 443: ("https", None)}
 
     def bind(self, gateway: ObjectKey, port: int, protocol: Protocol, clients: Clients | None) -> int:
-        """0 where it is not known yet. Raises: Problem."""
+        """Returns HAProxy's port, or 0 if it is not known yet.
+
+        Raises: Problem.
+        """
         if self._own is not None:
             return self._own(gateway, port)
         if port in _NODE_PORTS or port in _MACHINE_PORTS:
@@ -109,13 +112,13 @@ class Ports:
         return port
 
     def take(self, listeners: Iterable[Listener]) -> None:
-        """Younger Gateways have to do with what is left."""
+        """Reserves the listeners' ports against newer Gateways."""
         if self._own is None:
             self._taken |= {one.port: (one.protocol, one.clients) for one in listeners if one.is_programmed}
 
 
 class Reader:
-    """``kinds`` of routes are there; ``pems`` takes the certificates that are used."""
+    """Parses listeners. ``kinds`` are the served route kinds; ``pems`` collects the certificates in use."""
 
     def __init__(
         self,
@@ -134,7 +137,7 @@ class Reader:
     def read(
         self, gateway: Object, owner: Owner, specs: Iterable[Object], earlier: Iterable[Listener] = ()
     ) -> list[Listener]:
-        """All of ``owner``'s, in order; ``earlier`` ones of the same Gateway win conflicts with them."""
+        """Returns ``owner``'s listeners in order. The Gateway's ``earlier`` listeners win conflicts."""
         specs = [dict(one) for one in specs]
         found = [_PROTOCOLS.get((one["protocol"], _mode(one))) for one in specs]
         taken = [(one.public, one.protocol, one.host) for one in earlier if one.is_accepted]
@@ -224,7 +227,7 @@ def _mode(spec: Object) -> str:
 
 
 def refusal(gateway: Object) -> Problem | None:
-    """Why a whole Gateway cannot be had."""
+    """Returns why the whole Gateway is rejected, or None."""
     spec = gateway["spec"]
     if (spec.get("infrastructure") or {}).get("parametersRef"):
         return Problem("InvalidParameters", "infrastructure.parametersRef is not supported")
@@ -236,7 +239,7 @@ def refusal(gateway: Object) -> Problem | None:
 
 
 def _unsupported(gateway: Object, spec: Object, protocol: Protocol) -> Problem | None:
-    """What would be less safe if it were passed over."""
+    """Reports an unsupported setting that would be unsafe to ignore."""
     if problem := refusal(gateway):
         return Problem("UnsupportedValue", problem.message)
     if protocol in ("https", "terminate") and (spec.get("tls") or {}).get("options"):
@@ -269,7 +272,7 @@ def _states(problem: Problem | None, unresolved: Problem | None, *, is_whole: bo
 
 
 def _kinds(spec: Object, able: list[str]) -> tuple[list[str], Problem | None]:
-    """Those of the routes that it is to have which it can have."""
+    """Returns the supported kinds in ``allowedRoutes``, and an error for any others."""
     asked = (spec.get("allowedRoutes") or {}).get("kinds") or ()
     if not asked:
         return able, None

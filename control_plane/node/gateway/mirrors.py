@@ -1,7 +1,7 @@
-"""Requests that another Service gets too (the filter RequestMirror), and whose answers nobody sees.
+"""Implements RequestMirror, which copies requests to another Service and discards the responses.
 
-HAProxy has no directive for it. A script in it has each such request sent once more, through a frontend for
-this alone, which leads to pods as all others do. That needs the whole body, which has to fit into a buffer.
+HAProxy has no directive for this, so a Lua script resends each request through an internal frontend. The
+whole body must fit into a buffer.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go (HTTPRequestMirrorFilter); HAProxy's Lua API 2.6.
 """
@@ -19,7 +19,7 @@ _ACTION = "http-request lua.mirror"
 
 
 def lines(backend: str, mirror: Object) -> Iterator[str]:
-    """Of a backend whose requests, or a part of them, ``backend`` gets too."""
+    """Yields the directives that mirror all or a fraction of requests to ``backend``."""
     fraction = mirror.get("fraction") or {"numerator": mirror.get("percent", 100)}
     part, whole = int(fraction["numerator"]), int(fraction.get("denominator", 100))
     dice = f" if {{ rand({whole}) lt {part} }}" if part < whole else ""
@@ -32,7 +32,7 @@ def are_in(backends: Iterable[Backend]) -> bool:
 
 
 def _socket(admin: str) -> str:
-    """Beside the one for HAProxy's commands: nobody else can write there."""
+    """Returns the internal frontend's socket, in the admin socket's private directory."""
     return str(Path(admin).with_name("mirrors.sock"))
 
 

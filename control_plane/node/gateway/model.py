@@ -1,4 +1,4 @@
-"""What HAProxy is to do, free of where it was asked for."""
+"""The routing model, which is the same for Ingresses and Gateways."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey
 
 ANY = "*"
-"""The site of requests for hosts that no other site has."""
+"""The catch-all host."""
 
 
 def digest(value: Any) -> str:
-    """A short name for what something says."""
+    """Returns a short hash of a value, for use in names."""
     return hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:12]
 
 
@@ -36,9 +36,11 @@ Protocol = Literal["http", "h2c", "h2", "https", "tcp"]
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """How a pod proves who it is: ``name`` is asked for, and has to be in its certificate. That is to come
-    from one of the named ``Authorities``, or without from those that the machine trusts. ``certificate``:
-    the name of the one that is shown to the pod, if there is one."""
+    """TLS settings for connections to a backend.
+
+    ``name`` is sent as SNI and must be in the backend's certificate. ``authorities`` names the CA bundle, or
+    is empty for the system's. ``certificate`` names an optional client certificate.
+    """
 
     name: str
     authorities: str = ""
@@ -46,10 +48,9 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class Backend(msgspec.Struct, frozen=True):
-    """A port of a Service with the pods behind it, sorted; ``protocol``: how they are spoken to, inside of
-    ``tls`` where there is such.
+    """A Service port with its sorted endpoints, their protocol and optional TLS.
 
-    ``lines`` are HAProxy's, for what is done with requests on their way; some backends answer by these alone.
+    ``lines`` are HAProxy directives that process requests. Some backends respond through these alone.
     """
 
     name: str
@@ -69,9 +70,11 @@ backend passes their requests on."""
 
 
 class Route(msgspec.Struct, frozen=True):
-    """``path`` is percent-encoded ASCII; a prefix that ends in ``/`` matches whole elements.
+    """Routes an Ingress path to a backend.
 
-    A ``pattern`` is a regular expression that replaces the path."""
+    ``path`` is percent-encoded ASCII, and a prefix that ends in ``/`` matches whole segments. ``pattern`` is
+    a regular expression to use instead of the path.
+    """
 
     path: str
     is_prefix: bool
@@ -80,7 +83,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Site(msgspec.Struct, frozen=True):
-    """A host, ``*.`` and a host for all one label below it, or ``ANY``. ``secure``: HTTP leads to HTTPS."""
+    """An Ingress host (exact, single-label wildcard or ``ANY``). ``secure`` redirects HTTP to HTTPS."""
 
     host: str
     routes: tuple[Route, ...]
@@ -90,8 +93,10 @@ class Site(msgspec.Struct, frozen=True):
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """What of a request has to be so: its method, its path, the end of that, a header, a query parameter;
-    these two by ``name``. With ``is_pattern`` a regular expression has to fit, as ``patterns`` writes it."""
+    """A match on a request's method, path, path suffix, or the header or query parameter ``name``.
+
+    With ``is_pattern``, the value is a regular expression from ``patterns``.
+    """
 
     kind: Literal["method", "path", "end", "header", "query"]
     value: str
@@ -107,7 +112,7 @@ class Choice(msgspec.Struct, frozen=True):
 
 
 class Path(msgspec.Struct, frozen=True):
-    """``path`` as in ``Route``; the first of ``choices`` that fits has the request."""
+    """A Gateway path, encoded as in ``Route``. The first matching choice gets the request."""
 
     path: str
     is_prefix: bool
@@ -115,16 +120,17 @@ class Path(msgspec.Struct, frozen=True):
 
 
 class Split(msgspec.Struct, frozen=True):
-    """Requests are shared out among backends by weight."""
+    """A weighted traffic split between backends."""
 
     name: str
     shares: tuple[tuple[str, int], ...]
 
 
 class Place(msgspec.Struct, frozen=True):
-    """What is behind a host, ``*.`` and a host for all below it, or ``ANY``: paths, or of streams ``target``.
+    """A Gateway host (exact, wildcard or ``ANY``) with its paths, or a ``target`` for TLS and TCP.
 
-    With neither its requests are nobody's, also where a less exact host has some."""
+    With neither, its requests are not routed, even if a less specific host would match.
+    """
 
     host: str
     paths: tuple[Path, ...] = ()
@@ -132,18 +138,21 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Clients(msgspec.Struct, frozen=True):
-    """Whose certificates clients are asked for: those of the named ``Authorities``. Where they are not
-    required, who has none or another is let in too."""
+    """Client certificate validation against the named CA bundle.
+
+    Unless ``is_required``, clients with a missing or invalid certificate are accepted too.
+    """
 
     authorities: str
     is_required: bool = True
 
 
 class Frontend(msgspec.Struct, frozen=True, kw_only=True):
-    """A port of Gateways. ``port`` is HAProxy's own, ``public`` the one that clients see.
+    """A Gateway port. HAProxy binds ``port``, and clients connect to ``public``.
 
-    ``passthrough`` leads by the name in TLS's greeting, ``terminate`` decrypts and leads on what is inside.
-    ``certificates``: their names, with the hosts that they are for; ``ANY`` for those that they name."""
+    ``passthrough`` routes by SNI, and ``terminate`` decrypts the stream before forwarding it.
+    ``certificates`` pairs certificate names with hosts, where ``ANY`` means the names in the certificate.
+    """
 
     port: int
     public: int
@@ -154,7 +163,7 @@ class Frontend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Certificate(msgspec.Struct, frozen=True):
-    """``pem`` has the chain and its key; Ingresses show it to those who ask for one of ``hosts``."""
+    """A certificate chain with its key, and the Ingress hosts for which it is served."""
 
     name: str
     hosts: tuple[str, ...]
@@ -162,7 +171,7 @@ class Certificate(msgspec.Struct, frozen=True):
 
 
 class Authorities(msgspec.Struct, frozen=True):
-    """Certificates that those of pods and clients are checked with."""
+    """A CA bundle for verifying backend or client certificates."""
 
     name: str
     pem: bytes
@@ -174,7 +183,7 @@ def authorities(pems: Iterable[bytes]) -> Authorities:
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """What of an object cannot be done; the rest of it is."""
+    """An error in part of an object. The rest of the object is still served."""
 
     about: Object
     reason: str
@@ -182,6 +191,8 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
+    """Everything that HAProxy should serve, and the errors found while compiling it."""
+
     sites: tuple[Site, ...] = ()
     backends: tuple[Backend, ...] = ()
     certificates: tuple[Certificate, ...] = ()
@@ -197,7 +208,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def merged(ingresses: Plan, gateways: Plan) -> Plan:
-    """Both in one HAProxy. A certificate that both have is one, and so is a backend."""
+    """Merges the Ingress and Gateway plans, deduplicating certificates and backends."""
     certificates = {one.name: one for one in (*gateways.certificates, *ingresses.certificates)}
     backends = {one.name: one for one in (*gateways.backends, *ingresses.backends)}
     return msgspec.structs.replace(

@@ -1,7 +1,7 @@
-r"""Regular expressions of routes → what HAProxy's library (PCRE2) reads as everybody's does.
+"""Restricts the regular expressions of routes to a portable subset that PCRE2 can compile.
 
-One that it cannot compile would keep HAProxy from taking any new configuration, so what is in doubt is
-refused: there are characters, classes, groups, alternatives and repetitions, and ``(?i)`` at the beginning.
+An invalid pattern would make HAProxy reject every new configuration, so anything doubtful is rejected. The
+subset has literals, classes, groups, alternation, repetition and a leading ``(?i)``.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ _TOKEN = re.compile(
 
 @functools.lru_cache(maxsize=1024)
 def line(pattern: str) -> str:
-    """One for the whole of a text, as a line of a file. Raises: Problem."""
+    """Returns the anchored pattern as a line of a pattern file.
+
+    Raises: Problem.
+    """
     if len(pattern) > limits.PATTERN_BYTES:
         raise Problem("UnsupportedValue", f"a pattern is longer than {limits.PATTERN_BYTES} characters")
     flags, body = ("(?i)", pattern[4:]) if pattern.startswith("(?i)") else ("", pattern)
@@ -34,7 +37,10 @@ def line(pattern: str) -> str:
 
 
 def _check(pattern: str, body: str) -> None:
-    """Raises: Problem."""
+    """Checks the pattern's syntax, depth and expanded size.
+
+    Raises: Problem.
+    """
     sizes, last, place = [0], 0, 0
     while place < len(body):
         token = _TOKEN.match(body, place)

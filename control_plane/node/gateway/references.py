@@ -1,4 +1,4 @@
-"""What listeners and routes refer to, and whether they may: other namespaces have to allow it.
+"""Resolves the references of listeners and routes, and enforces ReferenceGrants.
 
 Source: sigs.k8s.io/gateway-api, apis/v1beta1/referencegrant_types.go.
 """
@@ -19,7 +19,7 @@ from control_plane.node.gateway.services import SlicesOf, backend, port_of
 
 
 class Problem(Exception):
-    """Why a reference leads nowhere, with the reason for the status."""
+    """An invalid reference or setting, with the reason and message for the status condition."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -28,14 +28,14 @@ class Problem(Exception):
 
 
 class Owner(NamedTuple):
-    """Has listeners: a ``Gateway`` or a ``ListenerSet``."""
+    """The ``Gateway`` or ``ListenerSet`` that defines a listener."""
 
     kind: str
     key: ObjectKey
 
 
 class Grants:
-    """Which kinds of a namespace may refer to what in another one."""
+    """An index of the cross-namespace references that ReferenceGrants allow."""
 
     def __init__(self, grants: Iterable[Object]) -> None:
         self._given = {
@@ -59,7 +59,7 @@ class Grants:
 
 
 class References(msgspec.Struct, frozen=True):
-    """What can be referred to. ``certificate``: what pods are shown where policies have them speak TLS."""
+    """Resolves references to API objects. ``certificate`` is the client certificate for backend TLS."""
 
     grants: Grants
     services: Mapping[ObjectKey, Object]
@@ -70,8 +70,12 @@ class References(msgspec.Struct, frozen=True):
     certificate: str = ""
 
     def backend(self, kind: str, namespace: str, wanted: Object, *, by_policy: bool = True) -> Backend | None:
-        """Of a route's ``backendRef``; None where its policy is refused. Without ``by_policy`` connections
-        are passed on as they are. Raises: Problem."""
+        """Resolves a ``backendRef``, or returns None if its BackendTLSPolicy was rejected.
+
+        Policies apply only with ``by_policy``.
+
+        Raises: Problem.
+        """
         if wanted.get("group") or wanted.get("kind", "Service") != "Service":
             raise Problem("InvalidKind", f"{wanted.get('kind')} {wanted['name']} is not a Service")
         key = service_key(namespace, wanted)
@@ -95,7 +99,10 @@ class References(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(found, name=f"{found.name}_{digest(tls)}", tls=tls)
 
     def pem(self, owner: Owner, wanted: Object) -> tuple[ObjectKey, bytes]:
-        """Of a ``certificateRef`` of its listeners, or the one for pods. Raises: Problem."""
+        """Resolves a reference to a listener certificate or a backend client certificate.
+
+        Raises: Problem.
+        """
         key = secret_key(owner, wanted)
         if key is None:
             raise Problem("InvalidCertificateRef", f"{wanted.get('kind')} {wanted['name']} is not a Secret")
@@ -110,7 +117,10 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("InvalidCertificateRef", f"Secret {'/'.join(key)}: {error}") from error
 
     def authorities(self, gateway: ObjectKey, wanted: Object) -> bytes:
-        """Of a ``caCertificateRef`` of its own. Raises: Problem."""
+        """Resolves a Gateway's ``caCertificateRef``.
+
+        Raises: Problem.
+        """
         key = config_map_key(gateway.namespace, wanted)
         if key is None:
             told = f"{wanted['kind']} {wanted['name']} is not a ConfigMap"
@@ -127,7 +137,7 @@ class References(msgspec.Struct, frozen=True):
 
 
 def service_key(namespace: str, wanted: Object) -> ObjectKey:
-    """Of a ``backendRef`` in ``namespace``."""
+    """Returns the Service key of a ``backendRef`` in ``namespace``."""
     return ObjectKey(wanted.get("namespace") or namespace, wanted["name"])
 
 

@@ -1,4 +1,4 @@
-"""Which objects keep HAProxy from taking a configuration: it refuses one as a whole for a single line."""
+"""Finds the objects that make HAProxy reject a configuration, which one bad line is enough for."""
 
 from __future__ import annotations
 

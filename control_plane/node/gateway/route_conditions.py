@@ -1,4 +1,4 @@
-"""What the conditions of Gateway API's objects say, and which of two objects comes first."""
+"""The condition type and the conflict order that all Gateway API objects share."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from control_plane.api.meta import Object, namespace_of
 
 
 class State(msgspec.Struct, frozen=True):
-    """What a condition says."""
+    """The status, reason and message of a condition."""
 
     is_true: bool
     reason: str
@@ -16,9 +16,9 @@ class State(msgspec.Struct, frozen=True):
 
 
 States = dict[str, State]
-"""By the conditions' types."""
+"""Conditions by type."""
 
 
 def sort_key(item: Object) -> tuple[str, str, str]:
-    """The oldest comes first, as upstream has it."""
+    """Orders objects oldest first, as Gateway API requires for conflicts."""
     return str(item["metadata"].get("creationTimestamp")), namespace_of(item), item["metadata"]["name"]

@@ -1,4 +1,4 @@
-"""The rules of HTTPRoutes and GRPCRoutes → backends, and which requests go where.
+"""Compiles the rules of HTTPRoutes and GRPCRoutes into matches and backends.
 
 Source: sigs.k8s.io/gateway-api, apis/v1/httproute_types.go and grpcroute_types.go, precedence included.
 """
@@ -17,14 +17,14 @@ from control_plane.node.gateway.model import Backend, Choice, Condition, Split, 
 from control_plane.node.gateway.references import Problem, References, service_key
 
 _EXACT, _PATTERN, _PREFIX = range(3)
-"""Which kind of path comes first; upstream leaves the place of patterns open."""
+"""The precedence of path match types. Upstream does not specify it for regular expressions."""
 _ANY_NAME = "[^/]+"
 INVALID = Backend("_invalid", lines=("http-request return status 500",))
 CLOSED = Backend("_closed", protocol="tcp", lines=("tcp-request content reject",))
 
 
 class Match(msgspec.Struct, frozen=True):
-    """``rank``: what is smaller comes first."""
+    """A compiled route match. A lower ``rank`` takes precedence."""
 
     path: str
     is_prefix: bool
@@ -33,8 +33,10 @@ class Match(msgspec.Struct, frozen=True):
 
 
 class Rules(msgspec.Struct):
-    """What is made of a route, with references that lead nowhere, and rules that are not served; ``services``
-    are those that BackendTLSPolicies hold for."""
+    """A compiled route, with its unresolved references and rejected rules.
+
+    ``services`` are those to which BackendTLSPolicies can apply.
+    """
 
     matches: list[Match] = msgspec.field(default_factory=list)
     backends: dict[str, Backend] = msgspec.field(default_factory=dict)
@@ -46,7 +48,7 @@ class Rules(msgspec.Struct):
 
 
 def of_route(route: Object, age: tuple[str, str, str], references: References) -> Rules:
-    """``age``: older routes have a smaller one."""
+    """Compiles an HTTPRoute or GRPCRoute. ``age`` sorts older routes first."""
     found = Rules()
     kind = route["kind"]
     found.count = len(route["spec"].get("rules") or ())
@@ -65,7 +67,7 @@ def of_route(route: Object, age: tuple[str, str, str], references: References) -
 
 
 def _http(match: Object) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
-    """Path, whether it is a prefix, what else has to be so, and how much this says."""
+    """Returns a match's path, whether it is a prefix, its other conditions and its precedence."""
     path = match.get("path") or {}
     kind, value = path.get("type", "PathPrefix"), str(path.get("value") or "/")
     method = (Condition("method", match["method"]),) if match.get("method") else ()
@@ -83,7 +85,10 @@ def _http(match: Object) -> tuple[str, bool, tuple[Condition, ...], tuple[int, .
 
 
 def _check_path(path: str) -> None:
-    """The CRDs check this too, but a cluster may have other CRDs than ours. Raises: Problem."""
+    """Validates a path. Our CRDs do so too, but a cluster may have different ones.
+
+    Raises: Problem.
+    """
     if len(path) > limits.PATH_BYTES:
         raise Problem("UnsupportedValue", f"a path is longer than {limits.PATH_BYTES} bytes")
     if not re.fullmatch(r"/[!-~]*", path):
@@ -93,13 +98,13 @@ def _check_path(path: str) -> None:
 def _by_pattern(
     pattern: str, conditions: tuple[Condition, ...], weight: tuple[int, ...]
 ) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
-    """Of all paths those that fit."""
+    """Expresses a regular expression path as the prefix ``/`` with a condition."""
     path = Condition("path", patterns.line(pattern), is_pattern=True)
     return "/", True, (path, *conditions), (_PATTERN, -len(pattern), *weight)
 
 
 def _named(kind: Any, wanted: Sequence[Object] | None) -> tuple[Condition, ...]:
-    """Of a name that is there twice, however written, the first one counts."""
+    """Compiles header or query matches. The first of duplicate names wins; headers ignore case."""
     found: dict[str, Condition] = {}
     for one in wanted or ():
         name = filters.name_of(one["name"])
@@ -131,7 +136,10 @@ def _grpc(match: Object) -> tuple[str, bool, tuple[Condition, ...], tuple[int, .
 def _target(
     found: Rules, route: Object, number: int, matches: Sequence[Object], references: References
 ) -> str:
-    """The name of a backend or a split, for a rule by its number. Raises: Problem."""
+    """Returns the name of the backend or split for the rule at index ``number``.
+
+    Raises: Problem.
+    """
     rule = route["spec"]["rules"][number]
     prefix = None
     if len(matches) == 1 and (path := matches[0].get("path") or {}).get("type", "PathPrefix") == "PathPrefix":
@@ -154,7 +162,7 @@ def _target(
 
 
 def split(found: Rules, shares: dict[str, int]) -> str:
-    """The name of what shares requests out, if there is something to share."""
+    """Adds a weighted split and returns its name, or returns the only backend's name."""
     if len(shares) < 2:
         return next(iter(shares), "")
     made = Split(f"split-{digest(sorted(shares.items()))}", tuple(sorted(shares.items())))
@@ -168,7 +176,7 @@ def _added(found: Rules, backend: Backend) -> str:
 
 
 def _mirrored(found: Rules, route: Object, mirror: Object, references: References) -> Iterator[str]:
-    """Without a Service that can be found, requests go on, and the route's status has the reason.
+    """Yields a mirror's directives. An unresolved Service is skipped and reported in the status.
 
     Raises: Problem.
     """
@@ -188,7 +196,7 @@ def _mirrored(found: Rules, route: Object, mirror: Object, references: Reference
 def _backend(
     found: Rules, route: Object, wanted: Object, lines: tuple[str, ...], references: References
 ) -> str:
-    """One that cannot be found answers 500, and leaves the others their shares."""
+    """Adds a backend and returns its name. An unresolved one returns 500 for its share of requests."""
     try:
         backend = references.backend(route["kind"], namespace_of(route), wanted)
     except Problem as problem:
@@ -205,7 +213,7 @@ def _backend(
 
 
 def of_stream(route: Object, age: tuple[str, str, str], references: References, *, by_policy: bool) -> Rules:
-    """A TLSRoute or TCPRoute has one rule, for all that comes. ``by_policy``: BackendTLSPolicies hold."""
+    """Compiles the single rule of a TLSRoute or TCPRoute. ``by_policy`` applies BackendTLSPolicies."""
     found = Rules(count=1)
     shares: dict[str, int] = {}
     for wanted in route["spec"]["rules"][0].get("backendRefs") or ():

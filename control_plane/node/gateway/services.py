@@ -1,4 +1,4 @@
-"""The pods behind a Service's port."""
+"""Resolves a Service port to its endpoints."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def port_of(service: Object, wanted: Object) -> Object | None:
 
 
 def backend(service: Object, port: Object, slices: Iterable[Object]) -> Backend:
-    """Ready endpoints; where there is none, those that still serve while they end.
+    """Builds a backend from the ready endpoints, or else from those that are terminating but serving.
 
     Source: KEP-1669, as kube-proxy has it.
     """
     found = list(slices)
-    # A pod of both families would be there twice: the Service's first one is enough, if it has any.
+    # Use the first IP family that has endpoints, or dual-stack pods would be listed twice.
     by_family = (_endpoints(port, found, family) for family in service["spec"].get("ipFamilies") or _FAMILIES)
     meta = service["metadata"]
     protocol = _PROTOCOLS.get(str(port.get("appProtocol") or "").lower(), "http")

@@ -1,4 +1,4 @@
-"""Which ports of this machine other users' programs listen on."""
+"""Detects the ports on which other users' processes listen."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ _LISTENING = "0A"
 
 
 def by_others(ports: set[int]) -> set[int]:
-    """Source: Linux, Documentation/networking/proc_net_tcp.rst."""
+    """Returns those of ``ports`` on which another user's process listens.
+
+    Source: Linux, Documentation/networking/proc_net_tcp.rst.
+    """
     if not ports:
         return set()
     return {port for port, user in _listening() if port in ports and user != os.getuid()}
 
 
 def _listening() -> Iterator[tuple[int, int]]:
-    """Ports and the users whose they are."""
+    """Yields each listening port with its owner's UID."""
     for name in ("tcp", "tcp6"):
         path = Path("/proc/self/net") / name
         for line in path.read_text().splitlines()[1:] if path.exists() else ():

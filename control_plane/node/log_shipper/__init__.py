@@ -1,6 +1,6 @@
-"""Sends the node's container logs to a central store, and on request the audit log and the units' journal.
+"""Ships a node's container logs, and optionally its audit log and journal, to a log backend.
 
-`lines` → `streams` (one for each container) → `spool` (all of them, and what is on the disk) → `batches` →
-`stores`. What a store has not taken is held on the disk by hard links, whatever the kubelet rotates, packs or
-deletes meanwhile; positions move on only with the store's word.
+Data flows through `lines`, `streams` (one per container), `spool` and `shipping` to `backends`. Hard links
+keep undelivered files on disk even if the kubelet rotates, compresses or deletes them. Positions advance only
+after the backend acknowledges a batch.
 """

@@ -1,4 +1,4 @@
-"""Entry point of log-shipper: this node's logs to a central store."""
+"""Entry point of log-shipper, which sends this node's logs to a log backend."""
 
 from __future__ import annotations
 
@@ -47,11 +47,14 @@ _STORES: Final[Mapping[str, Callable[[interface.Settings, str], interface.Store]
     "syslog": syslog.Syslog,
 }
 _LABELS_WITHIN: Final = 15.0
-"""Seconds for which the first lines wait for the API."""
+"""Seconds to wait at startup for pod labels from the API."""
 
 
 def settings(path: str) -> interface.Settings:
-    """Raises: UsageError."""
+    """Loads and validates the ``--store-config`` file.
+
+    Raises: UsageError.
+    """
     try:
         with open(path, "rb") as file:
             found = msgspec.json.decode(file.read(), type=interface.Settings)
@@ -65,7 +68,10 @@ def settings(path: str) -> interface.Settings:
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``. Raises UsageError."""
+    """Checks the configuration for ``--validate-only``.
+
+    Raises: UsageError.
+    """
     settings(values.string("store-config"))
 
 
@@ -112,7 +118,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                     await informers.wait_for_sync(_LABELS_WITHIN)
             await shipper.run()
 
-        # Without its store it is well, and has nothing to do.
+        # An unavailable backend affects readiness but not liveness.
         health = HealthServer(ready={"store": lambda: shipper.problem}, name="log-shipper", flags=values)
         host, _, port = values.string("healthz-bind-address").rpartition(":")
         await health.start(host, int(port), None)

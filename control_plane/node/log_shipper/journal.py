@@ -1,4 +1,4 @@
-"""The journal of the cluster's units, as journalctl prints it.
+"""Reads the journal of the cluster's systemd units through journalctl.
 
 Source: journalctl(1), ``--output=json``; systemd.journal-fields(7).
 """
@@ -26,16 +26,16 @@ _PAUSE: Final = 5.0
 
 
 def entry(line: bytes) -> tuple[records.Record, str] | None:
-    """A message with the cursor after which the next one comes; None for what is no entry."""
+    """Parses an entry into a record and its cursor, or returns None if it is invalid."""
     try:
         found: dict[str, Any] = msgspec.json.decode(line)
         message, cursor = found.get("MESSAGE"), str(found["__CURSOR"])
         time = int(found["__REALTIME_TIMESTAMP"]) * 1000
     except (msgspec.DecodeError, KeyError, ValueError, TypeError):
         return None
-    if isinstance(message, list):  # what is not printable comes as numbers
+    if isinstance(message, list):  # Non-printable messages are arrays of bytes.
         message = bytes(number for number in message if isinstance(number, int)).decode(errors="replace")
-    # What systemd says of a unit has that as UNIT, and comes from init.scope.
+    # systemd's own messages about a unit come from init.scope and name the unit in UNIT.
     unit = str(found.get("UNIT") or found.get("_SYSTEMD_UNIT") or "").removesuffix(".service")
     return records.Record(time, "", str(message or ""), records.Source(unit=unit), cursor), cursor
 
@@ -55,7 +55,7 @@ class Journal:
         self._sources: dict[str, records.Source] = {}
 
     def take(self, limit: int) -> tuple[list[records.Record], str]:
-        """Messages of about ``limit`` characters, and the cursor to keep once they were taken."""
+        """Returns about ``limit`` characters of messages, and the cursor to save after delivery."""
         found: list[records.Record] = []
         cursor = self.cursor
         while self._waiting and limit > 0:
@@ -96,7 +96,7 @@ class Journal:
                     self._put(*found)
                 await self._room.wait()
             log.warning("journalctl exited with code %s", await process.wait())
-        except ValueError as error:  # a message longer than any: the next run begins after the last one read
+        except ValueError as error:  # An entry is too long. journalctl restarts from the last cursor.
             log.warning("the journal has a message that is too long: %s", error)
         finally:
             with contextlib.suppress(ProcessLookupError):

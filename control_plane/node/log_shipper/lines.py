@@ -1,4 +1,4 @@
-"""Lines of log files: the CRI's, whose long ones come in parts, and plain ones of JSON.
+"""Parses CRI container logs, which split long lines, and JSON audit logs.
 
 Source: kubernetes pkg/kubelet/kuberuntime/logs (`<time> <stdout|stderr> <P|F>[:tags] <content>`).
 """
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 from control_plane.node.log_shipper import records
 
 LONGEST: Final = 256 << 10
-"""Bytes of a record; a longer line is sent in several. Loki takes no longer ones by default."""
+"""The maximum record size in bytes, which is Loki's default limit. Longer lines are split."""
 _STAGE: Final = re.compile(rb'"(?:stage|requestReceived)Timestamp":"([^"]+)"')
 
 
@@ -20,7 +20,7 @@ Place = tuple[int, int]
 
 
 class Line(NamedTuple):
-    """A whole line; ``begin`` is where its first part stood."""
+    """A complete line. ``begin`` is the position of its first part."""
 
     time: int
     stream: str
@@ -29,7 +29,7 @@ class Line(NamedTuple):
 
 
 class Reader(Protocol):
-    """Makes whole lines of raw ones. ``waiting``: where the first part of an unfinished line stands."""
+    """Assembles complete lines. ``waiting`` is the position where an unfinished line starts."""
 
     @property
     def waiting(self) -> Place | None: ...
@@ -37,7 +37,7 @@ class Reader(Protocol):
     def feed(self, raw: bytes, place: Place) -> Line | None: ...
 
     def flush(self) -> list[Line]:
-        """What will not be finished any more."""
+        """Returns the unfinished lines when no more input will come."""
         ...
 
 
@@ -49,7 +49,7 @@ class _Parts(NamedTuple):
 
 
 class CriLines:
-    """Joins the parts of long lines, those of stdout and of stderr apart."""
+    """Joins the parts of long lines, separately for stdout and stderr."""
 
     def __init__(self) -> None:
         self._open: dict[str, _Parts] = {}
@@ -59,7 +59,7 @@ class CriLines:
         return min((parts.begin for parts in self._open.values()), default=None)
 
     def feed(self, raw: bytes, place: Place) -> Line | None:
-        """What is no line of the CRI's is taken as it is: nobody's words are lost."""
+        """Parses a raw line. One that is not in CRI format is passed through, so that nothing is lost."""
         try:
             stamp, stream, tags, content = raw.split(b" ", 3)
             time, name = records.nanoseconds(stamp.decode("ascii")), stream.decode("ascii")
@@ -87,7 +87,7 @@ class CriLines:
 
 
 class AuditLines:
-    """Events of the API server, one a line."""
+    """Parses the API server's audit log, which has one event per line."""
 
     @property
     def waiting(self) -> Place | None:

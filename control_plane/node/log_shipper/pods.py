@@ -1,4 +1,4 @@
-"""Labels of this node's pods, for those who want some with their lines."""
+"""Provides the pod labels that are added to log lines."""
 
 from __future__ import annotations
 
@@ -10,19 +10,21 @@ from control_plane.client.informer import SharedInformerFactory
 
 
 def only_labels(pod: Object) -> Object:
-    """Nothing else of a pod is kept in memory."""
+    """Strips a Pod down to its identity and labels, to save memory."""
     metadata = pod["metadata"]
     kept = {key: metadata[key] for key in ("name", "namespace", "uid", "resourceVersion") if key in metadata}
     return {"metadata": {**kept, "labels": labels_of(pod)}}
 
 
 class Pods:
+    """Watches the labels of this node's pods."""
+
     def __init__(self, informers: SharedInformerFactory, node: str, names: Sequence[str]) -> None:
         self._pods = informers.informer(PODS, field_selector=f"spec.nodeName={node}", transform=only_labels)
         self._names = names
 
     def labels(self, namespace: str, name: str) -> dict[str, str]:
-        """Those that were asked for; none for a pod that is not known."""
+        """Returns a pod's configured labels, or none if the pod is unknown."""
         pod = self._pods.lister.get(name, namespace)
         found = labels_of(pod) if pod else {}
         return {label: found[label] for label in self._names if label in found}

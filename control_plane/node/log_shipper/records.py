@@ -1,4 +1,4 @@
-"""What is sent: a line with when and where it was written."""
+"""Log records with their source and timestamp."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ _NANOSECONDS: Final = 1_000_000_000
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """Where lines come from: a container (`namespace`, `pod`, `container`), or a `unit` of the machine.
-
-    ``labels`` are the pod's, as far as the user asked for them.
-    """
+    """The container or systemd unit that wrote a line. ``labels`` are the configured pod labels."""
 
     namespace: str = ""
     pod: str = ""
@@ -26,14 +23,13 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def names(self) -> dict[str, str]:
-        """What is known, by its name."""
+        """The identifying fields that are set, by name."""
         found = {"namespace": self.namespace, "pod": self.pod, "container": self.container, "unit": self.unit}
         return {name: value for name, value in found.items() if value}
 
 
 class Record(NamedTuple):
-    """``time`` in nanoseconds since 1970; ``key`` is another one for each line and the same whenever it is
-    sent again."""
+    """A log line. ``time`` is in Unix nanoseconds, and ``key`` is unique and stable across retries."""
 
     time: int
     stream: str
@@ -44,7 +40,7 @@ class Record(NamedTuple):
 
 @lru_cache(maxsize=64)
 def _seconds(text: str) -> int:
-    """Of ``2026-12-21T08:00:00``, read as UTC."""
+    """Converts a UTC time such as ``2026-12-21T08:00:00`` to Unix seconds."""
     return int(datetime.datetime.fromisoformat(f"{text}+00:00").timestamp())
 
 
@@ -57,7 +53,7 @@ def _offset(zone: str) -> int:
 
 
 def nanoseconds(stamp: str) -> int:
-    """Of a time as RFC 3339 has it, down to the nanosecond.
+    """Converts an RFC 3339 timestamp to Unix nanoseconds.
 
     Raises: ValueError.
     """
@@ -69,7 +65,7 @@ def nanoseconds(stamp: str) -> int:
 
 
 def rfc3339(time: int) -> str:
-    """The time in UTC, to the microsecond: what all stores read."""
+    """Formats a time in UTC with microseconds, which all backends accept."""
     seconds, rest = divmod(time, _NANOSECONDS)
     moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S")
     return f"{moment}.{rest // 1000:06d}Z"

@@ -1,6 +1,6 @@
-"""The loop: batches go to the store one after another, and positions move on with its word.
+"""The shipping loop, which sends one batch at a time and then advances the positions.
 
-While the store is away nothing is read: what waits does so on the disk, and new files are held there.
+While the backend is unavailable, nothing is read. The backlog stays on disk and new files are still spooled.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from control_plane.node.log_shipper.backends import interface
 log = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
-"""Seconds between two looks at the logs."""
+"""Seconds between polls of the logs."""
 _SAVED: Final = 5.0
-"""Seconds at least between two notes of the positions: after a crash so much is sent again."""
+"""The minimum seconds between checkpoints. Lines since the last one are resent after a crash."""
 _FIRST_PAUSE: Final = 0.5
 _LONGEST_PAUSE: Final = 30.0
 
@@ -43,14 +43,14 @@ _success = Gauge(
 
 
 class Positions(msgspec.Struct, frozen=True):
-    """What the disk keeps."""
+    """The checkpoint of file positions and the journal cursor."""
 
     files: dict[str, spool.Position] = {}
     journal: str = ""
 
 
 def load(path: str) -> Positions:
-    """What a former run has left; nothing where that cannot be read."""
+    """Loads the checkpoint, or returns an empty one if it cannot be read."""
     try:
         with open(path, "rb") as file:
             return msgspec.json.decode(file.read(), type=Positions)
@@ -62,12 +62,15 @@ def load(path: str) -> Positions:
 
 
 def save(path: str, positions: Positions) -> None:
-    """Raises: OSError."""
+    """Writes the checkpoint atomically.
+
+    Raises: OSError.
+    """
     atomic_write.write(path, msgspec.json.encode(positions))
 
 
 class Shipper:
-    """``problem`` says why nothing is taken, if so."""
+    """Delivers batches to the backend. ``problem`` says why delivery is failing, if it is."""
 
     def __init__(
         self,
@@ -87,12 +90,12 @@ class Shipper:
         self._saved_at = 0.0
 
     async def scan(self) -> None:
-        """Finds files also while the store is away, before they are deleted."""
+        """Keeps spooling new files before they are deleted, even while the backend is unavailable."""
         while True:
             lost = self._files.lost_bytes
             try:
                 self._files.scan()
-            except OSError as error:  # a full disk, say: what is held is sent all the same
+            except OSError as error:  # Spooled files are still sent if, for example, the disk is full.
                 log.error("cannot spool new logs: %s", error)
             _lost.inc(self._files.lost_bytes - lost)
             await self._clock.sleep(INTERVAL)
@@ -107,7 +110,7 @@ class Shipper:
             await self._store.close()
 
     async def step(self) -> bool:
-        """Sends one batch; tells whether as much waits again."""
+        """Sends one batch and returns whether more data is waiting."""
         batch = self._files.take()
         found, cursor = self._units.take(spool.BATCH) if self._units else ([], "")
         if lines := [*batch.records, *found]:
@@ -131,7 +134,7 @@ class Shipper:
         self._saved_at = self._clock.monotonic()
 
     async def _deliver(self, lines: list[records.Record]) -> None:
-        """Returns once the store has them, however long that takes."""
+        """Retries until the backend has accepted or permanently rejected the lines."""
         parts: list[Sequence[records.Record]] = [lines]
         pause = _FIRST_PAUSE
         while parts:

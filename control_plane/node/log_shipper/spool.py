@@ -1,4 +1,4 @@
-"""All logs of the node: finds their files, holds them, and keeps on the disk how far each was taken."""
+"""Finds the node's log files, retains them with hard links and tracks the delivered positions."""
 
 from __future__ import annotations
 
@@ -17,26 +17,26 @@ from control_plane.node.log_shipper import lines, records, streams
 log = logging.getLogger(__name__)
 
 BATCH: Final = 1 << 20
-"""Bytes of log files that are read for one message to the store."""
+"""Bytes of log data per batch."""
 _SHARE: Final = 128 << 10
-"""Bytes that one container may have of it before the others had their turn."""
+"""Bytes to read from one container before moving on to the next."""
 _FRESH: Final = 1.0
-"""Seconds after a folder's change in which another one may have the same time."""
+"""Seconds within which two changes to a directory may have the same mtime."""
 _LOG: Final = re.compile(r"(?:(?P<restart>\d+)\.log(?:\.[\d-]+)?|audit(?:-[\dT.-]+)?\.log)(?P<packed>\.gz)?")
 _HELD: Final = re.compile(r"(?P<restart>\d+)-\d+(?P<packed>\.gz)?")
 _AUDIT: Final = "audit"
 
 Labels = Callable[[str, str], dict[str, str]]
-"""Of a pod, by its namespace and name."""
+"""Returns a pod's labels, given its namespace and name."""
 
 
 def unlabelled(namespace: str, name: str) -> dict[str, str]:
-    """Where nobody wants any."""
+    """The label lookup to use when no pod labels are configured."""
     return {}
 
 
 class Position(msgspec.Struct, frozen=True):
-    """``done``: see ``streams.Stream``; ``file``: the held one to go on with."""
+    """The spooled file and offset at which a stream resumes. See ``streams.Stream`` for ``done``."""
 
     done: tuple[int, ...] = ()
     file: str = ""
@@ -44,7 +44,7 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class Batch(NamedTuple):
-    """Lines, and where each stream stands once they were taken. ``more``: there is as much again."""
+    """Lines, and the stream positions to commit after delivery. ``more`` means that data remains."""
 
     records: list[records.Record]
     marks: dict[str, lines.Place]
@@ -52,8 +52,11 @@ class Batch(NamedTuple):
 
 
 class Spool:
-    """``logs`` is the kubelet's folder for containers, ``audit`` that of the API server's audit log, empty
-    for none; ``folder`` is ours, on the same file system."""
+    """The log streams of a node.
+
+    ``logs`` is the kubelet's pod log directory and ``audit`` the optional audit log directory. ``folder``
+    holds the hard links and must be on the same file system.
+    """
 
     def __init__(
         self,
@@ -77,7 +80,7 @@ class Spool:
     # -- what is there
 
     def load(self, positions: dict[str, Position]) -> None:
-        """Goes on where the last run was. Raises: OSError where links cannot be made."""
+        """Resumes from saved positions. Raises: OSError if hard links cannot be created."""
         os.makedirs(self._folder, mode=0o700, exist_ok=True)
         for name, position in positions.items():
             self._stream(name, position.done)
@@ -99,7 +102,7 @@ class Spool:
         }
 
     def scan(self) -> None:
-        """Holds new files, and gives the oldest up where the disk would fill."""
+        """Links new files, and drops the oldest if the spool is over its size limit."""
         found = {name: path for name, path in self._folders()}
         now = time.time()
         for name, path in found.items():
@@ -119,7 +122,7 @@ class Spool:
 
     def _folders(self) -> Iterator[tuple[str, str]]:
         with contextlib.suppress(FileNotFoundError), os.scandir(self._logs) as pods:
-            for pod in (one for one in pods if not one.name.startswith(".")):  # where we may be ourselves
+            for pod in (one for one in pods if not one.name.startswith(".")):  # The spool may be hidden here.
                 with (
                     contextlib.suppress(FileNotFoundError, NotADirectoryError),
                     os.scandir(pod.path) as inside,
@@ -129,7 +132,7 @@ class Spool:
             yield _AUDIT, self._audit
 
     def _look(self, name: str, path: str) -> None:
-        """Takes files up that are new, under whatever name."""
+        """Links a directory's new log files, recognizing known ones even after a rename."""
         stream = self._stream(name)
         held = stream.inodes()
         new = []
@@ -161,7 +164,7 @@ class Spool:
         return self._streams[name]
 
     def _spare_the_disk(self) -> None:
-        """Files that only we hold may take ``keep`` bytes together; the oldest are given up first."""
+        """Drops the oldest files until those that only the spool retains fit in ``keep`` bytes."""
         only_ours = [
             (file.first, status.st_size, stream)
             for stream in self._streams.values()
@@ -184,7 +187,7 @@ class Spool:
     # -- what is sent
 
     def take(self) -> Batch:
-        """The next lines, every container in its turn."""
+        """Reads the next batch from the containers, round-robin."""
         found: list[records.Record] = []
         marks: dict[str, lines.Place] = {}
         left, now = BATCH, time.time()
@@ -196,12 +199,12 @@ class Spool:
             if own:
                 found += own
                 left -= sum(len(record.text) + 1 for record in own)
-                waiting.append(name)  # once more, when all others had their turn
+                waiting.append(name)  # Read it again after the others.
             self._turn = (names.index(name) + 1) % len(names)
         return Batch(found, marks, left <= 0)
 
     def commit(self, marks: dict[str, lines.Place]) -> None:
-        """The store has what was taken up to there."""
+        """Records that the backend has accepted everything up to these positions."""
         for name, place in marks.items():
             if name in self._streams:
                 self._streams[name].commit(place)
@@ -222,8 +225,12 @@ def _held(folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _of_container(name: str, labels: Labels) -> Callable[[], records.Source]:
-    """Source: the kubelet's ``<namespace>_<pod>_<uid>/<container>``. Labels are asked for until there are
-    some: a pod that was deleted keeps those that it had."""
+    """Returns a source lookup for the kubelet's ``<namespace>_<pod>_<uid>/<container>`` directory.
+
+    Labels are cached once found, so a deleted pod keeps them.
+
+    Source: the kubelet's pod log layout.
+    """
     pod, _, container = name.partition("/")
     namespace, pod_name = (*pod.split("_"), "")[:2]
     known = records.Source(namespace=namespace, pod=pod_name, container=container)

@@ -1,7 +1,7 @@
-"""One container's log through all its files: the one that is written to, and those that were rotated.
+"""Reads one container's log across its current and rotated files.
 
-Every file is held by a hard link of ours until its last line was taken, so it does not matter to us when the
-kubelet renames, packs or deletes it. Files are told apart and ordered by their first line's time.
+A hard link retains each file until it is delivered, even if the kubelet renames, compresses or deletes it.
+Files are identified and ordered by the timestamp of their first line.
 """
 
 from __future__ import annotations
@@ -20,12 +20,11 @@ log = logging.getLogger(__name__)
 
 CHUNK: Final = 128 << 10
 _LONGEST_RAW: Final = 4 << 20
-"""Bytes without a line's end after which one is made up: events of the API server are up to half as long."""
+"""Bytes after which an unterminated line is cut. Audit events are at most half as long."""
 _REMEMBERED: Final = 100
 _HEAD: Final = 64 << 10
 _SETTLED: Final = 1.0
-"""Seconds without a write after which a rotated file gets no more: the runtime changes over after the
-rename."""
+"""Idle seconds after which a rotated file is complete. The runtime reopens it only after the rename."""
 
 
 def head(path: str, *, packed: bool) -> bytes:
@@ -35,7 +34,7 @@ def head(path: str, *, packed: bool) -> bytes:
 
 
 def first_time(raw: bytes) -> int:
-    """The time of a file's first line, which tells it from all others; -1 where there is none yet."""
+    """Returns the first line's timestamp, which identifies the file, or -1 if it is empty."""
     if not raw:
         return -1
     reader = lines.AuditLines() if raw.startswith(b"{") else lines.CriLines()
@@ -44,7 +43,9 @@ def first_time(raw: bytes) -> int:
 
 
 class Held:
-    """A file that we hold. ``number`` grows with each of a stream; ``restart`` is the container's."""
+    """A spooled file. ``number`` orders a stream's files, and ``restart`` is the container's
+    restart count.
+    """
 
     def __init__(self, path: str, number: int, restart: int, first: int, *, packed: bool) -> None:
         self.path = path
@@ -55,13 +56,13 @@ class Held:
         self._open: gzip.GzipFile | None = None
 
     def read(self, offset: int, size: int) -> bytes:
-        """Raises: OSError, EOFError for what is damaged."""
+        """Reads uncompressed data at an offset. Raises: OSError, or EOFError for a damaged file."""
         if not self.packed:
             with open(self.path, "rb", buffering=0) as file:
                 return os.pread(file.fileno(), size, offset)
         if self._open is None or self._open.tell() > offset:
             self.close()
-            # It stays open: whatever is skipped would have to be unpacked again.
+            # Keep it open, or each read would decompress from the start.
             self._open = gzip.open(self.path)  # noqa: SIM115 - `close` does it
         self._open.seek(offset)
         return self._open.read(size)
@@ -78,8 +79,10 @@ class Held:
 
 
 class Stream:
-    """``position``: where the store's word has brought us; ``done``: the first lines' times of files that
-    were taken: these may lie there for long."""
+    """The spooled files of one log, with the acknowledged ``position``.
+
+    ``done`` has the first timestamps of delivered files, which may stay in the log directory for a long time.
+    """
 
     def __init__(
         self, name: str, source: Callable[[], records.Source], reader: lines.Reader, done: Iterable[int] = ()
@@ -98,12 +101,12 @@ class Stream:
     # -- files
 
     def hold(self, path: str, restart: int, first: int, *, packed: bool) -> None:
-        """Takes a link of ours as the newest file."""
+        """Appends a spooled link as the newest file."""
         self.files.append(Held(path, self._next, restart, first, packed=packed))
         self._next += 1
 
     def knows(self, first: int) -> bool:
-        """Whether a file that begins so is held or was taken."""
+        """Whether the file with this first timestamp is spooled or already delivered."""
         return first in self.done or any(file.first == first for file in self.files)
 
     def sort(self) -> None:
@@ -117,21 +120,21 @@ class Stream:
 
     @property
     def standing(self) -> tuple[str, int]:
-        """The file to go on with, by its own name, and where in it."""
+        """Returns the file name and offset at which to resume."""
         file = next((one for one in self.files if one.number >= self.position[0]), None)
         if file is None:
             return "", 0
         return os.path.basename(file.path), self.position[1] if file.number == self.position[0] else 0
 
     def resume(self, path: str, offset: int) -> None:
-        """Goes on where the last run was; files before that one had been taken."""
+        """Resumes at a saved position. Earlier files count as delivered."""
         found = next((file for file in self.files if file.path == path), None)
         if found is not None:
             self._reading = (found.number, offset)
             self.commit(self._reading)
 
     def commit(self, place: lines.Place) -> None:
-        """The store has everything before ``place``."""
+        """Marks everything before ``place`` as delivered and releases finished files."""
         self.position = place
         for file in [one for one in self.files if one.number < place[0]]:
             file.drop()
@@ -140,7 +143,7 @@ class Stream:
                 self.done.append(file.first)
 
     def lose_first(self) -> int:
-        """Gives the oldest file up; returns how many bytes of it nobody has."""
+        """Drops the oldest file and returns the number of undelivered bytes."""
         file = self.files[0]
         lost = os.stat(file.path).st_size - (self.position[1] if self.position[0] == file.number else 0)
         if self._reading[0] <= file.number:
@@ -151,9 +154,9 @@ class Stream:
     # -- lines
 
     def take(self, limit: int, now: float) -> tuple[list[records.Record], lines.Place]:
-        """About ``limit`` bytes of new lines, and the place to commit once they were taken.
+        """Returns about ``limit`` bytes of new lines, and the position to commit after delivery.
 
-        ``now``: the wall clock's seconds, as files' times are.
+        ``now`` is wall-clock time, because it is compared with file mtimes.
         """
         found: list[records.Record] = []
         self._now = now
@@ -161,7 +164,7 @@ class Stream:
             offset = self._reading[1]
             try:
                 status = os.stat(file.path)
-                # Read after the look: what is written in between is seen by the next one.
+                # Data written after the stat call is picked up by the next poll.
                 data = b"" if not file.packed and status.st_size <= offset else file.read(offset, CHUNK)
                 if data and b"\n" not in data:
                     data = file.read(offset, _LONGEST_RAW)
@@ -194,12 +197,12 @@ class Stream:
         return None
 
     def _is_over(self, file: Held, status: os.stat_result, now: float) -> bool:
-        """Nobody writes to it any more: it was deleted, or a newer one is there."""
+        """Whether the file gets no more writes, because it was deleted or superseded."""
         superseded = file is not self.files[-1] or status.st_nlink == 1
         return file.packed or (superseded and abs(now - status.st_mtime) >= _SETTLED)
 
     def _end(self, file: Held, found: list[records.Record]) -> None:
-        """A line that the next file goes on with stays open; a container that ended says no more."""
+        """Finishes a file. A partial line is flushed unless the same container run has another file."""
         file.close()
         following = next((one for one in self.files if one.number > file.number), None)
         if following is None or following.restart != file.restart:
@@ -207,7 +210,7 @@ class Stream:
         self._reading = (file.number + 1, 0)
 
     def _lines(self, file: Held, data: bytes, offset: int, found: list[records.Record]) -> None:
-        # A carriage return ends no line: programs that draw progress write them.
+        # Do not split at carriage returns, which progress bars write.
         for raw in data.removesuffix(b"\n").split(b"\n"):
             line = self._reader.feed(raw, (file.number, offset))
             offset += len(raw) + 1

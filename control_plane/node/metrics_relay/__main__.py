@@ -29,7 +29,10 @@ FLAG_SET = FlagSet(
 
 
 def ports_of(values: Values) -> dict[str, int]:
-    """Raises: UsageError."""
+    """Parses ``--components`` into ports by component name.
+
+    Raises: UsageError.
+    """
     ports = {}
     for pair in values.strings("components"):
         name, _, port = pair.partition("=")
@@ -40,7 +43,10 @@ def ports_of(values: Values) -> dict[str, int]:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
-    """Raises: UsageError."""
+    """Runs the relay until ``stop`` is set.
+
+    Raises: UsageError.
+    """
     kubeconfig = values.string("kubeconfig")
     context = serving.tls_context(values.string("tls-cert-file"), values.string("tls-private-key-file"))
     relay = Relay(ports_of(values))

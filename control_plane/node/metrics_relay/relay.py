@@ -22,7 +22,7 @@ _TIMEOUT = 30
 
 
 class Relay:
-    """``ports`` has each component's port. Nothing of a client's request is passed on."""
+    """Fetches metrics from the components' ``ports``. No part of a client's request is forwarded."""
 
     def __init__(self, ports: Mapping[str, int]) -> None:
         self._pools = {name: Pool("127.0.0.1", port, None) for name, port in ports.items()}
@@ -48,8 +48,10 @@ class Relay:
 
 
 class Certificates(Collector):
-    """The certificates in a directory, and the one in the relay's kubeconfig, which is renewed together with
-    the kubeconfigs that the relay cannot read."""
+    """Collects the expiry times of the certificates in a directory and in the relay's kubeconfig.
+
+    That kubeconfig is renewed together with those that the relay cannot read.
+    """
 
     def __init__(self, directory: Path, kubeconfig: Path) -> None:
         self._directory, self._kubeconfig = directory, kubeconfig

@@ -1,1 +1,1 @@
-"""kube-network: pod addresses routable between nodes, and only to whom NetworkPolicies allow."""
+"""kube-network, which routes pod traffic between nodes and enforces NetworkPolicies."""

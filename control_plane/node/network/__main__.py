@@ -77,7 +77,10 @@ FLAG_SET = FlagSet(
 
 
 def settings_of(values: Values, spoken: bgp_speaker.Settings | None) -> Settings:
-    """Raises ``UsageError``."""
+    """Validates the flags and builds the network agent's settings.
+
+    Raises: ``UsageError``.
+    """
     cidrs = values.strings("cluster-cidr")
     try:
         versions = [ipaddress.ip_network(cidr).version for cidr in cidrs]
@@ -104,7 +107,10 @@ def settings_of(values: Values, spoken: bgp_speaker.Settings | None) -> Settings
 
 
 def speaker_settings(values: Values) -> bgp_speaker.Settings | None:
-    """None without BGP. Raises ``UsageError``."""
+    """Loads the BGP settings, or returns None if BGP is disabled.
+
+    Raises: ``UsageError``.
+    """
     path = values.string("bgp-config")
     if not path:
         return None
@@ -116,7 +122,7 @@ def speaker_settings(values: Values) -> bgp_speaker.Settings | None:
 
 
 def _is_routed(settings: bgp_speaker.Settings | None) -> bool:
-    """Whether Services' addresses are announced by BGP, and so by nothing else."""
+    """Whether LoadBalancer IPs are announced by BGP instead of VRRP."""
     return settings is not None and "load_balancers" in settings.bgp.announce
 
 
@@ -130,7 +136,10 @@ def _ranges(values: Values) -> tuple[address_ranges.AddressRange, ...]:
 def announcer_settings(
     values: Values, spoken: bgp_speaker.Settings | None = None
 ) -> keepalived.Settings | None:
-    """None when no address is announced on the nodes' link. Raises ``UsageError``."""
+    """Builds the VRRP settings, or returns None if no address is announced on layer 2.
+
+    Raises: ``UsageError``.
+    """
     ranges = _ranges(values)
     if not ranges or _is_routed(spoken):
         return None
@@ -149,7 +158,10 @@ def announcer_settings(
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``. Raises UsageError."""
+    """Checks the flags for ``--validate-only``.
+
+    Raises: UsageError.
+    """
     spoken = speaker_settings(values)
     settings_of(values, spoken)
     announcer_settings(values, spoken)
@@ -235,7 +247,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
 
 
 async def _stop(announcing: Awaitable[None]) -> None:
-    """The setting is gone, and what it left behind goes too."""
+    """Stops an announcer that is no longer configured, and logs a failure."""
     try:
         await announcing
     except subprocesses.CommandError as error:

@@ -1,7 +1,7 @@
-"""The node's network, kept as planned: CNI configuration, forwarding, routes or tunnel, masquerade.
+"""Reconciles the node's CNI configuration, IP forwarding, routes or tunnel, and masquerading.
 
-Level-triggered: every change of a Node, and a timer, lead to one reconciliation of everything, which compares
-with what the kernel has and changes only what differs. Routes survive a restart of this process.
+Node changes and a timer trigger a full sync, which changes only what differs from the kernel's state. Routes
+survive a restart of this process.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ CONFIG_NAME = "10-kubeforge.conflist"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``routed``: addresses of Services that routers send here."""
+    """The node's network settings. ``routed`` has the LoadBalancer ranges that routers send to nodes."""
 
     node_name: str
     cluster_cidrs: tuple[str, ...]
@@ -45,8 +45,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NetworkAgent:
-    """No pod starts on a machine without the CNI configuration, which a boot removes: it is written once
-    ``may_start_pods`` is set, so that none starts before the policies are in force."""
+    """Sets up and maintains pod networking on this node.
+
+    Pods cannot start without the CNI configuration, which a reboot removes. It is written only once
+    ``may_start_pods`` is set, so that no pod starts before NetworkPolicies are enforced.
+    """
 
     def __init__(
         self,
@@ -173,8 +176,10 @@ async def _enable_forwarding(*, ipv6: bool) -> None:
 
 
 async def _prepare_bridge(mtu: int) -> None:
-    """The CNI plug-in takes the pods' bridge as it finds it. A new one would look for others with its IPv6
-    addresses for two seconds, in which the node's first pods reached nobody."""
+    """Creates the pod bridge for the CNI plugin, with IPv6 duplicate address detection disabled.
+
+    Detection would leave the node's first pods without connectivity for two seconds.
+    """
     path = Path("/proc/sys/net/ipv6/conf", plan.BRIDGE, "accept_dad")
     if not path.exists():
         await subprocesses.run("ip", "link", "add", plan.BRIDGE, "mtu", str(mtu), "type", "bridge")
@@ -183,8 +188,7 @@ async def _prepare_bridge(mtu: int) -> None:
 
 
 async def _keep_advertised_routes() -> None:
-    """A machine that forwards IPv6 forgets the way out that its router told it, unless it is told to listen
-    on."""
+    """Sets ``accept_ra`` to 2, because IPv6 forwarding would otherwise drop router-advertised routes."""
     for route in await tunnel.ip_json("-6", "route", "show", "proto", "ra"):
         path = Path("/proc/sys/net/ipv6/conf", str(route["dev"]), "accept_ra")
         if path.exists() and path.read_text().strip() == "1":
@@ -216,7 +220,7 @@ async def _table_exists() -> bool:
 
 
 def _write_config(path: Path, data: bytes) -> None:
-    """Atomically, and only when it differs: the runtime watches the folder."""
+    """Writes the CNI configuration atomically and only if it changed, as the runtime watches it."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_bytes() == data:
             return

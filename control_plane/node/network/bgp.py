@@ -1,11 +1,10 @@
-"""What a node tells its BGP peers: pure functions from objects to a configuration of BIRD.
+"""Computes a node's BGP announcements and renders them as a BIRD configuration.
 
-A node announces its own pods' ranges, and the addresses of LoadBalancer Services: all nodes each of them, so
-that the peers share connections out among the nodes; with externalTrafficPolicy Local only nodes with a ready
-pod. Nothing is learnt from peers, and the kernel's routes are not touched. A peer is told the routes of its
-own IP family.
+A node announces its pod CIDRs and all LoadBalancer IPs, so peers spread connections across nodes. With
+externalTrafficPolicy Local, only nodes with a ready pod announce the IP. A peer gets only the routes of its
+IP family. No routes are imported, and the kernel's routes are not changed.
 
-A node whose kube-proxy does not answer stays the last resort: its rules go on, while they last.
+A node with an unhealthy kube-proxy remains a last resort, because its installed rules still work.
 
 Source: RFC 4271 (5.1.4 for MULTI_EXIT_DISC: the lowest wins); BIRD 2's manual.
 """
@@ -25,18 +24,20 @@ from control_plane.api.meta import Object
 from control_plane.node.network import vrrp
 
 Announced = Literal["pods", "load_balancers"]
-#: Printable ASCII, but for the quotation mark, which BIRD cannot read; longer ones the kernel does not take.
+#: Printable ASCII without double quotes, which BIRD cannot parse. The kernel limits the length.
 Password = Annotated[str, msgspec.Meta(pattern=r"\A[ !#-~]*\Z", max_length=80)]
 Asn = Annotated[int, msgspec.Meta(ge=1, le=4294967294)]
-#: Seconds after which a peer forgets a node that says nothing any more.
+#: Seconds after which a peer drops the routes of an unresponsive node.
 HOLD_SECONDS = 30
-#: Worse than every node whose kube-proxy works, which have 0.
+#: The MED of a node with an unhealthy kube-proxy. Healthy nodes have 0.
 LAST_RESORT = 100
-#: With the peer's address the name of its session in BIRD.
+#: A BIRD session is named with this prefix and the peer's address.
 PREFIX = "peer-"
 
 
 class Peer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A router with which the nodes open BGP sessions."""
+
     address: str
     asn: Asn
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 179
@@ -52,7 +53,10 @@ class Configuration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def decode(data: bytes) -> Configuration:
-    """Raises ValueError."""
+    """Parses and validates the BGP configuration file.
+
+    Raises: ValueError.
+    """
     found = msgspec.json.decode(data, type=Configuration)
     for peer in found.peers:
         ipaddress.ip_address(peer.address)
@@ -65,10 +69,9 @@ def balanced(
     ranges: Sequence[AddressRange],
     node: Object,
 ) -> tuple[str, ...]:
-    """The Services' addresses that come to this node.
+    """Returns the LoadBalancer IPs that this node announces.
 
-    Args:
-        slices: EndpointSlices by ``namespace/name`` of their Service.
+    ``slices`` has the EndpointSlices by the ``namespace/name`` of their Service.
     """
     if not vrrp.takes_traffic(node):
         return ()
@@ -89,7 +92,7 @@ def balanced(
 
 
 def router_id(node: Object) -> str:
-    """A number in the form of an IPv4 address, which only has to be another one on each node."""
+    """Returns a unique router ID: the node's IPv4 address, or else a hash of its name."""
     address = node_addresses.of_family(node_addresses.internal_ips(node), ipv6=False)
     digest = hashlib.sha256(meta.name_of(node).encode()).digest()
     return address or str(ipaddress.IPv4Address(int.from_bytes(digest[:4]) | 1))
@@ -98,7 +101,7 @@ def router_id(node: Object) -> str:
 def configuration(
     settings: Configuration, node: Object, addresses: Iterable[str], *, proxy_works: bool
 ) -> str:
-    """BIRD's configuration. ``addresses``: those of Services, as ``balanced`` has them."""
+    """Renders BIRD's configuration. ``addresses`` are the LoadBalancer IPs to announce."""
     pods = node_addresses.pod_cidrs(node) if "pods" in settings.announce else ()
     networks = [str(ipaddress.ip_network(address)) for address in addresses]
     attributes = "" if proxy_works else f" {{ bgp_med = {LAST_RESORT}; }}"
@@ -121,7 +124,7 @@ protocol device {{ }}
 def _peer(settings: Configuration, peer: Peer) -> str:
     channel = "ipv6" if ":" in peer.address else "ipv4"
     password = f'  password "{peer.password}";\n' if peer.password else ""
-    # `multihop` also serves peers on this link, and those of other networks need it.
+    # `multihop` is required for peers in other networks, and also works on the local link.
     return f"""protocol bgp '{PREFIX}{peer.address}' {{
   local as {settings.asn};
   neighbor {peer.address} port {peer.port} as {peer.asn};
@@ -136,5 +139,5 @@ def _peer(settings: Configuration, peer: Peer) -> str:
 
 
 def routes(text: str) -> list[str]:
-    """What a configuration announces."""
+    """Returns the prefixes that a configuration announces."""
     return [line.split()[1] for line in text.splitlines() if line.startswith("  route ")]

@@ -1,9 +1,8 @@
-"""Keeps BIRD as planned: it tells the BGP peers what ``bgp`` decides.
+"""Runs BIRD with the configuration that ``bgp`` computes.
 
-BIRD has a unit of its own, so that a restart of this process ends no session, and its own configuration and
-socket below /run: a BIRD that somebody else set up is another process, with other files. It reads another
-configuration while it runs, and sessions whose peer is the same go on: with one process and one file, which
-is why it is BIRD and not FRR.
+BIRD has its own unit, so sessions survive a restart of this process. Its configuration and socket are under
+/run, separate from any other BIRD on the machine. BIRD was chosen over FRR because it needs one process and
+one file, and keeps unchanged sessions across a reload.
 """
 
 from __future__ import annotations
@@ -32,13 +31,16 @@ FOLDER = "/run/kube-network"
 CONFIG_NAME = "bird.conf"
 _RESYNC = 30.0
 _SETTLE_SECONDS = 0.1
-#: Seconds without kube-proxy's answer: connections would break if it moved them with each of its restarts.
+#: Seconds for which kube-proxy may be unresponsive. Moving traffic at each restart would break connections.
 _PROXY_PATIENCE = 15
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``ranges``: addresses of Services that may be announced; ``proxy_health``: host and port of
-    kube-proxy's health."""
+    """The BGP speaker's settings.
+
+    ``ranges`` are the LoadBalancer IPs that may be announced. ``proxy_health`` is kube-proxy's health
+    endpoint.
+    """
 
     node_name: str
     bgp: bgp.Configuration
@@ -48,7 +50,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Speaker:
-    """Nodes come from the informer of the ``NetworkAgent``."""
+    """Reconciles BIRD's configuration. It shares the Node informer with the ``NetworkAgent``."""
 
     def __init__(self, informers: SharedInformerFactory, settings: Settings, clock: Clock) -> None:
         self._settings = settings
@@ -81,7 +83,7 @@ class Speaker:
         self._controller.queue.add_after("sync", _SETTLE_SECONDS)
 
     def _node_changed(self, *versions: Object) -> None:
-        """Only this node's own matters, and of that not what changes with each sign of life."""
+        """Triggers a sync for relevant changes to this node, ignoring heartbeats."""
         if meta.name_of(versions[-1]) != self._settings.node_name:
             return
         looks = (node_addresses.pod_cidrs, node_addresses.internal_ips, vrrp.takes_traffic)
@@ -119,7 +121,10 @@ class Speaker:
 
 
 async def stop(folder: str) -> None:
-    """Peers are told that there is nothing here any more. Raises ``CommandError``."""
+    """Stops BIRD, which withdraws all routes.
+
+    Raises: ``CommandError``.
+    """
     path = Path(folder, CONFIG_NAME)
     if path.exists():
         log.info("announcing nothing by BGP")
@@ -128,7 +133,7 @@ async def stop(folder: str) -> None:
 
 
 async def _replace(path: Path, text: str) -> None:
-    """Raises ``CommandError`` when BIRD would refuse it."""
+    """Validates and installs a configuration. Raises: CommandError if BIRD rejects it."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     temporary = path.with_name(f".{path.name}.new")
     temporary.touch(mode=0o600)

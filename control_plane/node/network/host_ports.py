@@ -62,7 +62,7 @@ class _Record(msgspec.Struct, rename="camel"):
 
 
 class HostPorts:
-    """``cache``: the directory with the runtime's CNI results. ``plugins``: that with the CNI plugins."""
+    """Restores missing hostPort rules, given the directories of the CNI result cache and plugins."""
 
     def __init__(self, cache: str, plugins: str, clock: Clock) -> None:
         self._cache = Path(cache)
@@ -77,7 +77,7 @@ class HostPorts:
             await self._clock.sleep(_PERIOD)
 
     async def sync(self) -> None:
-        """Runs no command on a node without hostPorts."""
+        """Restores missing rules. It runs no command on a node without hostPorts."""
         self._read()
         running = {name: one for name, one in self._records.items() if one.mappings and one.is_running()}
         # A sandbox may have been restored while the runtime was removing it.

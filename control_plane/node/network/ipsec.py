@@ -1,9 +1,8 @@
-"""Pod traffic between machines by IPsec, for kernels without WireGuard.
+"""Encrypts pod traffic between nodes with IPsec, for kernels without WireGuard.
 
-The distribution's strongSwan agrees on keys (IKEv2) and gives them to the kernel. A machine proves who it is
-by the certificate that kube-network has for the API, so that no other secret is needed. A node that does not
-say yet that it takes part is reached as before; once it does, an nftables table lets nothing unencrypted out
-to its pods, whatever state strongSwan is in.
+The distribution's strongSwan negotiates keys with IKEv2. Nodes authenticate with kube-network's API client
+certificate, so no other secret is needed. Traffic to a node is unencrypted until it advertises IPsec. From
+then on, an nftables table drops unencrypted packets to its pods, whatever state strongSwan is in.
 
 Source: swanctl.conf(5); RFC 7296, 2.9 (what a tunnel carries) and 2.23 (ESP in UDP).
 """
@@ -31,12 +30,12 @@ FOLDER = "/etc/swanctl"
 UNIT = "strongswan.service"
 _NAME = "kubeforge"
 _DEVICE = "ipsec0"
-"""Where strongSwan encrypts by itself, for kernels that cannot."""
+"""The device of strongSwan's user-space ESP, for kernels that lack ESP."""
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\n?")
 
 
 class Peer(msgspec.Struct, frozen=True):
-    """Another node that takes part."""
+    """A node that has IPsec enabled."""
 
     name: str
     address: str
@@ -53,7 +52,7 @@ def speaks(node: Object) -> bool:
 
 
 def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
-    """In a stable order."""
+    """Returns the other nodes that have IPsec enabled, sorted by name."""
     return tuple(
         Peer(name_of(node), address, cidrs)
         for node in sorted(nodes, key=name_of)
@@ -65,21 +64,21 @@ def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
 
 
 def configuration(own: Peer, targets: Iterable[Peer], authorities: int) -> str:
-    """For swanctl. ``authorities``: how many files with such there are."""
+    """Renders the swanctl configuration. ``authorities`` is the number of CA files."""
     lines = ["# Written by KubeForge's kube-network; it writes it again.", "connections {"]
     trusted = ", ".join(f"{_NAME}-{number}.pem" for number in range(authorities))
     for peer in targets:
         lines += [
             f"  {_NAME}-{peer.name.replace('.', '_')} {{",
             "    version = 2",
-            # A machine has further addresses, of Services for instance, which come and go.
+            # Nodes have other addresses that change, such as LoadBalancer IPs.
             "    mobike = no",
             f"    local_addrs = {own.address}",
             f"    remote_addrs = {peer.address}",
             "    proposals = aes256gcm16-prfsha256-ecp256",
-            # One port for a firewall, instead of a protocol of its own.
+            # Firewalls then need to allow only a UDP port, not the ESP protocol.
             "    encap = yes",
-            # Both ends begin, at the same time too, and neither may take that for the other's restart.
+            # Both sides may initiate at once, and neither must mistake that for a restart of the other.
             "    unique = never",
             "    keyingtries = 0",
             "    dpd_delay = 10s",
@@ -99,10 +98,11 @@ def _identity(peer: Peer) -> str:
 
 
 def _children(own: Peer, peer: Peer) -> Iterator[str]:
-    """Pods with pods, and each machine with the other's pods: all but what machines say to each other.
+    """Yields the child SAs for pod-to-pod and node-to-pod traffic. Node-to-node traffic is excluded.
 
-    For that strongSwan must not set a route to the other machine. It does where one of this machine's own
-    addresses is within ``local_ts``, as that of the pods' bridge is: the first two of a range are no pods'.
+    strongSwan must not install a route to the peer node, which it does if ``local_ts`` contains a local
+    address such as the bridge's. The first two addresses of the pod CIDR, which no pod uses, are therefore
+    left out.
     """
     mine, theirs = ", ".join(own.pod_cidrs), ", ".join(peer.pod_cidrs)
     networks = [ipaddress.ip_network(cidr) for cidr in own.pod_cidrs]
@@ -123,7 +123,7 @@ def _children(own: Peer, peer: Peer) -> Iterator[str]:
 
 
 def guard(targets: Iterable[Peer]) -> str:
-    """The nftables table. It looks after Services' addresses and masquerading have done their part."""
+    """Renders the nftables table that drops unencrypted packets, after Service DNAT and masquerading."""
     rules = "".join(
         f'    {"ip6" if ":" in cidr else "ip"} daddr {cidr} oifname != "{_DEVICE}" rt ipsec missing drop\n'
         for peer in targets
@@ -141,7 +141,10 @@ table inet {TABLE} {{
 
 
 def files(own: Peer, targets: tuple[Peer, ...], credentials: ClientConfig) -> dict[str, bytes]:
-    """What strongSwan reads, by name. Raises ``OSError``."""
+    """Returns strongSwan's configuration, certificates and key by file name.
+
+    Raises: ``OSError``.
+    """
     authorities = _CERTIFICATE.findall(credentials.ca or Path(credentials.ca_file).read_bytes())
     return {
         f"x509/{_NAME}.pem": credentials.certificate or Path(credentials.certificate_file).read_bytes(),
@@ -152,7 +155,10 @@ def files(own: Peer, targets: tuple[Peer, ...], credentials: ClientConfig) -> di
 
 
 def write(folder: Path, wanted: dict[str, bytes]) -> None:
-    """These files and no others of ours. Raises ``OSError``."""
+    """Writes the files and removes our obsolete ones.
+
+    Raises: ``OSError``.
+    """
     for path in set(_written(folder)) - {folder / name for name in wanted}:
         path.unlink()
     for name, content in wanted.items():
@@ -160,7 +166,7 @@ def write(folder: Path, wanted: dict[str, bytes]) -> None:
 
 
 class Ipsec:
-    """This node's end of it. ``credentials`` reads those that it has for the API, which are renewed."""
+    """Manages this node's IPsec tunnels. ``credentials`` reloads the API credentials, which rotate."""
 
     def __init__(
         self, client: Client, node_name: str, credentials: Callable[[], ClientConfig], folder: str = FOLDER
@@ -170,7 +176,7 @@ class Ipsec:
         self._credentials = credentials
         self._folder = Path(folder)
         self._loaded: dict[str, bytes] = {}
-        """What strongSwan was last told to read."""
+        """The files that strongSwan last loaded."""
 
     def overhead(self, address: str) -> int:
         return overhead(address)
@@ -178,9 +184,9 @@ class Ipsec:
     async def ensure(
         self, cidrs: Sequence[str], _: int, nodes: Sequence[Object]
     ) -> dict[str, tuple[str, str]]:
-        """Routes stay as they are without encryption: the kernel looks at addresses.
+        """Configures the tunnels. They are policy-based, so routes do not change.
 
-        Raises ``CommandError``, and ``OSError`` where the API does not take the annotation.
+        Raises: CommandError, or OSError if the Node cannot be annotated.
         """
         own = next(node for node in nodes if name_of(node) == self._node_name)
         targets = peers(nodes, self._node_name)
@@ -201,14 +207,20 @@ class Ipsec:
         return {}
 
     async def remove(self) -> None:
-        """Encryption was switched off: the others learn it first. Raises ``CommandError``."""
+        """Disables IPsec, removing the Node annotation first so that peers stop using it.
+
+        Raises: ``CommandError``.
+        """
         if any(_written(self._folder)):
             await wireguard.forget(self._client, self._node_name, ANNOTATION)
             await remove(self._folder)
 
 
 async def remove(folder: Path = Path(FOLDER)) -> None:
-    """strongSwan goes on with what else it has. Raises ``CommandError``."""
+    """Removes our IPsec configuration and leaves strongSwan's other connections running.
+
+    Raises: ``CommandError``.
+    """
     written = list(_written(folder))
     for path in written:
         path.unlink()
@@ -224,12 +236,12 @@ def _written(folder: Path) -> Iterator[Path]:
 
 
 async def _load() -> None:
-    """Connections that stay as they are go on."""
+    """Reloads strongSwan without interrupting unchanged connections."""
     await subprocesses.run("swanctl", "--load-all", "--clear", "--noprompt")
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Whole or not at all, and for root alone: there is a key among them."""
+    """Atomically writes a file that only root can read, because it may hold a key."""
     if path.exists() and path.read_bytes() == content:
         return
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,9 +1,8 @@
-"""Keeps keepalived as planned: its configuration, the files it watches, and whether it runs.
+"""Manages keepalived's configuration, track files and unit.
 
-keepalived has a unit of its own, so that a restart of this process moves no address; its files are below /run
-and gone after a boot, so that it does not start before there is something to announce. Files that it watches
-change without a reload; it is reloaded only when the configuration is another one, and never with one that it
-would refuse.
+keepalived has its own unit, so restarting this process moves no address. Its files are under /run, so after a
+reboot it does not start until there is something to announce. Track files need no reload. It is reloaded only
+with a changed configuration that passed validation.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ UNIT = "kube-network-keepalived.service"
 FOLDER = "/run/kube-network"
 CONFIG_NAME = "keepalived.conf"
 _RESYNC = 30.0
-#: Related changes come together, and keepalived is not reloaded faster than it can follow.
+#: Batches related changes and limits the rate of reloads.
 _SETTLE_SECONDS = 0.1
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``folder``: of the files for keepalived; ``proxy_health``: host and port of kube-proxy's health."""
+    """Announcer settings. ``folder`` has keepalived's files; ``proxy_health`` is kube-proxy's endpoint."""
 
     node_name: str
     vrrp: vrrp.Settings
@@ -46,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Announcer:
-    """Nodes come from the informer of the ``NetworkAgent``."""
+    """Announces LoadBalancer IPs with VRRP. It shares the Node informer with the ``NetworkAgent``."""
 
     def __init__(self, informers: SharedInformerFactory, settings: Settings, clock: Clock) -> None:
         self._settings = settings
@@ -77,7 +76,7 @@ class Announcer:
     # --
 
     def _planned(self, own: str, network: vrrp.Network | None = None) -> tuple[vrrp.Instance, ...]:
-        """The addresses that this node takes part in announcing by its ``own`` one."""
+        """Returns this node's VRRP instances for the IP family of its address ``own``."""
         ipv6 = ":" in own
         every = vrrp.announcements(*self._balanced.now(), self._settings.vrrp)
         wanted = [one for one in every if (":" in one.address) == ipv6]
@@ -109,7 +108,7 @@ class Announcer:
         )
         self._folder.mkdir(mode=0o755, parents=True, exist_ok=True)
         files = vrrp.track_files(found, proxy_works=bool(self._proxy.works))
-        # First what the new configuration refers to; what only the old one did goes last.
+        # Write the new track files first, and remove the obsolete ones last.
         self._write_tracked(files)
         if await _replace(path, text):
             log.info("announcing %s", ", ".join(one.address for one in found))
@@ -129,7 +128,10 @@ class Announcer:
 
 
 async def stop(folder: str) -> None:
-    """Nothing is announced any more. Raises ``CommandError``."""
+    """Stops keepalived and removes its files.
+
+    Raises: ``CommandError``.
+    """
     path = Path(folder) / CONFIG_NAME
     if not path.exists():
         return
@@ -141,7 +143,7 @@ async def stop(folder: str) -> None:
 
 
 async def _replace(path: Path, text: str) -> bool:
-    """Whether the file had to be written. Raises ``CommandError`` when keepalived would refuse it."""
+    """Installs a configuration and returns whether it changed. Raises: CommandError if it is invalid."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_text() == text:
             return False
@@ -154,13 +156,19 @@ async def _replace(path: Path, text: str) -> bool:
 
 
 async def _link_of(address: str, chosen: str) -> vrrp.Link:
-    """Raises ``OSError`` when no interface has the node's address, or there is no chosen one."""
+    """Finds the interfaces for VRRP.
+
+    Raises: OSError if no interface has the node's address, or the configured one does not exist.
+    """
     links = msgspec.json.decode(await subprocesses.run("ip", "-j", "address", "show") or b"[]")
     return link_of(links, address, chosen)
 
 
 def link_of(links: Iterable[Object], address: str, chosen: str) -> vrrp.Link:
-    """From what ``ip -j address`` shows. Raises ``OSError``."""
+    """Selects the interfaces for VRRP from the output of ``ip -j address``.
+
+    Raises: ``OSError``.
+    """
     names: list[str] = []
     own, alone = "", 128 if ":" in address else 32
     prefix = alone
@@ -174,7 +182,7 @@ def link_of(links: Iterable[Object], address: str, chosen: str) -> vrrp.Link:
         raise OSError(f"no interface has the node's address {address}")
     if chosen and chosen not in names:
         raise OSError(f"interface {chosen} does not exist; available interfaces: {', '.join(names)}")
-    # A network of one address says nothing of the link, and of a chosen link the operator knows.
+    # A host prefix does not describe the link, and a configured interface is trusted to be right.
     known = prefix < alone and chosen in ("", own)
     network = ipaddress.ip_network(f"{address}/{prefix}", strict=False) if known else None
     return vrrp.Link(address, own, chosen or own, network)

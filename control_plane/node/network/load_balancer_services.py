@@ -1,5 +1,4 @@
-"""What both ways of announcing look at: Services of type LoadBalancer, where their pods are, and whether this
-node's kube-proxy serves them."""
+"""The inputs that BGP and VRRP share: LoadBalancer Services, endpoints and kube-proxy's health."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ _CHECK_TIMEOUT = 2.0
 
 
 class Services:
-    """``changed`` is called when something is different for those that have a load balancer."""
+    """Watches LoadBalancer Services and their EndpointSlices, and calls ``changed`` on updates."""
 
     def __init__(self, informers: SharedInformerFactory, changed: Callable[[], None]) -> None:
         self._changed = changed
@@ -50,7 +49,7 @@ class Services:
         }
 
     def _service_changed(self, *versions: Object) -> None:
-        """Most Services of a cluster have no load balancer, and their changes mean nothing here."""
+        """Reports a change only for LoadBalancer Services."""
         if any(vrrp.is_balanced(service) for service in versions):
             self._changed()
 
@@ -62,8 +61,10 @@ class Services:
 
 
 class Proxy:
-    """Whether this node's kube-proxy works: it does not after ``patience`` checks without its answer, one a
-    second. None is not known yet."""
+    """Checks the local kube-proxy every second and marks it unhealthy after ``patience`` failures.
+
+    ``works`` is None until the state is known.
+    """
 
     def __init__(
         self, health: tuple[str, int], clock: Clock, changed: Callable[[], None], *, patience: int = 1
@@ -81,7 +82,7 @@ class Proxy:
             await self._clock.sleep(_CHECK_SECONDS)
 
     def note(self, answers: bool) -> None:
-        """One check's result."""
+        """Records the result of a health check."""
         self._missed = 0 if answers else self._missed + 1
         if not answers and self._missed < self._patience:
             return
@@ -118,7 +119,7 @@ def _kept(obj: Object, *names: str) -> Object:
 
 
 def _slim_service(service: Object) -> Object:
-    """Only what the plan reads."""
+    """Strips a Service down to the fields that announcements need."""
     spec = service.get("spec") or {}
     names = ("name", "namespace", "uid", "resourceVersion", "creationTimestamp", "deletionTimestamp")
     return {

@@ -1,6 +1,7 @@
-"""The cluster's Nodes, as all parts of kube-network know them.
+"""The Node informer that all parts of kube-network share.
 
-Every node follows all others, so that a change costs as much as there are nodes: heartbeats are left out.
+Every node watches all others, so the cost of a change grows with the cluster. Heartbeats are therefore left
+out.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ def informer(informers: SharedInformerFactory) -> Informer:
 
 
 def _slim(node: Object) -> Object:
-    """Only what is read here: a Node's status is large."""
+    """Strips a Node down to the fields that kube-network reads, because its status is large."""
     meta = node.get("metadata") or {}
     spec, status = node.get("spec") or {}, node.get("status") or {}
     ready = [one for one in status.get("conditions") or () if one.get("type") == "Ready"]

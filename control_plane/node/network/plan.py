@@ -62,8 +62,10 @@ def tunnel_mac(address: str) -> str:
 
 
 def peers(nodes: Iterable[Object], own_name: str, mode: str) -> tuple[Peer, ...]:
-    """All pod ranges of other nodes that have an address, in a stable order. Without the tunnel a range is
-    reached at an address of its own family."""
+    """Returns the pod CIDRs of the other nodes that have an address, in a stable order.
+
+    Without the tunnel, each CIDR is routed through a node address of the same IP family.
+    """
     found: list[Peer] = []
     for node in nodes:
         if name_of(node) == own_name:
@@ -105,10 +107,10 @@ def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
 
 
 def sources(links: Iterable[Object], internal_ips: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """The node's addresses that are not alone in their network on their interface, each after that network.
+    """Returns (network, address) for each node IP that shares its subnet and interface with another.
 
-    Masquerading would take any of those there, and others know the node by this one. ``links``: ``ip -json
-    address show``.
+    Masquerading could pick any of those addresses, but peers expect the node IP. ``links`` is the output of
+    ``ip -json address show``.
     """
     found = []
     for link in links:
@@ -128,10 +130,10 @@ def ruleset(
     routed: Iterable[AddressRange] = (),
     sources: Iterable[tuple[str, str]] = (),
 ) -> str:
-    """The nftables table that masquerades what leaves the cluster. Replaced as a whole, atomically.
+    """Renders the nftables table that masquerades traffic leaving the cluster. It is replaced atomically.
 
-    What came to ``routed`` addresses and that kube-proxy led to no pod is refused: it would go back to the
-    router that sent it, and round and round.
+    Packets to ``routed`` addresses that kube-proxy did not translate are rejected, because they would loop
+    between the node and the router.
     """
     rules = []
     for own in own_cidrs:
@@ -173,7 +175,7 @@ def wanted_routes(targets: Iterable[Peer], mode: str) -> dict[str, tuple[str, st
 
 
 def route_commands(present: dict[str, tuple[str, str]], wanted: dict[str, tuple[str, str]]) -> list[str]:
-    """``ip -batch`` lines that lead from the present routes (ours only) to the wanted ones."""
+    """Returns the ``ip -batch`` lines that change our current routes to the desired ones."""
     commands = [f"route del {cidr} proto {PROTOCOL}" for cidr in present if cidr not in wanted]
     for cidr, (gateway, device) in wanted.items():
         if present.get(cidr) != (gateway, device):
@@ -185,15 +187,17 @@ def route_commands(present: dict[str, tuple[str, str]], wanted: dict[str, tuple[
     return commands
 
 
-#: Marks our routes (rtnetlink protocol number), so that none of somebody else's is ever touched.
+#: The rtnetlink protocol number that marks our routes, so that other routes are never changed.
 PROTOCOL = 157
 
 
 def tunnel_commands(
     targets: Iterable[Peer], neighbours: Mapping[str, str], entries: Set[tuple[str, str]]
 ) -> tuple[list[str], list[str]]:
-    """Lines for ``ip -batch`` and for ``bridge -batch`` that lead from the tunnel's present neighbours (MAC
-    by address) and forwarding entries (MAC, machine) to the wanted ones."""
+    """Returns the ``ip -batch`` and ``bridge -batch`` lines that update the tunnel's peers.
+
+    ``neighbours`` has the current MACs by address, and ``entries`` the current FDB entries as (MAC, node IP).
+    """
     peers = list(targets)
     wanted = {peer.tunnel_address: peer.tunnel_mac for peer in peers}
     forwarded = {(peer.tunnel_mac, peer.address) for peer in peers}

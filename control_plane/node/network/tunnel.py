@@ -1,5 +1,4 @@
-"""The VXLAN device of a node, and what it knows of the others: compared with the plan, and changed where it
-differs."""
+"""Reconciles the node's VXLAN device and its neighbour and FDB entries."""
 
 from __future__ import annotations
 
@@ -18,7 +17,10 @@ async def ip_json(*arguments: str) -> list[dict[str, Any]]:
 
 
 async def ensure(address: str, cidrs: Sequence[str], mtu: int, targets: tuple[plan.Peer, ...]) -> None:
-    """The device has the first address of each of this node's ranges. Raises ``CommandError``."""
+    """Sets up the device, with the first address of each local pod CIDR, and syncs its peers.
+
+    Raises: ``CommandError``.
+    """
     links = {link["ifname"]: link for link in await ip_json("-d", "address", "show")}
     present = links.get(plan.VXLAN_DEVICE)
     mac = plan.tunnel_mac(address)

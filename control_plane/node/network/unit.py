@@ -1,4 +1,4 @@
-"""Units of systemd that kube-network keeps running beside itself."""
+"""Checks the systemd units that kube-network manages."""
 
 from __future__ import annotations
 

@@ -1,18 +1,15 @@
-"""Which node announces which address of a LoadBalancer Service: pure functions from objects to a
-configuration of keepalived.
+"""Decides which nodes announce each LoadBalancer IP, and renders keepalived's configuration.
 
-Every address is a VRRP instance of its own, known on a few nodes; the order of an address's nodes follows
-from a hash of both names, so that all nodes compute the same one, each is the first for its share, and a node
-that comes or goes moves only its own share. The virtual router's number is the address's position among all
-addresses of its IP family that may be announced: unique there, which is enough for VRRP, and nobody has to
-hand it out. Advertisements go to the other nodes by unicast, and only theirs, from the same link, are
-listened to; those about an IPv6 address come from and go to IPv6 ones.
+Each IP is a VRRP instance on a few nodes. They are ranked by rendezvous hashing, so all nodes agree, IPs are
+spread evenly, and adding or removing a node moves only its share. The virtual router ID follows from the IP's
+position in the ranges of its family, so it needs no allocation. Advertisements are unicast in the same
+family, and are accepted only from peers on the same link.
 
-Only nodes on the address's own link can announce it: those in the network that it is in, or all of them when
-it is in none (addresses that a router sends to this link).
+Only nodes in the IP's subnet can announce it. If it is in no node's subnet, it is assumed to be routed to
+their link and all nodes can.
 
-A node whose kube-proxy does not answer gives way to any other. With externalTrafficPolicy Local only nodes
-with pods of the Service are asked, and of them only those with a ready one may have the address.
+A node with an unhealthy kube-proxy has the lowest priority. With externalTrafficPolicy Local, only nodes with
+a pod of the Service take part, and only those with a ready pod can hold the IP.
 
 Source: RFC 5798; keepalived.conf(5); KEP-1669 for serving endpoints; MetalLB's layer 2 mode.
 """
@@ -34,17 +31,20 @@ CLASS = "kubeforge.io/metal"
 SERVICE_NAME = "kubernetes.io/service-name"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 LEAVING = "ToBeDeletedByClusterAutoscaler"
-#: More nodes than these need not be ready to take an address over; each costs an advertisement.
+#: The number of candidate nodes per IP. Each costs an advertisement.
 MAX_NODES = 8
 _FIRST_PRIORITY, _STEP = 240, 10
-#: Below every node whose kube-proxy works.
+#: This priority offset ranks a node below all nodes with a healthy kube-proxy.
 UNHEALTHY = -100
 ADVERTISE_SECONDS = 0.5
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """``ranges``: addresses that may be announced; ``first_id``: the virtual router of the first one of each
-    IP family; ``interface``: empty is the one that has the node's own address."""
+    """The VRRP settings for the LoadBalancer IPs in ``ranges``.
+
+    ``first_id`` is the virtual router ID of each family's first IP. ``interface`` defaults to the one with
+    the node IP.
+    """
 
     ranges: tuple[AddressRange, ...]
     first_id: int
@@ -52,9 +52,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """Where this node announces addresses of one IP family: ``own`` has the node's ``address`` and carries
-    the advertisements, ``interface`` gets the Services' addresses. ``network`` is what is on that link, None
-    when all nodes are known to be."""
+    """The interfaces on which this node announces one IP family.
+
+    ``own`` has the node's ``address`` and carries the advertisements. ``interface`` gets the LoadBalancer
+    IPs. ``network`` is the link's subnet, or None if all nodes are taken to be on the link.
+    """
 
     address: str
     own: str
@@ -63,7 +65,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Node(msgspec.Struct, frozen=True):
-    """``address``: of the IP family that is asked about."""
+    """A candidate node with its address in the relevant IP family."""
 
     name: str
     address: str
@@ -71,8 +73,7 @@ class Node(msgspec.Struct, frozen=True):
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):
-    """An address of a Service. ``pods``: by node whether one of the Service's pods there is ready; None when
-    traffic may enter by any node."""
+    """A LoadBalancer IP. ``pods`` says which nodes have a ready pod, or is None if any node will do."""
 
     address: str
     router_id: int
@@ -80,7 +81,7 @@ class Announcement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True):
-    """One address on this node. ``local``: whether a pod here is ready, None when that does not matter."""
+    """A VRRP instance on this node. ``local`` says whether a local pod is ready, or is None if unused."""
 
     address: str
     router_id: int
@@ -98,7 +99,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def takes_traffic(node: Object) -> bool:
-    """Whether a node may get what is sent to Services' addresses."""
+    """Whether a node is eligible for LoadBalancer traffic."""
     taints = (node.get("spec") or {}).get("taints") or ()
     return not (
         meta.is_deleting(node)
@@ -135,17 +136,16 @@ def is_balanced(service: Object) -> bool:
 
 
 def is_local(service: Object) -> bool:
-    """Does its traffic stay on the node that it comes to?"""
+    """Whether this is a LoadBalancer Service with externalTrafficPolicy Local."""
     return is_balanced(service) and service["spec"].get("externalTrafficPolicy") == "Local"
 
 
 def announcements(
     services: Iterable[Object], slices: Mapping[str, Sequence[Object]], settings: Settings
 ) -> tuple[Announcement, ...]:
-    """What the cluster's nodes announce together.
+    """Returns all IPs that the cluster announces.
 
-    Args:
-        slices: EndpointSlices by ``namespace/name`` of their Service.
+    ``slices`` has the EndpointSlices by the ``namespace/name`` of their Service.
     """
     found: dict[str, Announcement] = {}
     for service in sorted(services, key=_age):
@@ -177,7 +177,7 @@ def _age(service: Object) -> tuple[str, str]:
 
 
 def ranked(address: str, nodes: Iterable[Node]) -> list[Node]:
-    """The most wanted first; those that are not ready last."""
+    """Ranks the candidate nodes for an IP, with unready nodes last."""
 
     def key(node: Node) -> tuple[bool, bytes]:
         return (not node.ready, hashlib.sha256(f"{address} {node.name}".encode()).digest())
@@ -201,7 +201,7 @@ def instances(
     own_name: str,
     network: Network | None = None,
 ) -> tuple[Instance, ...]:
-    """The part of ``wanted``, addresses of one IP family, that this node takes part in."""
+    """Returns this node's VRRP instances for announcements of one IP family."""
     found: list[Instance] = []
     for item in wanted:
         pods = item.pods
@@ -231,8 +231,7 @@ def local_file(instance: Instance) -> str:
 
 
 def configuration(found: Sequence[Instance], *, own_name: str, links: Sequence[Link], folder: str) -> str:
-    """keepalived's configuration; the files it watches are in ``folder``, and ``links`` has one for each IP
-    family of the instances."""
+    """Renders keepalived's configuration, with track files in ``folder`` and one link per IP family."""
     link_of = {":" in link.address: link for link in links}
     parts = [
         f"""# Written by kube-network from the Services of type LoadBalancer; changes here are lost.
@@ -265,11 +264,11 @@ track_file {local_file(one)} {{
 
 
 def _instance(one: Instance, link: Link) -> str:
-    # Alone it talks to itself: without peers keepalived would talk to everybody on the link.
+    # A single node peers with loopback, because keepalived would use multicast without peers.
     itself, length = ("::1", 128) if one.is_ipv6 else ("127.0.0.1", 32)
     peers = "\n".join(f"        {address} min_ttl 255" for address in one.peers) or f"        {itself}"
     local = f"\n        {local_file(one)}" if one.local is not None else ""
-    # Without that link the address is of no use here; the own interface is tracked as it is.
+    # The IP is unreachable if its interface is down. keepalived already tracks the VRRP interface.
     tracked = (
         f"\n    track_interface {{\n        {link.interface}\n    }}" if link.interface != link.own else ""
     )
@@ -298,6 +297,6 @@ vrrp_instance {one.name} {{
 
 
 def track_files(found: Iterable[Instance], *, proxy_works: bool) -> dict[str, str]:
-    """Contents by name: 0 is all right; elsewhere a change of priority, or why the address cannot be here."""
+    """Returns the track files by name. A non-zero value lowers the priority or gives up the IP."""
     files = {local_file(one): "0" if one.local else "1" for one in found if one.local is not None}
     return {PROXY_FILE: "0" if proxy_works else str(UNHEALTHY), **files}

@@ -1,8 +1,8 @@
-"""Pod traffic between machines through WireGuard.
+"""Encrypts pod traffic between nodes with WireGuard.
 
-Each machine makes its key itself, in the device: the private half is nowhere else, and ends with the next
-boot. The public half stands in an annotation of the Node, from which the others take it. A node without one,
-while encryption is being switched on, is reached as before: so no pod loses another one.
+Each node generates its own key. The private key exists only in the device and is lost at reboot. The public
+key is published in a Node annotation. Traffic to a node without one stays unencrypted, so enabling encryption
+does not interrupt pods.
 
 Source: wg(8); WireGuard's cryptokey routing: a peer may send from, and is sent, its ``AllowedIPs`` alone.
 """
@@ -32,25 +32,28 @@ ANNOTATION = node_addresses.WIREGUARD_KEY
 
 
 class Encryption(Protocol):
-    """What a node does for its pods' traffic, by whatever means."""
+    """The interface that WireGuard and IPsec encryption share."""
 
     def overhead(self, address: str) -> int:
-        """Bytes that packets between machines with such addresses need more."""
+        """Returns the bytes added to each packet, for the IP family of ``address``."""
 
     async def ensure(
         self, cidrs: Sequence[str], mtu: int, nodes: Sequence[Object]
     ) -> dict[str, tuple[str, str]]:
-        """In force for all nodes that take part. Returns the routes that it needs, as ``plan`` has them.
+        """Encrypts traffic to all participating nodes, and returns the routes needed in ``plan``'s format.
 
-        Raises ``CommandError`` and ``OSError``.
+        Raises: ``CommandError`` and ``OSError``.
         """
 
     async def remove(self) -> None:
-        """Raises ``CommandError``."""
+        """Disables encryption on this node.
+
+        Raises: ``CommandError``.
+        """
 
 
 class Peer(msgspec.Struct, frozen=True):
-    """Another node that encrypts: where it is reached, and its pods' ranges."""
+    """Another node's public key, address and pod CIDRs."""
 
     key: str
     address: str
@@ -63,7 +66,7 @@ def overhead(address: str) -> int:
 
 
 def public_key(node: Object) -> str:
-    """What the node has told; "" for nothing, or no key, for which wg would refuse the others' too."""
+    """Returns the node's public key, or "" if it is missing or invalid. One bad key would fail wg."""
     text = str(annotations_of(node).get(ANNOTATION, ""))
     try:
         return text if len(base64.b64decode(text, validate=True)) == 32 else ""
@@ -72,7 +75,7 @@ def public_key(node: Object) -> str:
 
 
 def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
-    """The other nodes with a key, in a stable order. One that tells another's key is none."""
+    """Returns the other nodes with a key, sorted by name. A node with a duplicate key is skipped."""
     found: dict[str, Peer] = {}
     for node in sorted(nodes, key=name_of):
         key, address, cidrs = public_key(node), plan.internal_ip(node), node_addresses.pod_cidrs(node)
@@ -82,7 +85,7 @@ def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
 
 
 def configuration(targets: Iterable[Peer]) -> str:
-    """For ``wg syncconf``, which leaves sessions alone that stay as they are."""
+    """Renders the peers for ``wg syncconf``, which keeps unchanged sessions."""
     parts = [
         f"[Peer]\nPublicKey = {peer.key}\nAllowedIPs = {', '.join(peer.pod_cidrs)}\n"
         f"Endpoint = {f'[{peer.address}]' if ':' in peer.address else peer.address}:{PORT}\n"
@@ -101,7 +104,7 @@ def routes(targets: Iterable[Peer]) -> dict[str, tuple[str, str]]:
 
 
 class Tunnel:
-    """This node's end of it."""
+    """Manages this node's WireGuard device."""
 
     def __init__(self, client: Client, node_name: str) -> None:
         self._client = client
@@ -113,10 +116,9 @@ class Tunnel:
     async def ensure(
         self, cidrs: Sequence[str], mtu: int, nodes: Sequence[Object]
     ) -> dict[str, tuple[str, str]]:
-        """The device with its key, which the others are told, and with them as peers. Returns the routes.
+        """Configures the device and peers, publishes the public key and returns the routes.
 
-        Raises ``CommandError``, also where the kernel has no WireGuard, and ``OSError`` where the API
-        does not take the key.
+        Raises: CommandError (also if the kernel lacks WireGuard), or OSError if the key cannot be published.
         """
         secret = await _device(cidrs, mtu)
         targets = peers(nodes, self._node_name)
@@ -129,9 +131,9 @@ class Tunnel:
         return routes(targets)
 
     async def remove(self) -> None:
-        """Encryption was switched off: the others learn it first, and send as without.
+        """Disables WireGuard, withdrawing the key first so that peers fall back to plain routes.
 
-        Raises ``CommandError``.
+        Raises: ``CommandError``.
         """
         if await _is_there():
             await forget(self._client, self._node_name, ANNOTATION)
@@ -139,7 +141,10 @@ class Tunnel:
 
 
 async def tell(client: Client, node_name: str, annotation: str, value: str | None) -> None:
-    """The other nodes, by an annotation of this one. Raises ``OSError``."""
+    """Sets an annotation on this Node for the other nodes to read.
+
+    Raises: ``OSError``.
+    """
     try:
         await client.patch(NODES, node_name, {"metadata": {"annotations": {annotation: value}}})
     except (errors.StatusError, Unavailable) as error:
@@ -149,16 +154,19 @@ async def tell(client: Client, node_name: str, annotation: str, value: str | Non
 
 
 async def forget(client: Client, node_name: str, annotation: str) -> None:
-    """The other nodes are told that it is over."""
+    """Removes the Node annotation, and only logs a failure."""
     try:
         await tell(client, node_name, annotation, None)
     except OSError as error:
-        # Whoever encrypts no more does not read it either.
+        # Nodes with encryption disabled ignore the annotation anyway.
         log.info("%s", error)
 
 
 async def remove_device() -> None:
-    """Raises ``CommandError``."""
+    """Deletes the WireGuard device if it exists.
+
+    Raises: ``CommandError``.
+    """
     if await _is_there():
         await subprocesses.run("ip", "link", "del", DEVICE)
 
@@ -168,8 +176,10 @@ async def _is_there() -> bool:
 
 
 async def _device(cidrs: Sequence[str], mtu: int) -> str:
-    """Its private key. A device that is there is kept with its key, whoever made it: where the kernel has no
-    WireGuard, that may be a program such as wireguard-go."""
+    """Sets up the device and returns its private key.
+
+    An existing device and its key are kept, because a program such as wireguard-go may provide it.
+    """
     links = {link["ifname"]: link for link in await tunnel.ip_json("address", "show")}
     present = links.get(DEVICE)
     if present is None:

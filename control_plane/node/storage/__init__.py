@@ -1,5 +1,5 @@
-"""Volumes on the nodes' own disks: a CSI driver that provisions for itself, one process on each node.
+"""A CSI driver and provisioner for local volumes, which runs on each node.
 
-Layers: ``__main__`` -> ``provisioner`` (claims and volumes), ``capacity`` (what the scheduler knows),
-``driver`` (what the kubelet asks) -> ``folders`` (the disk) -> ``project_quota``, ``volumes`` (pure).
+``provisioner`` handles PVCs and PersistentVolumes, ``capacity`` informs the scheduler, and ``driver`` serves
+the kubelet. They use ``directories`` and ``project_quota`` for the disk, and ``volumes`` for decisions.
 """

@@ -1,4 +1,4 @@
-"""Entry point of node-storage: volumes for claims on this node's own disk."""
+"""Entry point of node-storage, which provisions volumes on this node's disk."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ _LABEL_LENGTH: Final = 63
 
 
 def node_name(values: Values) -> str:
-    """Raises: UsageError."""
+    """Returns the node name, which must fit in a label value.
+
+    Raises: UsageError.
+    """
     name = values.node_name()
     if len(name) > _LABEL_LENGTH:
         raise UsageError(
@@ -45,7 +48,10 @@ def node_name(values: Values) -> str:
 
 
 def open_disk(path: str) -> tuple[directories.Folders, copies.Copies]:
-    """Raises: UsageError."""
+    """Opens the directory that holds the volumes and snapshots.
+
+    Raises: UsageError.
+    """
     try:
         disk = directories.Folders(path)
         return disk, copies.Copies(disk)

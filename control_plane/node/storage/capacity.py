@@ -1,4 +1,4 @@
-"""Tells the scheduler how much room this node has, one CSIStorageCapacity for each class of this driver.
+"""Publishes the node's free space as one CSIStorageCapacity per StorageClass of this driver.
 
 Source: KEP-1472, github.com/kubernetes-csi/external-provisioner/pkg/capacity.
 """
@@ -18,7 +18,7 @@ from control_plane.lib.clock import Clock
 NAMESPACE: Final = "kube-system"
 _LOOK_SECONDS: Final = 60.0
 _FORGET_AFTER: Final = 10
-"""Looks after which the objects are read again: they go with a Node that was made anew."""
+"""Syncs after which the objects are reread, because they are deleted if the Node is recreated."""
 _CLASS: Final = "storageClassName"
 _KEY: Final = "room"
 
@@ -43,12 +43,12 @@ def capacity_for(node: meta.Object, storage_class: str, room: int) -> meta.Objec
 
 
 def is_told(known: int, room: int) -> bool:
-    """Whether what was said of the room still serves: logs and images move it all the time."""
+    """Whether the published capacity is close enough. Logs and images change free space constantly."""
     return abs(known - room) <= max(known // 50, 16 << 20)
 
 
 class Capacities:
-    """``room`` and ``classes`` say how it is now."""
+    """Keeps the capacity objects current. ``room`` and ``classes`` return free bytes and class names."""
 
     def __init__(
         self,
@@ -68,12 +68,12 @@ class Capacities:
         self._looks = 0
 
     def changed(self) -> None:
-        """A volume was made, enlarged or removed, or a class has come or gone: it is told at once."""
+        """Publishes the exact capacity immediately, after a volume or StorageClass has changed."""
         self._exact = True
         self._controller.enqueue(_KEY)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Publishes the capacity until cancelled."""
         self._controller.enqueue(_KEY)
         await self._controller.run()
 

@@ -1,9 +1,9 @@
-"""Copies a folder's files into another one, as a process of its own: ``copier FROM TO MOST`` prints the
-bytes that they take on the disk, and gives up when these are more than MOST.
+"""Copies a directory tree in a separate process: ``copier FROM TO MOST``.
 
-Pods write in FROM meanwhile, and may be hostile. So every step goes from an open folder to a name in it and
-never follows a link: with paths, whoever replaces a folder by a link at the right moment gets a copy of the
-node's own files. What vanishes on the way is left out. File systems that can share data do so.
+It prints the bytes used on disk and fails if they exceed MOST. Untrusted pods may write to FROM meanwhile, so
+every step is relative to an open directory and never follows symlinks. Otherwise a pod could swap a directory
+for a symlink and get a copy of the node's files. Files that disappear are skipped. Reflinks are used where
+possible.
 
 Source: ioctl_ficlone(2), lseek(2) (SEEK_DATA), path_resolution(7).
 """
@@ -29,7 +29,7 @@ _BLOCK: Final = 512
 
 
 class _Level(NamedTuple):
-    """A folder that is being copied. ``names`` are still to come; ``path`` is below TO."""
+    """A directory being copied. ``names`` are its remaining entries, and ``path`` is relative to TO."""
 
     source: int
     target: int
@@ -38,7 +38,7 @@ class _Level(NamedTuple):
 
 
 class Copier:
-    """``used``: the bytes of all that was copied, ``most`` what they may be."""
+    """Copies a tree, counting the bytes ``used`` against the limit ``most``."""
 
     def __init__(self, most: int) -> None:
         self.most = most
@@ -46,7 +46,10 @@ class Copier:
         self._linked: dict[tuple[int, int], str] = {}
 
     def copy(self, source: str, target: str) -> None:
-        """Raises: OSError."""
+        """Copies the contents of ``source`` into the existing directory ``target``.
+
+        Raises: OSError.
+        """
         top = os.open(target, _FOLDER)
         levels = [self._level(os.open(source, _FOLDER), os.dup(top), "")]
         while levels:
@@ -67,7 +70,7 @@ class Copier:
         return _Level(source, target, os.listdir(source), path)
 
     def _copy(self, level: _Level, name: str, top: int) -> _Level | None:
-        """Copy what bears the name; a folder is only begun."""
+        """Copies one entry. A directory is created and returned for the caller to descend into."""
         path = os.path.join(level.path, name)
         try:
             found = os.stat(name, dir_fd=level.source, follow_symlinks=False)
@@ -115,7 +118,7 @@ class Copier:
 
 
 def _open_regular(name: str, parent: int) -> int | None:
-    """None if the file has become something else: merely opening a device node can have effects."""
+    """Opens a file only if it is still regular, because opening a device can have side effects."""
     handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
     try:
         if not stat.S_ISREG(os.fstat(handle).st_mode):
@@ -126,7 +129,7 @@ def _open_regular(name: str, parent: int) -> int | None:
 
 
 def _fill(source: int, target: int, size: int) -> None:
-    """Holes stay holes."""
+    """Copies a file's data, by reflink if possible, and preserves holes."""
     try:
         fcntl.ioctl(target, _SHARE, source)
         return
@@ -148,12 +151,12 @@ def _fill(source: int, target: int, size: int) -> None:
         while position < end:
             copied = os.sendfile(target, source, None, min(end - position, _PIECE))
             if not copied:
-                return  # It was cut off meanwhile.
+                return  # The file was truncated meanwhile.
             position += copied
 
 
 def _dress(source: int, target: int) -> None:
-    """Owner, extended attributes and access lists, mode, times: in the order in which none undoes another."""
+    """Copies owner, xattrs and ACLs, mode and times, in an order in which none resets another."""
     found = os.fstat(source)
     os.chown(target, found.st_uid, found.st_gid)
     for name in os.listxattr(source):
@@ -173,7 +176,7 @@ def _date(found: os.stat_result, name: str, folder: int) -> None:
 
 def main() -> None:
     source, target, room = sys.argv[1:]
-    # Two descriptors for each level of folders.
+    # Each directory level needs two descriptors.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     copier = Copier(int(room))
@@ -184,7 +187,7 @@ def main() -> None:
             number = ctypes.get_errno()
             raise OSError(number, os.strerror(number), target)
     except OSError as error:
-        # Names in a volume are its users' own.
+        # File names in a volume are private, so the error omits them.
         sys.exit(f"{error.strerror}")
     print(copier.used)
 

@@ -1,7 +1,7 @@
-"""Copies on the node's disk: volumes that begin as another one, and snapshots.
+"""Volume clones and snapshots on the node's disk.
 
-A copy gets its name when all of it is on the disk: until then it bears another one. A snapshot is a folder
-``snapshot-<uid>`` with the files in ``data`` and what is known of it in ``about.json``.
+A copy has a temporary name until it is complete. A snapshot is a directory ``snapshot-<uid>`` with the files
+in ``data`` and the metadata in ``about.json``.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ _SECONDS: Final = 24 * 3600.0
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """Of ``volume``; ``created`` in nanoseconds. A volume made of it has ``size`` bytes or more; ``used`` are
-    those on the disk."""
+    """Snapshot metadata: ``created`` in nanoseconds, the restore ``size`` and the disk bytes ``used``."""
 
     volume: str
     created: int
@@ -36,10 +35,13 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Copies:
-    """``snapshots``: all there are, by their names."""
+    """Creates and removes clones and snapshots. ``snapshots`` has the existing ones by name."""
 
     def __init__(self, disk: directories.Folders) -> None:
-        """Raises: OSError."""
+        """Loads the metadata of the existing snapshots.
+
+        Raises: OSError.
+        """
         self._disk = disk
         self.snapshots: dict[str, Snapshot] = {}
         self._whole: set[str] = set()
@@ -53,8 +55,10 @@ class Copies:
                     log.warning("%s cannot be read, so its snapshot is not changed: %s", about, error)
 
     async def begun_volumes(self) -> list[str]:
-        """Return the volumes that an earlier process may have copied and not named; remove snapshots that it
-        has not finished. Raises: OSError, CommandError."""
+        """Returns an earlier run's unfinished clones and removes its unfinished snapshots.
+
+        Raises: OSError, CommandError.
+        """
         found = []
         for entry in os.listdir(self._disk.path):
             name = entry.removeprefix(directories.BEGUN)
@@ -65,8 +69,12 @@ class Copies:
         return found
 
     async def begin_volume(self, name: str, size: int, origin: str, room: int) -> None:
-        """Copy a volume or snapshot. The copy becomes a volume by ``finish_volume``, once the cluster knows
-        of it: before that nobody would miss it. Raises: OSError, CommandError."""
+        """Copies a volume or snapshot under a temporary name.
+
+        Call ``finish_volume`` once the PersistentVolume exists. Until then the copy can be discarded.
+
+        Raises: OSError, CommandError.
+        """
         if name not in self._whole and not self._disk.has(name):
             async with self._begun(name, origin) as path:
                 self._disk.limit(name, path, size)
@@ -74,18 +82,27 @@ class Copies:
             self._whole.add(name)
 
     def finish_volume(self, name: str) -> None:
-        """One that has its name already is fine. Raises: OSError."""
+        """Gives a clone its final name, if it does not have it yet.
+
+        Raises: OSError.
+        """
         self._whole.discard(name)
         if os.path.isdir(self._path_of_begun(name)):
             self._finish(name)
 
     async def drop_volume(self, name: str) -> None:
-        """Nobody wants it any more. Raises: CommandError."""
+        """Discards an unfinished clone.
+
+        Raises: CommandError.
+        """
         self._whole.discard(name)
         await directories.remove_tree(self._path_of_begun(name))
 
     async def take(self, name: str, volume: str, size: int, now: int, room: int) -> Snapshot:
-        """Make a snapshot of a volume; one that is there stays. Raises: OSError, CommandError."""
+        """Snapshots a volume, or returns the existing snapshot of that name.
+
+        Raises: OSError, CommandError.
+        """
         if found := self.snapshots.get(name):
             return found
         async with self._begun(name, volume) as path:
@@ -99,7 +116,10 @@ class Copies:
         return about
 
     async def remove(self, name: str) -> None:
-        """Remove a snapshot; one that is gone is fine. Raises: InUse, OSError, CommandError."""
+        """Removes a snapshot if it exists.
+
+        Raises: InUse, OSError, CommandError.
+        """
         begun = self._path_of_begun(name)
         if name in self.snapshots:
             self._disk.check_unread(name)
@@ -115,14 +135,17 @@ class Copies:
         directories.flush(self._disk.path)
 
     def _data_of(self, name: str) -> str:
-        """Raises: FileNotFoundError."""
+        """Returns the data directory of a snapshot or volume.
+
+        Raises: FileNotFoundError.
+        """
         if name in self.snapshots:
             return os.path.join(self._disk.path, name, "data")
         return self._disk.where(name)
 
     @contextlib.asynccontextmanager
     async def _begun(self, name: str, origin: str) -> AsyncIterator[str]:
-        """A folder to fill. Meanwhile ``origin`` is not removed."""
+        """Yields a temporary directory to copy into, and protects ``origin`` from removal meanwhile."""
         path = self._path_of_begun(name)
         with self._disk.reading(origin):
             await directories.remove_tree(path)
@@ -135,7 +158,10 @@ class Copies:
 
 
 async def _copy(origin: str, path: str, room: int) -> int:
-    """Return the bytes that the copy takes, at most ``room``. Raises: CommandError."""
+    """Runs the copier with a limit of ``room`` bytes and returns the bytes used.
+
+    Raises: CommandError.
+    """
     copier = (sys.executable, "-m", "control_plane.node.storage.copier")
     try:
         return int(await subprocesses.run(*copier, origin, path, str(room), timeout=_SECONDS))

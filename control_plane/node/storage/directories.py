@@ -1,7 +1,7 @@
-"""The node's disk: one folder for each volume, named like it.
+"""Stores each volume as a directory on the node's disk.
 
-Every method can be called again after a crash in the midst of it. A folder with something in it is removed by
-``remove`` alone, which the caller does for volumes that may go; ``sweep`` takes away empty ones.
+Every method can be repeated after a crash. Only ``remove`` deletes a volume with data; ``sweep`` deletes only
+empty ones.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 PREFIX: Final = "pvc-"
 BEGUN: Final = "new-"
-"""Before the name of what is still being copied."""
+"""The name prefix of unfinished copies."""
 _REMOVAL_SECONDS: Final = 3600.0
 
 
@@ -33,20 +33,23 @@ class InUse(Exception):
 
 
 class Folders:
-    """``enforced``: the file system keeps volumes within their sizes."""
+    """The volume directories. ``enforced`` says whether quotas limit their size."""
 
     def __init__(self, path: str) -> None:
-        """Raises: OSError when there is no such folder."""
+        """Detects quota support. Raises: OSError if the directory does not exist."""
         self.path = path
         self.enforced = project_quota.is_enforced(path)
         self._readers: collections.Counter[str] = collections.Counter()
 
     def names(self) -> list[str]:
-        """Raises: OSError."""
+        """Lists the volumes on disk.
+
+        Raises: OSError.
+        """
         return [entry.name for entry in os.scandir(self.path) if _is_volume(entry.name)]
 
     def where(self, name: str) -> str:
-        """Return a volume's folder. Raises: FileNotFoundError, also for what can be no name of a volume."""
+        """Returns a volume's directory. Raises: FileNotFoundError, also for an invalid name."""
         path = os.path.join(self.path, name)
         if not _is_volume(name) or not os.path.isdir(path) or os.path.islink(path):
             raise FileNotFoundError(errno.ENOENT, "no such volume on this node", path)
@@ -59,7 +62,10 @@ class Folders:
             return False
 
     def make(self, name: str, size: int) -> None:
-        """Any user may write in it: the folder above lets nobody in but by a volume. Raises: OSError."""
+        """Creates a world-writable volume. Its parent directory blocks access except through a mount.
+
+        Raises: OSError.
+        """
         if not _is_volume(name):
             raise OSError(errno.EINVAL, f"a volume's name must begin with {PREFIX}", name)
         path = os.path.join(self.path, name)
@@ -72,11 +78,17 @@ class Folders:
         flush(self.path)
 
     def resize(self, name: str, size: int) -> None:
-        """Raises: OSError."""
+        """Sets a volume's quota to ``size`` bytes.
+
+        Raises: OSError.
+        """
         self.limit(name, self.where(name), size)
 
     def limit(self, name: str, path: str, size: int) -> None:
-        """Let a folder that is a volume, or becomes one, have ``size`` bytes. Raises: OSError."""
+        """Limits the directory of a volume or unfinished clone to ``size`` bytes, if quotas are enforced.
+
+        Raises: OSError.
+        """
         if self.enforced:
             project = project_quota.project_of(path) or project_quota.free_project(name, self._projects())
             project_quota.limit(path, project, size)
@@ -87,7 +99,7 @@ class Folders:
 
     @contextlib.contextmanager
     def reading(self, name: str) -> Iterator[None]:
-        """Meanwhile the volume or snapshot is not removed."""
+        """Protects a volume or snapshot from removal while it is read."""
         self._readers[name] += 1
         try:
             yield
@@ -95,12 +107,18 @@ class Folders:
             self._readers[name] -= 1
 
     def check_unread(self, name: str) -> None:
-        """Raises: InUse."""
+        """Checks that a volume or snapshot is not being copied.
+
+        Raises: InUse.
+        """
         if self._readers[name]:
             raise InUse(f"{name} is still being copied")
 
     async def remove(self, name: str) -> None:
-        """Remove a volume with its data; one that is gone is fine. Raises: InUse, OSError, CommandError."""
+        """Removes a volume and its data, if it exists.
+
+        Raises: InUse, OSError, CommandError.
+        """
         try:
             path = self.where(name)
         except FileNotFoundError:
@@ -114,7 +132,10 @@ class Folders:
             project_quota.forget(self.path, project)
 
     def sweep(self, name: str) -> bool:
-        """Remove the folder of a volume that never came to be; tell whether it is gone. Raises: OSError."""
+        """Removes an orphaned volume directory if it is empty, and returns whether it is gone.
+
+        Raises: OSError.
+        """
         try:
             path = self.where(name)
         except FileNotFoundError:
@@ -133,10 +154,12 @@ class Folders:
         return True
 
     def available(self, sizes: Mapping[str, int]) -> int:
-        """Return the bytes for further volumes beside what there is, by name with what it may have.
+        """Returns the bytes available for new volumes, given the ``sizes`` of the existing ones.
 
-        Without quotas nobody knows what volumes use, so all that is promised counts, and what is free now. It
-        counts with them too: copies share blocks, until somebody writes. Raises: OSError.
+        The result is limited by both free and unreserved space. Full sizes are reserved because usage is
+        unknown without quotas, and because clones share blocks only until they are written.
+
+        Raises: OSError.
         """
         found = os.statvfs(self.path)
         free = found.f_bavail * found.f_frsize
@@ -155,7 +178,10 @@ class Folders:
 
 
 async def remove_tree(path: str) -> None:
-    """In a separate process, which unlike a thread can be stopped halfway. Raises: CommandError."""
+    """Removes a tree in a subprocess, which unlike a thread can be stopped.
+
+    Raises: CommandError.
+    """
     if not os.path.lexists(path):
         return
     try:
@@ -167,7 +193,10 @@ async def remove_tree(path: str) -> None:
 
 
 def flush(path: str) -> None:
-    """What the cluster knows is there after a power cut too. Raises: OSError."""
+    """Syncs a path to disk, so that what the API reports survives a power failure.
+
+    Raises: OSError.
+    """
     atomic_write.sync(path)
 
 
@@ -176,5 +205,5 @@ def _is_volume(name: str) -> bool:
 
 
 def mounted_at(name: str) -> str:
-    """Return where a volume, or a folder in it, is mounted; empty when nowhere."""
+    """Returns where a volume or one of its subdirectories is mounted, or an empty string."""
     return next((point for root, point in mounts.roots() if f"/{name}/" in f"{root}/"), "")

@@ -1,7 +1,7 @@
-"""The driver as the container storage interface has it: identity, node, controller, and its registration.
+"""The CSI identity, node and controller services, and kubelet plugin registration.
 
-One socket below the kubelet's ``plugins_registry`` has them all. The kubelet finds it there, and asks again
-when it was made anew; it stays when this process ends, so that a restart is no farewell.
+One socket in the kubelet's ``plugins_registry`` serves them all. The kubelet registers the driver again when
+the socket is recreated. It is kept on exit so that a restart does not deregister the driver.
 
 Source: github.com/container-storage-interface/spec/spec.md.
 """
@@ -44,7 +44,7 @@ _CODES: Final = {
     errno.ENOSPC: Code.RESOURCE_EXHAUSTED,
 }
 _KEPT_OPTIONS: Final = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
-"""Of the file system below; as mount(2) numbers them."""
+"""The mount(2) flags to inherit from the underlying file system."""
 
 
 def _method(request: type[_Request], handler: Callable[[_Request], Message | Awaitable[Message]]) -> Method:
@@ -63,7 +63,7 @@ def _method(request: type[_Request], handler: Callable[[_Request], Message | Awa
 
 
 def _refused(capabilities: Iterable[csi.VolumeCapability]) -> str:
-    """What of it a folder cannot be."""
+    """Returns why a directory cannot provide these capabilities, or an empty string."""
     for one in capabilities:
         if one.HasField("block"):
             return "block volumes are not supported, because volumes are directories"
@@ -86,8 +86,10 @@ def _check(*capabilities: csi.VolumeCapability) -> None:
 
 
 class Driver:
-    """``sizes`` has what the node's volumes may have, by their names; ``problem`` why the kubelet refuses the
-    driver, empty when it does not."""
+    """Implements the CSI calls.
+
+    ``sizes`` returns the volume sizes by name. ``problem`` is the kubelet's registration error, if any.
+    """
 
     def __init__(
         self,
@@ -192,7 +194,7 @@ class Driver:
         return csi.NodeUnpublishVolumeResponse()
 
     def _stats(self, request: csi.NodeGetVolumeStatsRequest) -> csi.NodeGetVolumeStatsResponse:
-        """With a quota the kernel tells the volume's own numbers, without one the whole disk's."""
+        """Reports the volume's usage if it has a quota, and the whole disk's otherwise."""
         self._disk.where(request.volume_id)
         found = os.statvfs(request.volume_path)
         size = found.f_frsize

@@ -1,4 +1,4 @@
-"""What the volume of a claim begins with, found by the API: on which node, and under which name there."""
+"""Resolves a PVC's data source to a node and a volume or snapshot handle."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from control_plane.client import rest
 
 
 class Origin(NamedTuple):
-    """``node`` is empty where nobody has written it down."""
+    """The location of a data source. ``node`` is empty if it was not recorded."""
 
     node: str
     handle: str
 
 
 class Refused(Exception):
-    """The claim cannot begin so, as things are."""
+    """The PVC's data source cannot be used in its current state."""
 
 
 async def find(client: rest.Client, claim: meta.Object, source: data_sources.Source) -> Origin:
-    """Raises: Refused, StatusError, Unavailable."""
+    """Looks up the snapshot or volume from which a PVC is populated.
+
+    Raises: Refused, StatusError, Unavailable.
+    """
     what = f"error getting handle for DataSource Type {source.kind} by Name {source.name}: "
     if source.is_snapshot:
         snapshot = await _get(client, data_sources.SNAPSHOTS, source.name, meta.namespace_of(claim))

@@ -1,7 +1,7 @@
-"""Project quotas of XFS and ext4: how large a folder may become.
+"""Limits directory sizes with XFS and ext4 project quotas.
 
-A folder carries the project's number itself, with all that is made in it, so nothing has to be written down
-elsewhere. On such a folder statvfs(3) tells the project's limit as the size of the file system.
+The project ID is stored on the directory and inherited by its contents, so no other state is needed.
+statvfs(3) on the directory reports the limit as the file system size.
 
 Source: ioctl_fsgetxattr(2), quotactl(2), linux/dqblk_xfs.h.
 """
@@ -22,7 +22,7 @@ from typing import Final
 _GET_ATTRIBUTES: Final = 0x801C581F
 _SET_ATTRIBUTES: Final = 0x401C5820
 _ATTRIBUTES: Final = struct.Struct("<5I8s")
-"""xflags, extent size, extents, project, extent size for copies, padding."""
+"""struct fsxattr: xflags, extent size, extents, project ID, copy-on-write extent size and padding."""
 _INHERITED: Final = 0x200
 _QUOTACTL_FD: Final = 443
 _PROJECT: Final = 2
@@ -30,16 +30,16 @@ _STATE: Final = 0x5805
 _GET: Final = 0x800007
 _SET: Final = 0x800008
 _QUOTA: Final = struct.Struct("<8QI4x")
-"""Hard and soft limit in KiB, bytes used, the same of files, two times, which of them count."""
+"""struct if_dqblk: hard and soft limit in KiB, bytes used, the same for inodes, two times, valid flags."""
 _SIZE_LIMITS: Final = 1
 _PROJECTS_ENFORCED: Final = 1 << 5
 _BLOCK: Final = 1024
-#: Where the kernel, its file system or a machine's walls have no such quotas.
+#: These errors mean that the kernel, file system or sandbox does not support project quotas.
 _MISSING: Final = frozenset(
     {errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL, errno.ESRCH, errno.EPERM, errno.EACCES}
 )
 _NUMBERS: Final = range(0x4B46_0000, 0x4B47_0000)
-"""Projects of ours: container runtimes and kubelets count from one, or from 2**20."""
+"""Our project IDs. Container runtimes and kubelets count from 1 or 2**20."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -54,14 +54,20 @@ def _opened(path: str) -> Iterator[int]:
 
 
 def _call(descriptor: int, command: int, project: int, data: ctypes.Array[ctypes.c_char]) -> None:
-    """Raises: OSError."""
+    """Calls quotactl_fd(2) for a project.
+
+    Raises: OSError.
+    """
     if _libc.syscall(_QUOTACTL_FD, descriptor, command << 8 | _PROJECT, project, data) != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"quotactl: {os.strerror(number)}")
 
 
 def is_enforced(folder: str) -> bool:
-    """Tell whether the folder's file system keeps projects within their limits. Raises: OSError."""
+    """Whether the directory's file system enforces project quotas.
+
+    Raises: OSError.
+    """
     data = ctypes.create_string_buffer(256)
     with _opened(folder) as descriptor:
         try:
@@ -75,15 +81,22 @@ def is_enforced(folder: str) -> bool:
 
 
 def project_of(folder: str) -> int:
-    """Return a folder's project, 0 where it has none of ours. Raises: OSError."""
+    """Returns a directory's project ID, or 0 if it is not one of ours.
+
+    Raises: OSError.
+    """
     with _opened(folder) as descriptor:
         project = _attributes(descriptor)[3]
     return project if project in _NUMBERS else 0
 
 
 def free_project(name: str, taken: set[int]) -> int:
-    """Return one for a volume, by its name: XFS still counts what was just removed, so the number of the last
-    one to go would be a bad choice. Raises: OSError when all are taken."""
+    """Picks a free project ID from a hash of the volume name.
+
+    This avoids reusing the last freed ID, for which XFS may still count deleted files.
+
+    Raises: OSError when all are taken.
+    """
     begin = zlib.crc32(name.encode()) % len(_NUMBERS)
     for number in itertools.chain(_NUMBERS[begin:], _NUMBERS[:begin]):
         if number not in taken:
@@ -96,12 +109,15 @@ def _attributes(descriptor: int) -> list[int]:
 
 
 def limit(folder: str, project: int, size: int) -> None:
-    """Let the folder, with all that will be in it, have ``size`` bytes. Raises: OSError."""
+    """Limits a directory and its future contents to ``size`` bytes.
+
+    Raises: OSError.
+    """
     data = ctypes.create_string_buffer(
         _QUOTA.pack(-(-size // _BLOCK), 0, 0, 0, 0, 0, 0, 0, _SIZE_LIMITS), _QUOTA.size
     )
     with _opened(folder) as descriptor:
-        # The limit first: a folder that has its project has its size too.
+        # Set the limit first, so that a directory with a project ID always has one.
         _call(descriptor, _SET, project, data)
         attributes = _attributes(descriptor)
         if attributes[3] != project or not attributes[0] & _INHERITED:
@@ -111,7 +127,10 @@ def limit(folder: str, project: int, size: int) -> None:
 
 
 def forget(folder: str, project: int) -> None:
-    """Take a project's limit away; ``folder`` is any of its file system. Raises: OSError."""
+    """Removes a project's limit. ``folder`` is any directory on the file system.
+
+    Raises: OSError.
+    """
     data = ctypes.create_string_buffer(_QUOTA.pack(0, 0, 0, 0, 0, 0, 0, 0, _SIZE_LIMITS), _QUOTA.size)
     with _opened(folder) as descriptor:
         _call(descriptor, _SET, project, data)
@@ -123,6 +142,6 @@ def used(folder: str, project: int) -> int:
     with _opened(folder) as descriptor:
         try:
             _call(descriptor, _GET, project, data)
-        except FileNotFoundError:  # XFS, of a project that nothing belongs to
+        except FileNotFoundError:  # XFS reports this for a project without files.
             return 0
     return int(_QUOTA.unpack(data.raw)[2])

@@ -1,8 +1,8 @@
-"""Makes, enlarges and removes this node's volumes, one key for each: the volume's name.
+"""Provisions, expands and deletes this node's volumes.
 
-It does for its own node what upstream's external-provisioner (``--node-deployment``) and external-resizer do.
-The order survives an end at any moment: the folder before the PersistentVolume, its removal before that of
-the volume's finalizer; an empty folder without either claim or volume is swept.
+It does the work of upstream's external-provisioner (``--node-deployment``) and external-resizer. For crash
+safety, a directory is created before its PersistentVolume and removed before the finalizer. Empty directories
+without a PVC or PersistentVolume are cleaned up.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ log = logging.getLogger(__name__)
 
 _BY_VOLUME: Final = "volume"
 _LATER: Final = 60.0
-"""Seconds after which a claim that had no room is looked at again."""
+"""Seconds before retrying a PVC for which there was not enough space."""
 _SOURCE_SECONDS: Final = 5.0
-"""The same of one whose source is not there yet, or on another node."""
+"""Seconds before retrying a PVC whose data source is not ready or is on another node."""
 _SOON: Final = 1.0
-"""The same of a volume that is to go and is still mounted."""
+"""Seconds before retrying the deletion of a volume that is still mounted."""
 _PATIENCE: Final = 60.0
 
 
 class Provisioner:
-    """``on_change`` is called when there is more or less room than before."""
+    """Reconciles volumes by name, and calls ``on_change`` when the available capacity changes."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Provisioner:
         )
         self._classes = informers.informer(STORAGE_CLASSES)
         self._controller: Controller[str] = Controller("volumes", self.reconcile, clock=clock)
-        # Nobody else waits for what takes long.
+        # Copies are slow, so they have their own queue.
         self._copier: Controller[str] = Controller("copies", self.copy, workers=2, clock=clock)
         self._claims.add_index(
             _BY_VOLUME, lambda claim: [volumes.name_for(claim)] if volumes.selected_node(claim) else ()
@@ -101,15 +101,14 @@ class Provisioner:
             group.create_task(self._copier.run(), name="copies")
 
     def sizes(self) -> dict[str, int]:
-        """Return this node's volumes, those too that are being made, with the bytes that each may have, and
-        its snapshots with what they take."""
+        """Returns the sizes of all volumes, including pending ones, and the disk usage of snapshots."""
         found = {meta.name_of(volume): volumes.size_of(volume) for volume in self._volumes.lister.list()}
         found |= {name: snapshot.used for name, snapshot in self._copied.snapshots.items()}
         return found | self._promised
 
     @contextlib.contextmanager
     def _promise(self, name: str, size: int) -> Iterator[None]:
-        """Until the cluster knows of the size, nobody else is given the room."""
+        """Reserves capacity until the size is recorded in the API."""
         self._promised[name] = size
         try:
             yield
@@ -140,17 +139,17 @@ class Provisioner:
         return None
 
     def _claim(self, name: str) -> meta.Object | None:
-        """The one that the volume is named after."""
+        """Returns the PVC after which the volume is named."""
         return next(iter(self._claims.lister.by_index(_BY_VOLUME, name)), None)
 
     # ---- a claim's volume begins
 
     async def copy(self, name: str) -> float | None:
-        """Make the volume of a claim with a source, if that is here."""
+        """Provisions the volume for a PVC whose data source is on this node."""
         claim, volume = self._claim(name), self._volumes.lister.get(name)
         source = data_sources.source_of(claim) if claim else None
         if claim is None or source is None or volume or not volumes.is_wanted(claim, self._node):
-            # The process may have ended between the volume's object and its folder's name.
+            # The process may have exited between creating the PersistentVolume and renaming the directory.
             if volume or await self._is_known(name):
                 self._copied.finish_volume(name)
             else:
@@ -176,7 +175,7 @@ class Provisioner:
         return await self._make(name, claim, origin.handle)
 
     async def _make(self, name: str, claim: meta.Object, origin: str = "") -> float | None:
-        """``origin``: the volume or snapshot that it begins with."""
+        """Provisions a volume, populated from the volume or snapshot ``origin`` if that is set."""
         storage_class = self._classes.lister.get(pvc_matching.class_of(claim))
         if storage_class is None:
             raise TimeoutError(f"storage class {pvc_matching.class_of(claim)} does not exist")
@@ -220,7 +219,7 @@ class Provisioner:
         return None
 
     async def _give_back(self, claim: meta.Object) -> None:
-        """Without a selected node the scheduler looks for another one."""
+        """Clears the PVC's selected node so that the scheduler picks another."""
         self._on_change()
         patch = {
             "metadata": {
@@ -233,7 +232,7 @@ class Provisioner:
         )
 
     async def _sweep(self, name: str) -> None:
-        """What the caches do not know may be there all the same."""
+        """Removes an empty orphaned directory after checking the API, because the caches may be stale."""
         if not await self._is_known(name) and not self._disk.sweep(name):
             log.info("keeping %s, which has data but no PersistentVolume", name)
 
@@ -284,7 +283,7 @@ class Provisioner:
         await self._patch(volume, {"metadata": {"finalizers": kept}})
 
     async def _patch(self, volume: meta.Object, patch: meta.Object) -> None:
-        """Write what was decided by this state of the volume and no later one."""
+        """Patches a PersistentVolume only if it has not changed since it was read."""
         metadata = {**patch.get("metadata", {}), "resourceVersion": meta.resource_version_of(volume)}
         changed = await self._client.patch(
             PERSISTENT_VOLUMES, meta.name_of(volume), {**patch, "metadata": metadata}
@@ -294,7 +293,7 @@ class Provisioner:
     # ---- and its end
 
     async def _remove(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
-        # Somebody may have given the volume to another claim since.
+        # The volume may have been bound to another PVC in the meantime.
         volume = await self._client.get(PERSISTENT_VOLUMES, name)
         if volumes.next_step(self._node, None, volume, has_folder=True) != "remove":
             return None
@@ -316,7 +315,7 @@ class Provisioner:
         return None
 
     def _wait(self, name: str, volume: meta.Object, error: directories.InUse) -> None:
-        """A kubelet takes a volume down a little after its pod has gone: only a long wait is worth a word."""
+        """Records an Event only after a long wait, because unmounting lags behind pod deletion."""
         now = self._clock.monotonic()
         if name not in self._waits:
             log.info("%s", error)

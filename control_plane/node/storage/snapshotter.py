@@ -1,7 +1,7 @@
-"""Takes and deletes the snapshots of this node's volumes: what csi-snapshotter does beside other drivers.
+"""Takes and deletes snapshots of this node's volumes, like the csi-snapshotter sidecar.
 
-Keys are VolumeSnapshotContents with the label that gives them to this node. A cluster without their
-definition is asked for it now and then.
+It reconciles the VolumeSnapshotContents that are labelled for this node. If the CRD is missing, it polls
+until it appears.
 
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/sidecar-controller (``--node-deployment``).
 """
@@ -31,7 +31,7 @@ _AGAIN: Final = 30.0
 _TOLD: Final = ("snapshotHandle", "readyToUse", "creationTime", "restoreSize")
 
 Step = Literal["", "take", "look", "delete", "let go"]
-"""``look``: whether a snapshot that somebody else has noted is there."""
+"""The next action. ``look`` checks that a pre-provisioned snapshot exists."""
 
 
 def next_step(content: meta.Object) -> Step:
@@ -52,7 +52,7 @@ def next_step(content: meta.Object) -> Step:
 
 
 def status_of(name: str, snapshot: copies.Snapshot) -> meta.Object:
-    """``error`` goes with a merge patch."""
+    """Builds the status of a ready snapshot as a merge patch that clears ``error``."""
     return {
         "snapshotHandle": name,
         "creationTime": snapshot.created,
@@ -63,8 +63,10 @@ def status_of(name: str, snapshot: copies.Snapshot) -> meta.Object:
 
 
 class Snapshotter:
-    """``sizes`` has what the node's volumes may have, by their names; ``on_change`` is called when there is
-    more or less room than before."""
+    """The controller for this node's VolumeSnapshotContents.
+
+    ``sizes`` returns the volume sizes by name. ``on_change`` is called when the available capacity changes.
+    """
 
     def __init__(
         self,
@@ -92,7 +94,7 @@ class Snapshotter:
         self._contents.on_change(lambda content: self._controller.enqueue(meta.name_of(content)))
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Waits for the CRD, then reconciles until cancelled."""
         while not await self._is_served():
             await self._clock.sleep(_LOOK_SECONDS)
         async with asyncio.TaskGroup() as group:
@@ -134,10 +136,13 @@ class Snapshotter:
         return None
 
     async def _take(self, content: meta.Object) -> None:
-        """Raises: OSError, CommandError."""
+        """Takes the snapshot and records it in the status.
+
+        Raises: OSError, CommandError.
+        """
         name = f"{copies.SNAPSHOT}{content['spec']['volumeSnapshotRef']['uid']}"
         volume = str(content["spec"]["source"]["volumeHandle"])
-        # Until this goes, the content is not deleted: a snapshot that nobody knows of would stay.
+        # This annotation blocks deletion of the content, which would leak the snapshot.
         if BEING_CREATED not in meta.annotations_of(content):
             content = await self._patch(content, {"annotations": {BEING_CREATED: "yes"}})
         sizes = self._sizes()
@@ -150,7 +155,10 @@ class Snapshotter:
         self._on_change()
 
     async def _delete(self, content: meta.Object) -> None:
-        """Raises: OSError, CommandError, InUse."""
+        """Deletes the snapshot and clears it from the status.
+
+        Raises: OSError, CommandError, InUse.
+        """
         handle = str(content["status"]["snapshotHandle"])
         await self._copied.remove(handle)
         log.info("removed %s", handle)

@@ -1,7 +1,7 @@
-"""What a claim's volume is, and what is to be done about it next. Pure.
+"""Builds the PersistentVolume for a PVC and decides the provisioner's next step.
 
-A volume is named after its claim (``pvc-<uid>``), as are its folder and its handle: whoever starts anew finds
-all three again. Names of annotations and finalizer are upstream's.
+The volume, its directory and its handle are all named ``pvc-<uid>``, so they can be found after a restart.
+Annotations and the finalizer have upstream's names.
 
 Source: sigs.k8s.io/sig-storage-lib-external-provisioner/controller (shouldProvision, shouldDelete,
 syncVolume), KEP-2644.
@@ -23,8 +23,11 @@ _PROVISIONERS: Final = (
 _ACCESS_MODES: Final = frozenset({"ReadWriteOnce", "ReadWriteOncePod"})
 
 Step = Literal["", "make", "sweep", "remove", "hold", "let go", "grow", "tell"]
-"""``hold`` and ``let go``: the finalizer, which a volume has as long as it is to be deleted with its claim;
-``tell``: the claim, that its volume has grown."""
+"""The provisioner's next action.
+
+``hold`` and ``let go`` add and remove the finalizer of a volume that is deleted with its PVC. ``tell`` writes
+the expanded size to the PVC.
+"""
 
 
 def name_for(claim: meta.Object) -> str:
@@ -36,7 +39,7 @@ def selected_node(claim: meta.Object) -> str:
 
 
 def slim(node: str, claim: meta.Object) -> meta.Object:
-    """What this node needs of a claim: of those for other nodes only that they are there."""
+    """Strips a PVC for caching. PVCs for other nodes keep only their identity."""
     metadata = meta.metadata(claim)
     if selected_node(claim) == node:
         kept = {key: value for key, value in metadata.items() if key != "managedFields"}
@@ -47,7 +50,7 @@ def slim(node: str, claim: meta.Object) -> meta.Object:
 
 
 def is_wanted(claim: meta.Object, node: str) -> bool:
-    """Whether this node is to make the claim's volume."""
+    """Whether this node should provision the PVC's volume."""
     annotations = meta.annotations_of(claim)
     provisioner = next((annotations[key] for key in _PROVISIONERS if key in annotations), "")
     return (
@@ -59,11 +62,11 @@ def is_wanted(claim: meta.Object, node: str) -> bool:
 
 
 def next_step(node: str, claim: meta.Object | None, volume: meta.Object | None, *, has_folder: bool) -> Step:
-    """``claim`` is the one that the volume is named after, when this node was selected for it."""
+    """Decides the next action for a volume. ``claim`` is its PVC, if that selected this node."""
     if volume is None:
         if claim is not None and is_wanted(claim, node):
             return "make"
-        # A bound claim whose volume is not seen yet, or was lost, keeps its folder.
+        # Keep the directory of a bound PVC whose PersistentVolume is not cached yet or was lost.
         is_bound = claim is not None and claim["spec"].get("volumeName")
         return "sweep" if has_folder and not is_bound else ""
     is_held = FINALIZER in (meta.metadata(volume).get("finalizers") or ())
@@ -83,14 +86,14 @@ def next_step(node: str, claim: meta.Object | None, volume: meta.Object | None, 
 
 
 def _is_behind(claim: meta.Object, volume: meta.Object) -> bool:
-    """The binder has told the first size; after that it is the driver's."""
+    """Whether the PVC's status lacks an expansion. The binder sets only the initial capacity."""
     status = claim.get("status") or {}
     known = str((status.get("capacity") or {}).get("storage") or "0")
     return status.get("phase") == "Bound" and quantity.compare(pvc_matching.capacity(volume), known) > 0
 
 
 def why_not(claim: meta.Object) -> str:
-    """Return what the claim asks for and a folder on one node cannot be; empty when it can."""
+    """Returns why a local directory cannot satisfy the PVC, or an empty string."""
     spec = claim["spec"]
     if (spec.get("volumeMode") or "Filesystem") != "Filesystem":
         return f"volumeMode {spec['volumeMode']} is not supported, because volumes are directories"
@@ -137,5 +140,5 @@ def volume_for(claim: meta.Object, storage_class: meta.Object, node: str) -> met
 
 
 def size_of(volume: meta.Object) -> int:
-    """In bytes."""
+    """Returns a PersistentVolume's capacity in bytes."""
     return quantity.value(pvc_matching.capacity(volume))

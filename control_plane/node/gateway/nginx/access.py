@@ -45,7 +45,10 @@ def _source(networks: tuple[str, ...], output: Output) -> str:
 
 
 def rules(access: Access, namespace: str, host: str, output: Output) -> Iterator[str]:
-    """Raises: ValueError."""
+    """Yields the directives that enforce source ranges and authentication.
+
+    Raises: ValueError.
+    """
     needs_any = access.satisfy_any and bool(access.basic or access.external)
     # With `satisfy: any`, the conditions under which no check has passed yet.
     pending = "TRUE"

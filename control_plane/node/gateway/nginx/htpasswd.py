@@ -85,7 +85,7 @@ def verify(password: bytes, hashed: str) -> bool:
 
 @functools.cache
 def _libcrypt() -> ctypes.CDLL:
-    """Python 3.13 has no module for it. HAProxy depends on the library."""
+    """Loads libcrypt, which HAProxy depends on anyway. Python 3.13 has no ``crypt`` module."""
     library = ctypes.CDLL("libcrypt.so.1")
     library.crypt_rn.restype = ctypes.c_char_p
     return library

@@ -58,12 +58,16 @@ _BUILT_IN: dict[str, Callable[[str], object]] = {
 
 
 class BasicAuth(msgspec.Struct, frozen=True):
+    """Basic authentication against the password hashes in a Secret."""
+
     secret: str
     is_map: bool
     realm: str
 
 
 class ExternalAuth(msgspec.Struct, frozen=True):
+    """Authentication by a subrequest to ``auth-url``."""
+
     url: values.Url
     method: str
     sign_in: str
@@ -73,6 +77,8 @@ class ExternalAuth(msgspec.Struct, frozen=True):
 
 
 class Access(msgspec.Struct, frozen=True):
+    """Source ranges and authentication. It is false if nothing is restricted."""
+
     allowed: tuple[str, ...] = ()
     denied: tuple[str, ...] = ()
     basic: BasicAuth | None = None
@@ -84,6 +90,8 @@ class Access(msgspec.Struct, frozen=True):
 
 
 class RateLimits(msgspec.Struct, frozen=True):
+    """Connection and request limits per client address."""
+
     connections: int
     per_second: int
     per_minute: int
@@ -92,17 +100,23 @@ class RateLimits(msgspec.Struct, frozen=True):
 
 
 class Cors(msgspec.Struct, frozen=True):
+    """The allowed CORS origins and the response headers to send them."""
+
     origins: tuple[str, ...]
     headers: tuple[tuple[str, str], ...]
 
 
 class Affinity(msgspec.Struct, frozen=True):
+    """The cookie for session affinity."""
+
     cookie: str
     path: str
     attributes: tuple[str, ...]
 
 
 class Canary(msgspec.Struct, frozen=True):
+    """Selects a canary's requests by header, cookie or weight."""
+
     header: str
     value: str
     pattern: str
@@ -113,7 +127,7 @@ class Canary(msgspec.Struct, frozen=True):
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """Timeouts are in seconds and sizes in bytes. Zero means that the annotation is not set."""
+    """An Ingress's parsed annotations. Timeouts are in seconds and sizes in bytes; zero means unset."""
 
     access: Access = Access()
     rate_limits: RateLimits | None = None

@@ -7,6 +7,8 @@ from control_plane.node.gateway.nginx.options import BasicAuth
 
 
 class Output:
+    """The data files, backends and passwords gathered while compiling Ingresses."""
+
     def __init__(self) -> None:
         self.backends: dict[str, Backend] = {}
         self.files: dict[str, tuple[str, ...]] = {}

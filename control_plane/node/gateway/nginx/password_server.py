@@ -13,7 +13,7 @@ from control_plane.node.gateway.nginx import htpasswd
 
 
 class PasswordServer:
-    """Each namespace has one hash computed at a time and a bounded queue, so it cannot starve others."""
+    """Checks passwords one at a time per namespace, with bounded queues so that none starves others."""
 
     def __init__(self, socket: str) -> None:
         self.passwords: Mapping[str, Mapping[str, str]] = {}

@@ -85,7 +85,7 @@ def number(least: int, most: int) -> Callable[[str], int]:
 
 
 def size(value: str) -> int:
-    """Return bytes."""
+    """Parse an NGINX size such as ``8m`` into bytes."""
     match = re.fullmatch(r"([0-9]{1,12})([kmg]?)", value.lower())
     if match is None:
         raise ValueError("expected a size such as 512k or 8m")
@@ -165,7 +165,7 @@ def log_format(value: str) -> str:
 
 
 class Url(NamedTuple):
-    """``host`` is empty for the host of the Ingress's rule. ``target`` is a template."""
+    """A parsed URL. An empty ``host`` means the Ingress rule's host, and ``target`` is a template."""
 
     is_https: bool
     host: str

@@ -1,1 +1,1 @@
-"""Central stores: each takes a batch, or says why not."""
+"""Clients for the log backends: Loki, Elasticsearch and syslog."""

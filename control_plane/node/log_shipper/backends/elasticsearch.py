@@ -1,6 +1,4 @@
-"""The bulk API of Elasticsearch and OpenSearch; fields are named as Elastic's own shippers name them.
-
-A line has the same ID whenever it is sent, so that one that is sent again is there once.
+"""Sends logs to the bulk API of Elasticsearch or OpenSearch, with Elastic's field names.
 
 Source: Elasticsearch's REST API, ``POST /<index>/_bulk``; the Elastic Common Schema.
 """
@@ -38,6 +36,8 @@ class _Answer(msgspec.Struct):
 
 
 class Elasticsearch:
+    """Indexes each line under a deterministic ID, so that retries create no duplicates."""
+
     def __init__(self, settings: interface.Settings, node: str) -> None:
         self._web = web.Web(settings, "ApiKey")
         self._index = settings.index
@@ -46,7 +46,7 @@ class Elasticsearch:
         self._done: set[str] = set()
 
     def document(self, record: records.Record) -> dict[str, Any]:
-        """One line with its fields; dots would make objects of labels' names."""
+        """Builds a line's document. Dots in label names are replaced, as they would create nested objects."""
         source = record.source
         found: dict[str, Any] = {
             "@timestamp": records.rfc3339(record.time),
@@ -70,7 +70,10 @@ class Elasticsearch:
         return found
 
     async def send(self, batch: Sequence[records.Record]) -> None:
-        """Raises: as ``interface.Store``."""
+        """Indexes the lines that are not indexed yet. See ``interface.Store`` for errors.
+
+        Raises: as ``interface.Store``.
+        """
         left = [record for record in batch if record.key not in self._done]
         parts: list[bytes] = []
         for record in left:
@@ -90,7 +93,7 @@ class Elasticsearch:
         self._judge(left, answer)
 
     def _judge(self, sent: Sequence[records.Record], answer: bytes) -> None:
-        """Remembers what of a message was taken until all of it is."""
+        """Checks a bulk response, and remembers the accepted lines until the batch is complete."""
         try:
             told = msgspec.json.decode(answer, type=_Answer)
         except msgspec.DecodeError as error:

@@ -1,4 +1,4 @@
-"""What every store does."""
+"""The settings, interface and errors that all log backends share."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from control_plane.node.log_shipper import records
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The file that ``--store-config`` names.
+    """The contents of the ``--store-config`` file.
 
-    ``labels`` go with every line, ``pod_labels`` are names of labels that go with those of their pods.
+    ``labels`` are added to every line. ``pod_labels`` names the pod labels to add to a pod's lines.
     """
 
     store: str
@@ -29,7 +29,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Unavailable(Exception):
-    """The store did not take the batch and may do so later; ``after`` are the seconds that it asks for."""
+    """A temporary backend failure. ``after`` is the requested retry delay in seconds."""
 
     def __init__(self, reason: str, after: float = 0.0) -> None:
         super().__init__(reason)
@@ -37,11 +37,11 @@ class Unavailable(Exception):
 
 
 class TooLarge(Exception):
-    """The batch has to come in smaller ones."""
+    """The batch must be split into smaller ones."""
 
 
 class Refused(Exception):
-    """The store will never take ``count`` of the lines; it has the others."""
+    """The backend permanently rejected ``count`` lines and accepted the rest."""
 
     def __init__(self, count: int, reason: str) -> None:
         super().__init__(reason)
@@ -49,7 +49,7 @@ class Refused(Exception):
 
 
 class Store(Protocol):
-    """Returns once the store has the lines.
+    """A log backend. ``send`` returns once the lines are accepted.
 
     Raises: Unavailable, TooLarge, Refused.
     """

@@ -18,18 +18,20 @@ _UNFIT: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 def label_name(name: str) -> str:
-    """``app.kubernetes.io/name`` as ``app_kubernetes_io_name``."""
+    """Sanitizes a label name: ``app.kubernetes.io/name`` becomes ``app_kubernetes_io_name``."""
     fit = _UNFIT.sub("_", name)
     return f"_{fit}" if fit[:1].isdigit() else fit
 
 
 class Loki:
+    """Pushes batches to Loki as JSON."""
+
     def __init__(self, settings: interface.Settings, node: str) -> None:
         self._web = web.Web(settings, "Bearer")
         self._labels = {label_name(name): value for name, value in settings.labels.items()} | {"node": node}
 
     def message(self, batch: Sequence[records.Record]) -> bytes:
-        """Lines of the same labels together."""
+        """Encodes a batch with one stream per label set."""
         streams: dict[tuple[int, str], tuple[dict[str, str], list[tuple[str, str]]]] = {}
         for record in batch:
             key = (id(record.source), record.stream)
@@ -43,7 +45,10 @@ class Loki:
         )
 
     async def send(self, batch: Sequence[records.Record]) -> None:
-        """Raises: as ``interface.Store``. Loki keeps the fit lines of a message that has unfit ones."""
+        """Pushes a batch. Loki keeps the valid lines even if it rejects others.
+
+        Raises: the errors of ``interface.Store``.
+        """
         status, answer = await self._web.post("/loki/api/v1/push", "application/json", self.message(batch))
         if status >= 400:
             raise interface.Refused(1, web.shown(answer))

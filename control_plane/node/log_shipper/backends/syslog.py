@@ -1,6 +1,6 @@
-"""Syslog over TCP, with TLS or without.
+"""Sends logs to a syslog server over TCP, optionally with TLS.
 
-The protocol has no word of acceptance: what the receiver's machine has acknowledged counts as taken.
+Syslog has no acknowledgements, so data counts as delivered once TCP has acknowledged it.
 
 Source: RFC 5424 (messages), RFC 6587 section 3.4.1 and RFC 5425 (octet counting), tcp(7) (SIOCOUTQ).
 """
@@ -28,7 +28,10 @@ _FACILITY: Final = 3
 _SEVERITY: Final = {"stderr": 3}
 _INFORMATIONAL: Final = 6
 _ENTERPRISE: Final = "32473"
-"""The number for those who have none. Source: RFC 5612."""
+"""The enterprise number reserved for examples, as we have none registered.
+
+Source: RFC 5612.
+"""
 _NOT_PRINTABLE: Final = re.compile(r"[^!-~]")
 _UNFIT_NAME: Final = re.compile(r"[^!#-<>-\\^-~]")
 
@@ -42,6 +45,8 @@ def _value(text: str) -> str:
 
 
 class Syslog:
+    """Writes RFC 5424 messages to a persistent connection."""
+
     def __init__(self, settings: interface.Settings, node: str) -> None:
         address = urlsplit(settings.url)
         self._tls = web.context(settings.ca) if address.scheme == "tls" else None
@@ -52,7 +57,7 @@ class Syslog:
         self._reader: asyncio.StreamReader | None = None
 
     def message(self, record: records.Record) -> bytes:
-        """One message with its length."""
+        """Encodes a message with its length prefix."""
         source = record.source
         priority = _FACILITY * 8 + _SEVERITY.get(record.stream, _INFORMATIONAL)
         fields = {**self._labels, **source.labels, **source.names}
@@ -67,7 +72,10 @@ class Syslog:
         return b"%d %s" % (len(text), text)
 
     async def send(self, batch: Sequence[records.Record]) -> None:
-        """Raises: interface.Unavailable."""
+        """Sends a batch and waits for TCP to acknowledge it.
+
+        Raises: interface.Unavailable.
+        """
         try:
             async with asyncio.timeout(_PATIENCE):
                 writer, reader = await self._connected()
@@ -91,9 +99,9 @@ class Syslog:
         return writer, reader
 
     async def _acknowledged(self, writer: asyncio.StreamWriter, reader: asyncio.StreamReader) -> None:
-        """Returns once nothing is on its way any more."""
+        """Waits until no data is buffered or unacknowledged."""
         found: socket.socket = writer.get_extra_info("socket")
-        # Nobody tells when the kernel's queue is empty.
+        # There is no event for an empty kernel send queue, so poll.
         while writer.transport.get_write_buffer_size() or _unacknowledged(found):  # noqa: ASYNC110 - see above
             await asyncio.sleep(_POLL)
         if reader.at_eof() or writer.is_closing():

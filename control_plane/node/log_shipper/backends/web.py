@@ -1,4 +1,4 @@
-"""Messages by HTTP: packed, with a login, and what the answer means for the sender."""
+"""The HTTP transport for log backends: compression, authentication and error classification."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _LONGEST_ANSWER: Final = 32 << 20
 
 
 class Web:
-    """A server below ``url``. ``scheme``: of the token in the header Authorization."""
+    """An HTTP client for the backend's URL. ``scheme`` is the Authorization scheme for tokens."""
 
     def __init__(self, settings: interface.Settings, scheme: str) -> None:
         address = urlsplit(settings.url)
@@ -36,7 +36,7 @@ class Web:
             self._headers.append(("X-Scope-OrgID", settings.tenant))
 
     async def post(self, path: str, kind: str, body: bytes) -> tuple[int, bytes]:
-        """The answer of a server that is well, whether it took the message or not.
+        """Posts a body and returns the status and response, which may be a permanent rejection.
 
         Raises: interface.Unavailable, interface.TooLarge.
         """
@@ -59,7 +59,7 @@ class Web:
             raise interface.Unavailable(str(error) or type(error).__name__) from error
         if status == 413:
             raise interface.TooLarge
-        # What a proxy or a wrong login answers may be put right; the lines are not at fault.
+        # Retry proxy and credential errors, which can be fixed and are not caused by the lines.
         if status >= 500 or status in (401, 403, 404, 405, 407, 408, 425, 429) or 300 <= status < 400:
             seconds = float(after) if after.isascii() and after.isdigit() else 0.0
             raise interface.Unavailable(f"it responded with {status}: {shown(answer)}", seconds)
@@ -70,10 +70,10 @@ class Web:
 
 
 def shown(answer: bytes | bytearray) -> str:
-    """The beginning of an answer, in one line."""
+    """Returns the start of a response as one line."""
     return " ".join(bytes(answer[:_SHOWN]).decode(errors="replace").split()) or "nothing"
 
 
 def context(ca: str) -> ssl.SSLContext:
-    """For a server of the authority ``ca`` (PEM), or of one that the system trusts."""
+    """Returns a TLS context that trusts ``ca`` (PEM), or the system CAs if that is empty."""
     return tls_trust.context(cadata=ca or None)

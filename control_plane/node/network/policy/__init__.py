@@ -1,2 +1,5 @@
-"""NetworkPolicies in force on this node: ``policies`` and ``pods`` compile objects to nftables (pure),
-``sandboxes`` knows whose an address is before the API does, ``enforcer`` keeps the kernel up to date."""
+"""Enforces NetworkPolicies on this node.
+
+``policies`` and ``pods`` compile objects to nftables, ``sandboxes`` learns pod IPs before the API has them,
+and ``enforcer`` updates the kernel.
+"""

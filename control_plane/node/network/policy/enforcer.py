@@ -1,13 +1,11 @@
-"""Keeps the kernel's rules equal to the NetworkPolicies: informers mark what changed, ``sync`` applies the
-difference in one transaction.
+"""Keeps the nftables rules in sync with the NetworkPolicies, applying changes in one transaction.
 
-A pod that comes, goes or gets other labels costs what its own address costs; a change of a policy looks at
-all pods again. The first write replaces the table as a whole, so that a restart of this process leaves no
-moment without rules. While the cluster has no policy there is no table, and nobody watches pods.
+A pod change recompiles only that pod's addresses, and a policy change recompiles all pods. The first sync
+replaces the table atomically, so a restart leaves no gap. Without any policy, there is no table and pods are
+not watched.
 
-What is guaranteed: once a policy is in force here, pods that it selects are isolated from their first
-instant, after a boot of the machine too, and what it allows them follows within moments. A connection that
-was allowed lives on when a new policy forbids it; new ones are refused.
+Once a policy is enforced, the pods that it selects are isolated from the moment they start, even after a
+reboot. Their allowed traffic follows shortly. A new policy blocks new connections but not established ones.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ _CONFIG_HASH = "kubernetes.io/config.hash"
 _BRIDGE_SETTINGS = Path("/proc/sys/net/bridge")
 _RESYNC = 30.0
 _RETRY = 1.0
-#: How long related changes are awaited, and how long when they are many.
+#: Seconds to wait for related changes, normally and during a burst.
 _MOMENT, _MOMENTS = 0.01, 0.2
 _BURST = 8
 
@@ -51,8 +49,11 @@ SYNC_SECONDS = Histogram(
 
 
 class Enforcer:
-    """Nodes come from the informer of the ``NetworkAgent``. ``in_force`` is set after the first sync.
-    ``sandboxes``: the folder with the runtime's records. ``families``: those that the cluster's pods have."""
+    """The NetworkPolicy controller of one node. ``in_force`` is set after the first sync.
+
+    ``sandboxes`` is the runtime's CNI cache directory, and ``families`` are the pods' IP families. The Node
+    informer is shared with the ``NetworkAgent``.
+    """
 
     def __init__(
         self,
@@ -83,7 +84,8 @@ class Enforcer:
         self._watch = TableWatch(members.TABLE, self._start_anew)
         self._compiled: Policies | None = None
         self._claimed: dict[ObjectKey, frozenset[str]] = {}
-        #: What the kernel has, by address; "" is what belongs to none. None when that is not known.
+        #: The installed rules by address, with the shared rules under "". None if the kernel's state is
+        #: unknown.
         self._applied: dict[str, nftables.Ruleset] | None = None
         self._is_removed = False
         self._dirty: set[str] = set()
@@ -116,7 +118,7 @@ class Enforcer:
             self._sandboxes.stop()
 
     async def _wait(self) -> None:
-        """Until something changed; a burst of changes is given a moment to complete."""
+        """Waits for a change, then briefly for related ones."""
         try:
             async with asyncio.timeout(_RESYNC):
                 await self._wake.wait()
@@ -145,7 +147,7 @@ class Enforcer:
         self._wake.set()
 
     def _on_pod(self, pod: Object) -> None:
-        """Addresses that the pod had, and those that it has now."""
+        """Marks the pod's old and new addresses as dirty."""
         key = meta.key_of(pod)
         found = self._lister_of_pods.by_key(key)
         before = self._claimed.pop(key, frozenset())
@@ -171,7 +173,7 @@ class Enforcer:
     # -- what is
 
     async def _observe(self) -> None:
-        """Begins to look at pods and namespaces, with the first policy."""
+        """Starts watching pods and namespaces when the first policy appears."""
         if self._pods is not None:
             return
         pods = self._informers.informer(PODS, transform=_slim)
@@ -190,7 +192,7 @@ class Enforcer:
         return self._pods.lister
 
     def _pod_at(self, address: str) -> Object | None:
-        """The pod that has an address now. Of two that tell the same one the younger counts."""
+        """Returns the pod that has an address. If several report it, the newest wins."""
         sandbox = self._sandboxes.by_address.get(address)
         if sandbox is not None and sandbox.pod is not None:
             found = self._lister_of_pods.by_key(sandbox.pod)
@@ -279,7 +281,7 @@ class Enforcer:
             self._dirty |= addresses
 
     async def _remove(self) -> None:
-        """No policy is left; the first look at this also finds the table of an earlier run."""
+        """Removes the table, including one from an earlier run, when there are no policies."""
         self._dirty.clear()
         self._applied = None
         if not self._is_removed:
@@ -288,13 +290,13 @@ class Enforcer:
 
 
 def _is_of(sandbox: Sandbox, pod: Object) -> bool:
-    """A static pod is known to the API by its mirror, which has a uid of its own."""
+    """Whether the sandbox is this pod's. A mirror pod has a different UID and matches by config hash."""
     uids = (meta.uid_of(pod), meta.annotations_of(pod).get(_CONFIG_HASH))
     return members.is_subject(pod) and (not sandbox.uid or sandbox.uid in uids)
 
 
 async def _is_there() -> bool:
-    """A cheap look whether the table stands."""
+    """Cheaply checks that the table exists."""
     try:
         await subprocesses.run("nft", "list", "chain", members.FAMILY, members.TABLE, "ingress")
     except subprocesses.CommandError:
@@ -303,9 +305,9 @@ async def _is_there() -> bool:
 
 
 def _filter_bridged() -> str:
-    """Has the kernel show us packets between pods of this node; others (libvirt, Docker) may switch it off.
+    """Enables filtering of bridged packets, which programs such as libvirt or Docker may disable.
 
-    Returns why it cannot be: then policies hold for what comes from elsewhere only.
+    Returns the reason if that fails. Policies then do not apply between pods on this node.
     """
     for name in ("bridge-nf-call-iptables", "bridge-nf-call-ip6tables"):
         path = _BRIDGE_SETTINGS / name
@@ -320,12 +322,12 @@ def _filter_bridged() -> str:
 
 
 def _content(pod: Object) -> tuple[object, ...]:
-    """What the rules follow from."""
+    """Returns the parts of a pod that affect the rules."""
     return meta.labels_of(pod), pod["spec"], pod["status"]
 
 
 def _slim(pod: Object) -> Object:
-    """Every node has every pod of the cluster, so only what the rules follow from."""
+    """Strips a Pod down to the fields that affect the rules, because every node caches all pods."""
     metadata = pod.get("metadata") or {}
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
     kept = ("name", "namespace", "uid", "resourceVersion", "labels", "creationTimestamp")

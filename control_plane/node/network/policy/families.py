@@ -1,4 +1,4 @@
-"""IP families as the policies' table has them: IPv4's sets have the plain names, IPv6's stand beside them."""
+"""The IP families in the policy table. IPv6 sets have the IPv4 names with a suffix."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ import msgspec
 
 
 class Family(msgspec.Struct, frozen=True):
-    """``name`` and ``address`` are nftables' words; ``suffix`` ends the names of the family's sets and maps.
-    No name of a port has a dot."""
+    """An IP family's nftables keywords and the suffix of its set and map names.
+
+    The suffix cannot collide with a port name, which never has a dot.
+    """
 
     name: str
     address: str

@@ -1,21 +1,16 @@
-"""What an address means to the policies: the part of the table that follows one pod. Pure.
+"""Compiles the base chains and the per-pod part of the NetworkPolicy table.
 
-The table looks at what this node forwards, and that is all that its pods exchange with others: the node's
-own packets to its pods, as the kubelet's probes, and those of pods to the node pass other hooks. What the
-kernel's virtual servers send on (kube-proxy's mode ipvs) passes the hook of the node's own packets, and is
-told from them by its sender. Forwarded packets have the pods' own addresses here, after Services' addresses
-were replaced and before the node masquerades. Each node sees to its own pods; a connection of two pods is
-allowed by the nodes (or chains) of both.
+The table filters forwarded packets, after Service DNAT and before masquerading, so it sees pod IPs. Traffic
+between a node and its own pods, such as kubelet probes, passes other hooks. Packets from IPVS pass the output
+hook and are recognized by their source. Each node filters for its own pods, and both ends must allow a
+connection.
 
-Pods of one node are on one bridge, whose packets come here by br_netfilter. Services between such pods
-need it as well (an answer must pass the node to get the Service's address back), every kernel that we run
-on has it, and connections are tracked there as anywhere. nftables' own family ``bridge`` would need
-nf_conntrack_bridge, which kernels may lack, and which does not see an address through kube-proxy's
-translation.
+Traffic between pods on one node reaches the table through br_netfilter. Services need that module anyway to
+translate replies, all supported kernels have it, and it tracks connections. The nftables ``bridge`` family
+would need nf_conntrack_bridge, which some kernels lack and which does not see kube-proxy's translation.
 
-An address of this node's range that belongs to no known pod gets and sends nothing: a new pod is isolated
-from its first instant until its policies are here. It is for that moment only, and while there are
-policies at all.
+While any policy exists, an address in the node's pod CIDR without a known pod can neither send nor receive. A
+new pod is therefore isolated until its rules are installed.
 
 Source: kubernetes.io/docs/concepts/services-networking/network-policies (Pod lifecycle).
 """
@@ -42,8 +37,8 @@ from control_plane.node.network.policy.policies import (
 TABLE = "kubeforge-policy"
 FAMILY = "inet"
 
-#: Pods that share a bridge have link-local addresses there, which no policy knows: a way around every one.
-#: Their neighbours they must find all the same.
+#: Pods on one bridge could bypass all policies with link-local addresses. Neighbour discovery must still
+#: work.
 _WITHOUT_IPV6 = f'meta nfproto ipv6 iifname "{BRIDGE}" oifname "{BRIDGE}" drop'
 _NEIGHBOURS = (
     f'iifname "{BRIDGE}" oifname "{BRIDGE}" icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept'
@@ -55,11 +50,10 @@ _LINK_LOCAL = (
 
 
 def base(cluster: Sequence[Family]) -> str:
-    """The fixed part of the table, written anew as a whole. Two chains for each hook, since what the sender's
-    policies accept is still to be seen by the receiver's.
+    """Renders the static part of the table for the IP families in ``cluster``.
 
-    Args:
-        cluster: the families that pods have.
+    Each hook has two chains, because a packet that the egress policies accept must still pass the ingress
+    policies.
     """
     has_ipv6 = families.IPV6 in cluster
     sets: list[str] = []
@@ -113,13 +107,13 @@ REMOVAL = f"table {FAMILY} {TABLE}\ndelete table {FAMILY} {TABLE}\n"
 
 
 def is_subject(pod: Object) -> bool:
-    """Pods of the host's network have the node's address; that of a finished pod may be another's by now."""
+    """Whether policies apply. Host-network pods use the node IP, and a finished pod's IP may be reused."""
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
     return not spec.get("hostNetwork") and status.get("phase") not in ("Succeeded", "Failed")
 
 
 def addresses_of(pod: Object) -> tuple[str, ...]:
-    """Those that the pod's status tells."""
+    """Returns the pod IPs from the status."""
     status = pod.get("status") or {}
     found = [str(item.get("ip") or "") for item in status.get("podIPs") or ()] or [status.get("podIP") or ""]
     return tuple(address for address in found if address)
@@ -140,7 +134,7 @@ def dns_servers(
     policies: Policies,
     cluster: Sequence[Family] = (families.IPV4,),
 ) -> Ruleset:
-    """Machines that serve cluster DNS, for the policies that select its pods."""
+    """Adds the machines that serve cluster DNS to the sets of the policies that select DNS pods."""
     elements: dict[str, dict[str, str]] = {}
     selecting = [
         selection
@@ -162,7 +156,7 @@ def dns_servers(
 
 
 def _served_by_machines(slices: Iterable[Object]) -> Iterable[tuple[str, Mapping[str, Any]]]:
-    """Address and port of the endpoints that are no pods."""
+    """Yields the address and port of each endpoint that is not a pod."""
     for item in slices:
         for endpoint in item.get("endpoints") or ():
             if item.get("addressType") != "FQDN" and (endpoint.get("targetRef") or {}).get("kind") != "Pod":
@@ -171,14 +165,14 @@ def _served_by_machines(slices: Iterable[Object]) -> Iterable[tuple[str, Mapping
 
 
 def unmanaged(address: str) -> Ruleset:
-    """A container of this node that is no pod: no policy is about it."""
+    """Exempts the address of a local container that does not belong to a pod."""
     return Ruleset(elements={f"node-pods{families.of(address).suffix}": {address: ""}})
 
 
 def compile_pod(
     address: str, pod: Object, namespace_labels: Mapping[str, str], policies: Policies, *, is_local: bool
 ) -> Ruleset:
-    """Memberships of an address in the policies' sets, and on its own node the chains that isolate it."""
+    """Compiles an address's set memberships and, for a local pod, the chains that isolate it."""
     namespace, labels = namespace_of(pod), labels_of(pod)
     end = families.of(address).suffix
     elements = {
@@ -221,7 +215,7 @@ def _named_ports(pod: Object) -> set[NamedPort]:
 
 
 def port_numbers(pod: Object, protocol: str, name: str) -> Iterable[int]:
-    """What a port's name means in this pod, its sidecars included."""
+    """Resolves a named port in the pod's containers and sidecars."""
     spec = pod.get("spec") or {}
     sidecars = [one for one in spec.get("initContainers") or () if one.get("restartPolicy") == "Always"]
     for container in (*(spec.get("containers") or ()), *sidecars):

@@ -1,12 +1,10 @@
-"""NetworkPolicies compiled to chains of nftables. Pure.
+"""Compiles NetworkPolicies to nftables chains.
 
-A policy becomes a chain for each direction that it isolates; its rules accept and name peers by sets, so
-that pods that come and go change elements of sets and no chain. Pods that one selector finds are one set,
-however many policies use it, and so are the pods that name a port: a port's name is looked up with the
-destination's address, and means there what that pod says. Each IP family of the cluster has sets of its own.
+A policy has one chain for each direction that it isolates. Rules match peers through sets, so pod changes
+update only set elements. Each distinct selector or named port has one set per IP family, shared by all
+policies. A named port is looked up with the destination address, so it resolves per pod.
 
-Source: networking.k8s.io/v1 NetworkPolicy;
-kubernetes.io/docs/concepts/services-networking/network-policies.
+Source: networking.k8s.io/v1 NetworkPolicy; kubernetes.io/docs/concepts/services-networking/network-policies.
 """
 
 from __future__ import annotations
@@ -27,10 +25,10 @@ from control_plane.node.network.policy.families import Family
 
 INGRESS, EGRESS = "ingress", "egress"
 DIRECTIONS = (INGRESS, EGRESS)
-#: Policies allow name resolution by naming the pods of cluster DNS, which here runs on machines: what its
-#: Service leads to counts as pods with these labels, for connections to its own ports only.
+#: Policies allow DNS by selecting its pods, but our cluster DNS runs on the hosts. Its endpoints therefore
+#: count as pods with these labels, on the DNS Service's ports only.
 DNS_NAMESPACE, DNS_SERVICE, DNS_LABELS = "kube-system", "kube-dns", {"k8s-app": "kube-dns"}
-#: By direction: where a policy finds its rules, where these have their peers, which address is the peer's.
+#: For each direction: the field with the rules, the field with the peers, and the peer's address in nftables.
 _FIELDS: Final = {INGRESS: ("ingress", "from", "saddr"), EGRESS: ("egress", "to", "daddr")}
 
 
@@ -61,6 +59,8 @@ class Selection(msgspec.Struct, frozen=True):
 
 
 class NamedPort(msgspec.Struct, frozen=True):
+    """A named container port, matched through a set of pod addresses and port numbers."""
+
     protocol: str
     name: str
 
@@ -70,14 +70,14 @@ class NamedPort(msgspec.Struct, frozen=True):
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """``chains``: by direction that it isolates, the chain that accepts what it allows."""
+    """A compiled policy. ``chains`` names the chain of allow rules for each isolated direction."""
 
     pods: LabelSelector
     chains: Mapping[str, str]
 
 
 class Policies(msgspec.Struct, frozen=True):
-    """All policies of the cluster, and what their rules need to know of pods."""
+    """All compiled policies, with the selectors and named ports that pods are matched against."""
 
     by_namespace: Mapping[str, Sequence[Policy]]
     selections: frozenset[Selection]
@@ -89,7 +89,7 @@ class Policies(msgspec.Struct, frozen=True):
     """``selections`` by the one namespace that they apply to; "" for those with a namespaceSelector."""
 
 
-#: What one family's packets match; None for a match that both families have.
+#: A match expression with its IP family, or None if it applies to both.
 Match = tuple[Family | None, str]
 _ANY: Final[list[Match]] = [(None, "")]
 #: A rule with more IP blocks than this matches them as one set.
@@ -97,7 +97,7 @@ _FEW_BLOCKS: Final = 8
 
 
 class _Needs:
-    """What policies need of the kernel: rules, and the sets that these refer to in each family."""
+    """Tracks the rules and sets that policies need, to enforce the limits."""
 
     def __init__(self, cluster: Sequence[Family]) -> None:
         self.families = cluster
@@ -132,8 +132,10 @@ class _Needs:
 
 
 def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (families.IPV4,)) -> Policies:
-    """``cluster``: the families that its pods have. A policy that is invalid or beyond a limit still isolates
-    its pods, but allows nothing."""
+    """Compiles all policies for the IP families in ``cluster``.
+
+    A policy that is invalid or beyond a limit still isolates its pods, but allows nothing.
+    """
     used: dict[str, _Needs] = {}
     found: dict[str, list[Policy]] = {}
     chains: dict[str, tuple[str, ...]] = {}
@@ -175,7 +177,7 @@ def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (fam
 
 
 def isolated_directions(spec: Mapping[str, Any]) -> tuple[str, ...]:
-    """``policyTypes``; without it ingress always, and egress when there are rules for it."""
+    """Returns ``policyTypes``, which defaults to ingress, plus egress if there are egress rules."""
     types = spec.get("policyTypes") or (["Ingress", "Egress"] if spec.get("egress") else ["Ingress"])
     return tuple(direction for direction in DIRECTIONS if direction.capitalize() in types)
 
@@ -300,7 +302,7 @@ def _ports(ports: Sequence[Mapping[str, Any]], needs: _Needs) -> list[Match]:
 
 
 def _join_ranges(ranges: Iterable[tuple[int, int]]) -> Iterable[str]:
-    """Ranges of a set must not overlap."""
+    """Merges port ranges, because the ranges in a set must not overlap."""
     joined: list[tuple[int, int]] = []
     for first, last in sorted(ranges):
         if joined and first <= joined[-1][1] + 1:
@@ -311,7 +313,7 @@ def _join_ranges(ranges: Iterable[tuple[int, int]]) -> Iterable[str]:
 
 
 def _chain_name(direction: str, obj: Object) -> str:
-    """A hash for uniqueness and the names for people; nft allows 127 characters."""
+    """Returns a readable chain name with a hash for uniqueness, within nft's 127 characters."""
     text = f"{namespace_of(obj)}/{name_of(obj)}"
     return f"{direction}-{_digest(text)}-{text}"[:120]
 

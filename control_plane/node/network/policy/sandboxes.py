@@ -1,7 +1,7 @@
-"""Whose the addresses of this node are, as the container runtime wrote it down when it made the sandboxes.
+"""Maps this node's pod IPs to pods by reading the container runtime's CNI cache.
 
-The API tells a pod's address only after its containers have started. The runtime's CNI library keeps the
-result of every call in a file, with the pod's name and uid, before it starts the first container.
+The API has a pod's IP only after its containers have started. The runtime caches the CNI result, with the
+pod's name and UID, before it starts the first container.
 
 Source: github.com/containernetworking/cni/libcni (api.go: cacheAdd); the arguments K8S_POD_* of container
 runtimes.
@@ -27,7 +27,7 @@ _EVENTS: Final = inotify.CLOSE_WRITE | inotify.MOVED_TO | inotify.DELETE
 
 
 class Sandbox(msgspec.Struct, frozen=True):
-    """``pod``: None for a container that is no pod's. ``made``: seconds since 1970."""
+    """A network sandbox created at the Unix time ``made``. ``pod`` is None for non-pod containers."""
 
     addresses: tuple[str, ...]
     pod: ObjectKey | None
@@ -50,7 +50,10 @@ class _Record(msgspec.Struct, rename="camel"):
 
 
 def parse(data: bytes, made: float = 0.0) -> Sandbox | None:
-    """None for the loopback interface, which every sandbox has too. Raises ``msgspec.MsgspecError``."""
+    """Parses a CNI cache file, or returns None if it is for the loopback interface.
+
+    Raises: ``msgspec.MsgspecError``.
+    """
     record = msgspec.json.decode(data, type=_Record)
     if record.if_name == "lo":
         return None
@@ -66,7 +69,7 @@ def parse(data: bytes, made: float = 0.0) -> Sandbox | None:
 
 
 def by_address(sandboxes: Iterable[Sandbox]) -> dict[str, Sandbox]:
-    """The newest of each address: files of before a restart of the machine may still be there."""
+    """Returns the newest sandbox for each address, because files from before a reboot may remain."""
     return {
         address: sandbox
         for sandbox in sorted(sandboxes, key=lambda one: one.made)
@@ -75,7 +78,7 @@ def by_address(sandboxes: Iterable[Sandbox]) -> dict[str, Sandbox]:
 
 
 class Sandboxes:
-    """``on_change`` gets the addresses that have another sandbox than before."""
+    """Watches the CNI cache and calls ``on_change`` with the addresses whose sandbox changed."""
 
     def __init__(self, folder: str, on_change: Callable[[set[str]], None]) -> None:
         self._folder = Path(folder)
@@ -85,7 +88,7 @@ class Sandboxes:
         self.by_address: dict[str, Sandbox] = {}
 
     def start(self) -> None:
-        # The runtime makes the folder with its first pod, which may be yet to come.
+        # The runtime creates this directory only when it starts its first pod.
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._descriptor = inotify.watch(str(self._folder), _EVENTS)
         if self._descriptor is not None:
@@ -103,7 +106,7 @@ class Sandboxes:
         self.read()
 
     def read(self) -> None:
-        """Reads new files only: none is written twice."""
+        """Rescans the cache. Files are never rewritten, so only new ones are parsed."""
         present: dict[str, Sandbox | None] = {}
         for entry in os.scandir(self._folder):
             if entry.name in self._files:
@@ -114,7 +117,7 @@ class Sandboxes:
             except FileNotFoundError:
                 continue
             except msgspec.MsgspecError as error:
-                # Written only in part as yet; there is another event at its end.
+                # The file is incomplete. Another event follows when it is written.
                 log.debug("%s: %s", entry.path, error)
         self._files = present
         old, self.by_address = self.by_address, by_address(filter(None, present.values()))
