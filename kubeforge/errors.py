@@ -1,4 +1,4 @@
-"""What can go wrong for the operator, one class for each kind of remedy.
+"""The errors that users see, with one class for each kind of remedy.
 
 Every error carries `exit_code` (by class, so that scripts can tell kinds apart) and `hint` (what to do now).
 The command line prints the message and the hint, never a traceback; that goes into the log file.
@@ -6,16 +6,16 @@ The command line prints the message and the hint, never a traceback; that goes i
 | code | meaning |
 | --- | --- |
 | 0 | done; `plan`: nothing to do |
-| 1 | a defect of KubeForge itself |
+| 1 | a bug in KubeForge |
 | 2 | `plan`: there is something to do |
 | 3 | the inventory or the cluster settings are wrong |
-| 4 | a machine is not fit or not reachable |
+| 4 | a machine is unreachable or fails preflight checks |
 | 5 | machines could not be provisioned |
-| 6 | the bundle could not be made |
+| 6 | the bundle could not be built |
 | 7 | converging failed on a machine |
-| 8 | the cluster does not do its job |
-| 9 | the state folder is in use, unreadable or not there |
-| 10 | `dev`: the cluster for development did not start or refused what was asked |
+| 8 | the cluster is unhealthy |
+| 9 | the state directory is in use, unreadable or missing |
+| 10 | `dev`: the development cluster did not start or rejected its input |
 | 11 | `dev --check`: manifests have errors |
 | 64 | the command line is wrong |
 | 130 | interrupted |
@@ -27,7 +27,7 @@ from collections.abc import Sequence
 
 
 class KubeforgeError(Exception):
-    """Base of all errors that are told to the operator in one line."""
+    """The base of all errors that are shown to the user without a traceback."""
 
     exit_code = 1
 
@@ -38,13 +38,13 @@ class KubeforgeError(Exception):
 
 
 class UsageError(KubeforgeError):
-    """The command line asks for something that there is not."""
+    """The command line is invalid."""
 
     exit_code = 64
 
 
 class ConfigError(KubeforgeError):
-    """The inventory or its cluster settings are wrong; `problems` has one line for each fault found."""
+    """The inventory or its cluster settings are invalid. `problems` has one line for each error."""
 
     exit_code = 3
 
@@ -58,7 +58,7 @@ class Unconfirmed(ConfigError):
 
 
 class MachineError(KubeforgeError):
-    """Machines are unreachable or not fit for the job; `problems` has one line for each fault found."""
+    """Machines are unreachable or fail preflight checks. `problems` has one line for each error."""
 
     exit_code = 4
 
@@ -68,13 +68,13 @@ class MachineError(KubeforgeError):
 
 
 class ProvisionFailed(KubeforgeError):
-    """A provider could not make the machines."""
+    """A provider could not create the machines."""
 
     exit_code = 5
 
 
 class BundleError(KubeforgeError):
-    """Wheels, images or binaries for the machines could not be made or fetched."""
+    """Wheels, images or binaries for the machines could not be built or downloaded."""
 
     exit_code = 6
 
@@ -102,18 +102,18 @@ class ConvergeError(KubeforgeError):
 
 
 class VerifyError(KubeforgeError):
-    """The cluster is installed and does not do its job."""
+    """The cluster is installed but unhealthy."""
 
     exit_code = 8
 
 
 class StateError(KubeforgeError):
-    """The cluster's state folder is in use by another run, unreadable or missing."""
+    """The cluster's state directory is in use by another run, unreadable or missing."""
 
     exit_code = 9
 
 
 class DevError(KubeforgeError):
-    """The cluster of `kubeforge dev` did not start, or refused what was to be put into it."""
+    """The `kubeforge dev` cluster did not start, or rejected its input."""
 
     exit_code = 10

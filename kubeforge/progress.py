@@ -1,5 +1,4 @@
-"""What a run tells while it works: stages, and each machine's current step. Calls may come from any
-thread."""
+"""Progress reporting for stages and each machine's current step, callable from any thread."""
 
 from __future__ import annotations
 
@@ -18,18 +17,18 @@ class Reporter(Protocol):
     def stage_failed(self, name: str, seconds: float) -> None: ...
 
     def step(self, machine: str, text: str) -> None:
-        """Tell what a machine ("" for all) does now."""
+        """Report a machine's current step. An empty name means the whole cluster."""
         ...
 
     def note(self, text: str) -> None:
-        """Tell something worth keeping on the screen."""
+        """Show a message that stays on the screen."""
         ...
 
     def close(self) -> None: ...
 
 
 class Silent:
-    """Tells nothing."""
+    """A reporter that discards everything."""
 
     def stage_started(self, name: str) -> None:
         pass
@@ -51,7 +50,7 @@ class Silent:
 
 
 class Plain:
-    """One line for each thing that happens: for logs, CI and pipes."""
+    """A reporter that prints one line for each event, for logs, CI and pipes."""
 
     def __init__(self, stream: TextIO, clock: Callable[[], float] = time.monotonic) -> None:
         self._stream = stream

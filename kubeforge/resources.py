@@ -14,7 +14,7 @@ _ROOTS = (PACKAGE / "_assets", PACKAGE.parent)
 
 
 def path(name: str) -> Path:
-    """Return the path of a shipped file or folder such as `playbooks/site.yml`.
+    """Return the path of a shipped file or directory, such as `playbooks/site.yml`.
 
     Raises: errors.KubeforgeError when this installation lacks it.
     """
@@ -29,6 +29,6 @@ def path(name: str) -> Path:
 
 
 def source_root() -> Path | None:
-    """Return the source tree's folder when running from one, else None."""
+    """Return the root of the source tree, or None in an installed package."""
     root = PACKAGE.parent
     return root if (root / "pyproject.toml").is_file() and (root / "control_plane").is_dir() else None

@@ -1,1 +1,1 @@
-"""The command line: one file for each verb, put together in `main`."""
+"""The command line: one module for each command, assembled in `main`."""

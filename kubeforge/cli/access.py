@@ -1,4 +1,4 @@
-"""How single machines are reached by the verbs `ssh`, `logs` and `status`."""
+"""Looks up the machine that a command such as `ssh` or `logs` names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kubeforge backup`: the cluster's data as a file."""
+"""`kubeforge backup`: saves, verifies, lists and fetches backups of the cluster's data."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from kubeforge.state import local as states
 
 @contextlib.contextmanager
 def found(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
-    """Have a backup as a file. One that lies here needs no inventory.
+    """Yield the backup as a local file. The inventory is needed only if it must be fetched.
 
     Raises: errors.ConfigError, contents.NoBackup.
     """
@@ -41,7 +41,10 @@ def found(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
 
 
 def _verify(name: str, inventory: common.InventoryOption) -> None:
-    """Raises: errors.ConfigError without a file; contents.NoBackup."""
+    """Check a backup and print a summary of its contents.
+
+    Raises: errors.ConfigError without a file; contents.NoBackup.
+    """
     if not name:
         raise errors.ConfigError(["--verify needs a FILE"])
     with found(name, inventory) as file, contents.opened(file, name) as opened:
@@ -58,7 +61,7 @@ def _list(inventory: common.InventoryOption) -> None:
 
 
 def fetch(loaded: model.Inventory, state: states.ClusterState) -> None:
-    """Bring new backups of the machines here and tell which."""
+    """Download new scheduled backups from the machines and print their names."""
     names, problems = locations.fetch(loaded, state)
     for problem in problems:
         common.stderr.print(f"warning: {problem}", markup=False, soft_wrap=True)

@@ -1,6 +1,7 @@
-"""What verbs share: the inventory option, opening a cluster, the right progress view, the end of a run.
+"""Helpers that commands share: opening and locking a cluster, prompts, progress and signals.
 
-`kubeforge.state.remote` is loaded where it is needed: its SSH library takes longer than verbs that do without run.
+`kubeforge.state.remote` is imported lazily, because loading its SSH library takes longer than the commands
+that do not need it take to run.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from kubeforge.state.remote import session
 
 InventoryOption = model.Sources | None
-"""What a verb gets; `inventories` gives it the options."""
+"""The type of a command's `inventory` argument. `inventories` adds the options that fill it."""
 
 
 def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.ClusterState]:
@@ -51,7 +52,7 @@ def warn_unread(inventory: model.Inventory) -> None:
 
 
 def complete_machine(context: typer.Context, incomplete: str) -> list[str]:
-    """Names of the inventory's machines, for the shell; none when the inventory cannot be read."""
+    """Return machine names for shell completion, or none if the inventory cannot be read."""
     try:
         given = inventories.named(
             context.params.get("inventory"), context.params.get("vault_password_file"), ask=False
@@ -63,7 +64,7 @@ def complete_machine(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def require_state(inventory: model.Inventory, state: states.ClusterState) -> None:
-    """Have the cluster's state here, fetched from its control plane where there is none.
+    """Fetch the cluster's state from the control plane if there is no local copy.
 
     Raises: errors.StateError when there is no cluster, or it cannot be reached.
     """
@@ -85,7 +86,7 @@ def require_state(inventory: model.Inventory, state: states.ClusterState) -> Non
 def silent(
     inventory: model.Inventory, state: states.ClusterState, problems: Sequence[ssh.Unreachable]
 ) -> errors.StateError:
-    """There may be a cluster: who could tell does not answer."""
+    """Build the error for a cluster that has no local state and an unreachable control plane."""
     unknown = (
         f"cannot tell whether cluster {inventory.settings.name} exists: its keys are not in "
         f"{state.root}, and its control plane is unreachable"
@@ -94,9 +95,9 @@ def silent(
 
 
 def refresh(inventory: model.Inventory, state: states.ClusterState) -> tuple[ssh.Unreachable, ...]:
-    """Fetch the state when the cluster has a newer one; return why machines do not answer.
+    """Fetch the state if the cluster's is newer, and return the errors of unreachable machines.
 
-    Raises: errors.StateError when the one here and the cluster's went apart.
+    Raises: errors.StateError if the local and remote states have diverged.
     """
     from kubeforge.state.remote import stage
 
@@ -104,16 +105,19 @@ def refresh(inventory: model.Inventory, state: states.ClusterState) -> tuple[ssh
 
 
 def require_converged(inventory: model.Inventory, state: states.ClusterState) -> None:
-    """Raises: errors.StateError when no `up` has reached the machines."""
+    """Check that `up` has set up the machines.
+
+    Raises: errors.StateError when no `up` has reached the machines.
+    """
     require_state(inventory, state)
     if not (state.ansible / "inventory.yml").exists():
         raise errors.StateError("the machines have not been set up yet", hint="run: kubeforge up")
 
 
 def offer_engine(inventory: model.Inventory) -> None:
-    """Where the provider needs Pulumi's engine and there is none, offer to install it.
+    """Offer to install the Pulumi engine if the provider needs it and it is missing.
 
-    Raises: errors.ProvisionFailed when there is nobody to ask, or the answer is no.
+    Raises: errors.ProvisionFailed if there is no terminal or the user declines.
     """
     if not clouds.is_cloud(inventory.settings):
         return
@@ -137,7 +141,7 @@ def show(lines: Iterable[str]) -> None:
 
 
 def declined(what: str) -> NoReturn:
-    """End a verb whose question was answered with no; the exit code is that of Ctrl-C there."""
+    """Exit with the code of Ctrl-C after the user has declined a prompt."""
     console.print(f"Cancelled: {what}.")
     raise typer.Exit(130)
 
@@ -166,9 +170,9 @@ def now() -> datetime.datetime:
 def working(
     inventory: model.Inventory, state: states.ClusterState, what: str, *, fetch: bool = True
 ) -> Iterator[session.Session]:
-    """Work on the cluster as the only one, with its newest state; `stoppable`.
+    """Lock the cluster, update the local state and handle signals as `stoppable` does.
 
-    Raises: errors.StateError naming who works on it already.
+    Raises: errors.StateError naming the current lock holder.
     """
     from kubeforge.state.remote import session, stage
 
@@ -183,7 +187,7 @@ def working(
 
 @contextlib.contextmanager
 def stoppable() -> Iterator[None]:
-    """Have SIGTERM and a closed terminal end the run as Ctrl-C does: children stop, files stay whole."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that children stop and files stay intact."""
     terminals = [stream for stream in (0, 1, 2) if os.isatty(stream)]
 
     def stop(number: int, frame: FrameType | None) -> None:
@@ -191,7 +195,7 @@ def stoppable() -> Iterator[None]:
             _leave(terminals)
         raise KeyboardInterrupt
 
-    # `nohup` has it ignored.
+    # Keep ignoring SIGHUP under `nohup`.
     numbers = [signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)
     before = {number: signal.signal(number, stop) for number in numbers}
     try:
@@ -202,7 +206,7 @@ def stoppable() -> Iterator[None]:
 
 
 def _leave(terminals: list[int]) -> None:
-    """What we still say on the way out would fail there, and keep files from being put right."""
+    """Redirect a closed terminal to /dev/null, so that failed writes do not abort the cleanup."""
     nowhere = os.open(os.devnull, os.O_RDWR)
     for stream in terminals:
         os.dup2(nowhere, stream)

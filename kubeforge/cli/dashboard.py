@@ -1,4 +1,4 @@
-"""`kubeforge dashboard`: the cluster as a page on this computer."""
+"""`kubeforge dashboard`: serves a web dashboard on the admin host."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def _serve(inventory: model.Inventory, state: states.ClusterState, port: i
 
 
 def _has_screen() -> bool:
-    """Without one, `webbrowser` would open a browser for terminals in ours."""
+    """Return whether there is a display. Without one, `webbrowser` would start a text browser."""
     if sys.platform != "linux":
         return True
     return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY") or os.environ.get("BROWSER"))

@@ -1,4 +1,4 @@
-"""`kubeforge dev`: a Kubernetes API on this computer in a second, for whoever writes against one."""
+"""`kubeforge dev`: starts a local Kubernetes API for development and tests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from kubeforge.dev import background, launch
 from kubeforge.dev.check import model
 
 CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["-h", "--help"]}
-"""What follows the options is the command's."""
+"""Arguments after the options belong to the user's command."""
 _NOT_FOUND = 127
 _Texts = list[str] | None
 _Paths = list[Path] | None
@@ -169,7 +169,7 @@ def dev(
         _tell(cluster.ready.server, cluster.ready.kubeconfig)
         console.print("Stop it with: kubeforge dev --stop", soft_wrap=True)
         return 0
-    # From here on SIGTERM ends this as Ctrl-C does, so that the cluster is ended in good order.
+    # Treat SIGTERM like Ctrl-C from here on, so that the cluster shuts down cleanly.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with launch.start(options) as running:
         command = command[1:] if command and command[0] == "--" else command
@@ -181,7 +181,7 @@ def dev(
             running.wait()
         except KeyboardInterrupt:
             return 0
-    # Had it ended badly, leaving the block would have said so.
+    # A crash would have raised an error on leaving the block.
     raise errors.DevError("the cluster was stopped by another process")
 
 
@@ -209,7 +209,7 @@ def _tell(server: str, kubeconfig: str) -> None:
 
 
 def _run(command: list[str], kubeconfig: Path) -> int:
-    """Return the command's exit code. Ctrl-C is for the command, which ends when it likes."""
+    """Run the user's command and return its exit code. The command handles Ctrl-C itself."""
     environment = {**os.environ, "KUBECONFIG": str(kubeconfig)}
     before = signal.getsignal(signal.SIGINT)
     try:

@@ -1,4 +1,4 @@
-"""`kubeforge doctor`: the preflight alone."""
+"""`kubeforge doctor`: runs only the preflight checks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
 
 
 def _check(loaded: model.Inventory, state: states.ClusterState) -> dict[str, facts.Facts]:
-    """Raises: errors.MachineError."""
+    """Run the preflight checks and return each machine's facts.
+
+    Raises: errors.MachineError.
+    """
     provider = provisioning.provider(loaded, state)
     if provider is not None:
         running = {machine.name for machine in provider.describe() if machine.running}

@@ -69,7 +69,7 @@ def down(
     with common.working(loaded, state, "down", fetch=False) as held:
         view = common.reporter()
         kept: dict[str, int] | None = {}
-        # An etcd member that is not ours to delete keeps a snapshot.
+        # etcd members on machines that are not deleted keep a snapshot.
         savers = [one.name for one in own if one in loaded.etcd] if state.super_kubeconfig.exists() else []
         key = dependents.keep_key(state, common.now()) if _needs_key(loaded, state, savers) else None
         view.stage_started("down")
@@ -104,21 +104,21 @@ def down(
 
 
 def _needs_key(inventory: model.Inventory, state: states.ClusterState, savers: Sequence[str]) -> bool:
-    """Whether snapshots or backups outlive the cluster whose Secrets only its key can decrypt."""
+    """Return whether snapshots or backups that outlive the cluster need its encryption key."""
     if not state.encryption.exists():
         return False
     return bool(savers or dependents.manual(state) or scheduled.lacks_keys(inventory.settings, state))
 
 
 def _forget_attempt(state: states.ClusterState) -> None:
-    """Without keys no `up` has touched a machine: the folder has only what it noted before."""
+    """Delete a state directory that has no keys, which means that `up` never changed a machine."""
     if state.exists():
         with state.lock():
             state.remove()
 
 
 def _left_behind(inventory: model.Inventory, kept: dict[str, int] | None) -> str:
-    """What still costs money in the cloud, and how much."""
+    """Describe the cloud resources that remain and what they cost."""
     from kubeforge.stages.provision.stacks import prices
 
     provider = inventory.settings.provider
@@ -134,13 +134,13 @@ def _left_behind(inventory: model.Inventory, kept: dict[str, int] | None) -> str
 def _clean(
     inventory: model.Inventory, state: states.ClusterState, machines: Sequence[model.Machine], view: Reporter
 ) -> None:
-    """Take off `machines` what KubeForge put there.
+    """Uninstall KubeForge from `machines`.
 
-    Raises: errors.MachineError when some are in another cluster: nothing is taken off any of them.
-        errors.ConvergeError, also for one that does not answer.
+    Raises: errors.MachineError, before any change, if a machine belongs to another cluster;
+    errors.ConvergeError if the reset fails or a machine is unreachable.
     """
     own, asked = identity.own(state), msgspec.structs.replace(inventory, machines=tuple(machines))
-    # The reset tells what it cannot reach.
+    # The reset reports unreachable machines.
     found, _ = preflight.ask_all(asked, state.known_hosts, lambda machine, text: None)
     whose = {name: ownership.problem(fact, own) for name, fact in found.items()}
     problems = [f"{name}: {problem}" for name, problem in whose.items() if problem]

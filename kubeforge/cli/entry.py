@@ -1,7 +1,7 @@
-"""The program `kubeforge`.
+"""The entry point of the `kubeforge` program.
 
-`dev`, which developers start again and again, is loaded without the other verbs. The distribution
-`kubeforge-dev` brings libraries for nothing else.
+`dev` is loaded without the other commands, because developers start it often and the `kubeforge-dev`
+distribution installs only its dependencies.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from kubeforge.cli import dev, outcome
 
 def main() -> None:
     """Entry point of the program."""
-    gc.set_threshold(20_000, 20, 100)  # most of what a verb makes are modules, which stay
-    atexit.register(gc.freeze)  # nor need garbage be looked for in a process that ends
+    gc.set_threshold(20_000, 20, 100)  # most allocations are modules, which are never freed
+    atexit.register(gc.freeze)  # skip garbage collection at exit
     arguments = sys.argv[1:]
     sys.exit(outcome.run(_app(arguments), arguments))
 
@@ -40,7 +40,7 @@ def _app(arguments: list[str]) -> typer.Typer:
 
 
 def _missing(library: str) -> typer.Typer:
-    """Refuses whatever is asked."""
+    """Return an app that rejects every command and names the missing library."""
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
     @app.command(context_settings={"ignore_unknown_options": True, "help_option_names": []})

@@ -1,4 +1,4 @@
-"""`kubeforge images`: what images nodes have, and images to and from them without a registry."""
+"""`kubeforge images`: lists, pushes and saves the nodes' container images without a registry."""
 
 from __future__ import annotations
 
@@ -170,7 +170,10 @@ def _opened(
 
 
 def _full(names: list[str]) -> tuple[str, ...]:
-    """Raises: errors.ConfigError for what is neither a file nor an image's name."""
+    """Return the fully qualified image references, without duplicates.
+
+    Raises: errors.ConfigError for an invalid reference.
+    """
     try:
         return tuple(dict.fromkeys(references.full(one) for one in names))
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`kubeforge init --from`: an inventory out of what another installer's file says."""
+"""`kubeforge init --from`: converts another installer's configuration to an inventory."""
 
 from __future__ import annotations
 
@@ -11,13 +11,19 @@ from kubeforge.inventory import conversion, example_addresses, load, model
 
 
 def refuse_existing(target: Path, *, force: bool) -> None:
-    """Raises: errors.ConfigError when the file is there and may not be replaced."""
+    """Protect an existing file unless `force` is set.
+
+    Raises: errors.ConfigError.
+    """
     if target.exists() and not force:
         raise errors.ConfigError([f"{target} already exists"], hint="choose another name, or use --force")
 
 
 def save(target: Path, content: str) -> None:
-    """Raises: errors.ConfigError when the file cannot be written."""
+    """Write the inventory file.
+
+    Raises: errors.ConfigError when the file cannot be written.
+    """
     try:
         target.write_text(content, encoding="utf-8")
     except OSError as error:
@@ -25,9 +31,9 @@ def save(target: Path, content: str) -> None:
 
 
 def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile: Path | None = None) -> None:
-    """Write the inventory, and tell what has no counterpart and what is still to do in it.
+    """Convert `source`, and report unsupported settings and the remaining manual steps.
 
-    Raises: errors.ConfigError when the source cannot be read or the target not be written.
+    Raises: errors.ConfigError if the source cannot be read or the target cannot be written.
     """
     if kind not in conversion.KINDS:
         raise errors.ConfigError([f"--from {kind}: {decode.nearest(kind, conversion.KINDS)}"])

@@ -1,4 +1,4 @@
-"""The options that name an inventory and open its vaults, the same for every verb that reads one."""
+"""The inventory and vault options, shared by every command that reads an inventory."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ _OPTIONS: dict[str, tuple[Any, Any]] = {
 
 
 def reads_inventory(verb: Callable[..., None]) -> Callable[..., None]:
-    """Give a verb with the argument `inventory` these options; it gets them as `model.Sources`."""
+    """Add the options to a command that has an `inventory` argument, and pass them as `model.Sources`."""
     own = inspect.signature(verb, eval_str=True)
     if "inventory" not in own.parameters:
         return verb
@@ -89,7 +89,7 @@ def reads_inventory(verb: Callable[..., None]) -> Callable[..., None]:
 def named(
     paths: list[Path] | None, vault_password_files: list[Path] | None = None, ask: bool | None = None
 ) -> model.Sources:
-    """Return what the options say; see `model.Sources` for `ask`."""
+    """Build `model.Sources` from the option values. That class explains `ask`."""
     return model.Sources(
         paths=tuple(str(path) for path in paths or ()),
         vault_password_files=tuple(str(path) for path in vault_password_files or ()),
@@ -98,9 +98,9 @@ def named(
 
 
 def found(given: model.Sources | None) -> model.Sources:
-    """Return the inventories that were named, or the one that lies here.
+    """Return the given inventories, or the default one in the current directory.
 
-    Raises: errors.ConfigError when none was named and none lies here.
+    Raises: errors.ConfigError if there is neither.
     """
     if given is not None and given.paths:
         return given

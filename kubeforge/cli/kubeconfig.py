@@ -1,4 +1,4 @@
-"""`kubeforge kubeconfig`: the operator's own kubeconfig, and people's, which end and can be revoked."""
+"""`kubeforge kubeconfig`: prints the admin kubeconfig and manages expiring ones for users."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""The live progress view: finished stages with their times, the running one, and each machine's current
-step."""
+"""The live progress view: stages with their durations, and each machine's current step."""
 
 from __future__ import annotations
 
@@ -53,7 +52,7 @@ class Live:
         with self._lock:
             old = self._steps.get(machine)
             if machine:
-                self._steps.pop("", None)  # what concerned all is over once machines report again
+                self._steps.pop("", None)  # a machine's step ends the cluster-wide step
             if old is None or old[0] != words:
                 self._steps[machine] = (words, time.monotonic())
 

@@ -1,4 +1,4 @@
-"""`kubeforge logs`: a unit's journal over all machines."""
+"""`kubeforge logs`: shows systemd journals from all machines."""
 
 from __future__ import annotations
 
@@ -134,8 +134,7 @@ def logs(
                 except (ssh.Unreachable, errors.MachineError) as error:
                     problems.append(error)
         except KeyboardInterrupt:
-            # The readers block in the network; leaving at once is what the reader of a followed journal
-            # wants.
+            # The reader threads block on the network, so exit without waiting for them.
             sys.stdout.flush()
             os._exit(130)
     if problems:

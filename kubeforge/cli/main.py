@@ -1,7 +1,7 @@
-"""Puts the verbs together; `outcome` turns every error into one line, a hint and an exit code.
+"""Assembles the commands into the `kubeforge` application.
 
-A verb is a function in a module of its name. Only the one that was asked for is loaded: all of them, with the
-libraries they need, take longer than most do their work.
+Each command is a function in a module of the same name. Only the requested one is imported, because importing
+all of them takes longer than most take to run. `outcome` handles errors.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ VERBS = (
 )
 _CONTEXTS: dict[str, dict[str, Any]] = {
     "dev": dev.CONTEXT,
-    # What follows the machine's name belongs to the command there, options too, as with ssh itself.
+    # As with ssh, everything after the machine's name belongs to the remote command, including options.
     "ssh": {"allow_interspersed_args": False},
 }
-"""How arguments are read, where that differs."""
+"""Argument parsing settings for commands that differ from the default."""
 GROUPS = ("state", "images")
-"""Modules whose `app` has verbs below it."""
+"""Modules whose `app` has subcommands."""
 
 
 def app(arguments: Sequence[str] = ()) -> typer.Typer:
-    """Return the program for this command line: with the verb that it names, or with all."""
+    """Build the application with the command that `arguments` names, or with all commands."""
     made = typer.Typer(
         name="kubeforge",
         cls=help.Commands,

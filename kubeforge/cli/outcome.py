@@ -15,19 +15,18 @@ from kubeforge.stages.bundle import cache
 
 try:
     from typer import TyperException as Refusal
-except ImportError:  # of older releases, which projects that are tested may need
+except ImportError:  # older Typer releases, which a project under test may require
     from click import ClickException as Refusal  # type: ignore[assignment, import-not-found, no-redef, unused-ignore]
 
 INTERRUPTED = 130
 
-# Into a pipe or file tables keep their full width: nothing is cut for a screen that is not there. `:b:` is a
-# part of IPv6 addresses, and no emoji.
+# Tables are not truncated in a pipe or file. Emoji codes are off because IPv6 addresses can contain `:b:`.
 console = consoles.Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else 240)
 stderr = consoles.Console(stderr=True, highlight=False, emoji=False)
 
 
 def run(app: typer.Typer, arguments: list[str]) -> int:
-    """Return the exit code; nothing is raised."""
+    """Run the application and return its exit code. No exception escapes."""
     try:
         code = app(args=arguments, prog_name="kubeforge", standalone_mode=False)
         if code == INTERRUPTED:  # Typer turns Ctrl-C into this code by itself

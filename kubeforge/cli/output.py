@@ -11,6 +11,8 @@ import typer
 
 
 class Format(enum.StrEnum):
+    """The output formats of a report."""
+
     TEXT = "text"
     JSON = "json"
 

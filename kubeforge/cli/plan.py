@@ -1,4 +1,4 @@
-"""`kubeforge plan`: what `up` would do and change; touches nothing."""
+"""`kubeforge plan`: shows what `up` would change, without changing anything."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asks before machines leave the cluster because the inventory has changed."""
+"""Asks for confirmation before an inventory change removes machines from the cluster."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ from kubeforge.state import local as states
 
 
 def confirm(inventory: model.Inventory, state: states.ClusterState, *, yes: bool) -> None:
-    """Workers whose nodes were deleted by hand have left already, and are only forgotten.
+    """Ask the user to confirm the removal or replacement of machines.
 
-    Raises: errors.ConfigError when there is nobody to ask.
+    Workers whose Nodes were deleted by hand have already left, so only their records are dropped.
+
+    Raises: errors.ConfigError if there is no terminal.
     """
     present = members.read(state)
     found = changes.departures(inventory, present)
     replaced = clouds.replaced(inventory, state)
     if not (found or replaced) or changes.problems(inventory, present):
-        return  # problems are told with all others
+        return  # the problems are reported later, with all others
     nodes = drain.nodes(state)
     left = [one.name for one in found.gone if one.roles == ("workers",) and nodes and one.name not in nodes]
     members.leave(state, left)

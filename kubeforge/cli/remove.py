@@ -1,4 +1,4 @@
-"""`kubeforge remove`: takes machines out of the cluster at once, also those that are dead."""
+"""`kubeforge remove`: removes machines from the cluster, including dead ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kubeforge restore`: the cluster as it was when a file was saved."""
+"""`kubeforge restore`: restores the cluster from a backup."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _RESPONSE = 15.0
 
 
 def _given(file: Path | None) -> at_rest.Keys | None:
-    """Raises: errors.ConfigError."""
+    """Read the encryption configuration given with --keys.
+
+    Raises: errors.ConfigError.
+    """
     try:
         return at_rest.Keys(file.read_text()) if file else None
     except (OSError, ValueError) as error:
@@ -90,7 +93,7 @@ def restore(
                 for note in adoption.notes:
                     view.note(f"warning: {note}")
                 datastore.restore(loaded, state, saved.backup.data, adoption.changes, view.step)
-                # A backup of an older cluster lacks what today's machines need.
+                # A backup of an older cluster lacks objects that the current machines need.
                 addons.apply(loaded, state, view.step)
                 view.stage_started("verify")
                 verify.run(loaded, state, view.step)

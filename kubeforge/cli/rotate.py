@@ -1,4 +1,4 @@
-"""`kubeforge rotate`: new keys in the place of old ones, while the cluster works."""
+"""`kubeforge rotate`: rotates CAs and keys while the cluster keeps running."""
 
 from __future__ import annotations
 
@@ -77,7 +77,9 @@ def rotate(
                 again = "To rotate the keys once more, run the same command again."
                 told = [f"The interrupted rotation of {what} is finished. {again}"]
             else:
-                last.end()  # another one's: its last step would forget keys that this one has yet to replace
+                # Clear any other rotation's marker. Resuming its last step would drop keys that this one
+                # still has to replace.
+                last.end()
                 told = _replace(what, context, loaded, chosen, own)
                 last.begin()
             view.note("3 of 3: removing the old keys")
@@ -116,9 +118,9 @@ def _replace(
     chosen: Sequence[rings.Ring],
     own: certificates.Authority | None,
 ) -> list[str]:
-    """Have all that is new in use everywhere; return what the operator has to know."""
+    """Put the new keys into use on all machines, and return notes for the administrator."""
     view = context.reporter
-    # What is left out of the first two is done by the last.
+    # The last pass does whatever the first two skip.
     view.note("1 of 3: distributing the new keys to all machines")
     for ring in chosen:
         ring.begin()
@@ -139,7 +141,10 @@ def _replace(
 def _brought(
     what: str, certificate: Path | None, key: Path | None, inventory: model.Inventory
 ) -> certificates.Authority | None:
-    """Raises: errors.ConfigError."""
+    """Load the custom CA given with --certificate and --key.
+
+    Raises: errors.ConfigError.
+    """
     if certificate is None and key is None:
         return None
     if certificate is None or key is None or what not in AUTHORITIES:
@@ -176,7 +181,7 @@ def _renew(
     chosen: Sequence[rings.Ring],
     view: progress.Reporter,
 ) -> list[str]:
-    """Have what hangs on the old keys made anew; return what the operator has to know."""
+    """Renew everything that depends on the old keys, and return notes for the administrator."""
     began = time.monotonic()
     view.stage_started("renew")
     told = [_renew_one(inventory, state, ring, view) for ring in chosen]

@@ -31,7 +31,7 @@ def ssh(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Open a shell on a machine, or run a command there: `kubeforge ssh cp1 systemctl --failed`."""
-    # As people type it to end the options, which ssh itself needs too.
+    # Accept `--` as the end of the options, as ssh does.
     command = command[1:] if command and command[0] == "--" else command
     loaded, state = common.open_cluster(inventory)
     access.machine(loaded, machine)
@@ -41,7 +41,7 @@ def ssh(
         raise errors.MachineError(
             ["ssh is not installed on this computer"], hint="install the package openssh-client"
         )
-    with contextlib.suppress(errors.StateError):  # then ssh says what it could not note
+    with contextlib.suppress(errors.StateError):  # ssh reports a host key that it cannot save
         state.prepare()
     line = [program, "-p", str(target.ssh_port), "-o", f"UserKnownHostsFile={state.known_hosts}"]
     line += ["-o", "StrictHostKeyChecking=accept-new"]

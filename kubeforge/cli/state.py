@@ -1,4 +1,4 @@
-"""`kubeforge state`: the cluster's keys and identity, here and on its control plane."""
+"""`kubeforge state`: syncs the cluster's state between the admin host and the control plane."""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ def _table(
 def _addons(rows: tuple[report.Row, ...]) -> table.Table:
     view = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("ADD-ON", "FROM", "NAMESPACE", "HEALTH"):
-        view.add_column(heading, no_wrap=heading != "HEALTH")  # what the API says may be long
+        view.add_column(heading, no_wrap=heading != "HEALTH")  # API messages can be long
     for row in rows:
         told = text.Text(row.problem or "healthy", style="red" if row.problem and not row.due else "")
         view.add_row(row.name, row.source, row.namespace or "-", told)
@@ -93,7 +93,7 @@ def _addons(rows: tuple[report.Row, ...]) -> table.Table:
 
 
 def _endings(found: dict[str, services.Services], api: cluster_status.FromApi) -> table.Table:
-    """The first of each kind that ends, as nobody reads hundreds."""
+    """Build the expiry table. It shows only the earliest of each kind, as there may be hundreds."""
     every = sorted(ending for one in found.values() for ending in one.endings)
     people = sorted(expiry.Ending(one.expires, f"of {one.user}") for one in api.credentials)
     kinds = {

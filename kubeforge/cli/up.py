@@ -41,7 +41,7 @@ def up(
     stages = pipeline.up_to(until) if until else pipeline.STAGES
     with common.working(loaded, state, "up") as held:
         if held.fetched:
-            loaded, _ = common.open_cluster(inventory)  # machines that others have made
+            loaded, _ = common.open_cluster(inventory)  # pick up machines that other administrators created
         removal_prompt.confirm(loaded, state, yes=yes)
 
         def run(*, confirmed: bool) -> pipeline.Outcome:
@@ -65,7 +65,7 @@ def up(
 
 
 def _fetch_backups(inventory: model.Inventory, state: states.ClusterState) -> None:
-    """The cluster is up, whether this succeeds or not."""
+    """Fetch scheduled backups. A failure is only a warning, because the cluster is already up."""
     try:
         backup.fetch(inventory, state)
     except errors.KubeforgeError as error:

@@ -1,4 +1,4 @@
-"""`kubeforge watch`: a cluster that keeps itself."""
+"""`kubeforge watch`: reconciles the cluster continuously."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def watch(
 
 
 def _say(text: str) -> None:
-    """At once, also into a pipe."""
+    """Print a line and flush it, so that it also appears promptly in a pipe."""
     print(text, flush=True)
 
 

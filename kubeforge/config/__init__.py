@@ -1,1 +1,1 @@
-"""Cluster settings: typed, decoded once and strictly; `schema` holds the form, `decode` the reading of it."""
+"""Typed cluster settings. `schema` defines them, and `decode` parses them strictly."""

@@ -1,4 +1,4 @@
-"""What is installed into the cluster besides its own parts: the key `addons`, in the order of the list."""
+"""The `addons` setting: third-party software to install in the cluster, in list order."""
 
 from __future__ import annotations
 
@@ -16,36 +16,42 @@ _REMOTE = ("http://", "https://", "oci://")
 
 
 class Download(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Manifests behind an https URL; `sha256` keeps them what they were when somebody read them."""
+    """Manifests at an HTTPS URL, pinned by `sha256` to the content that was reviewed."""
 
     url: str = ""
     sha256: str = ""
 
 
 class ChartSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A Helm chart. `name` is a folder or an archive, `oci://...`, or a chart of `repository` or of one that
-    `helm repo add` knows. `values` stand above those of `value_files`."""
+    """A Helm chart and its values.
+
+    `name` is a directory, an archive, `oci://...`, or a chart in `repository` or in a repository added with
+    `helm repo add`. `values` override `value_files`.
+    """
 
     name: str = ""
     repository: str = ""
     version: str = ""
-    values: dict[Any, Any] = {}  # `on` is a key, too
+    values: dict[Any, Any] = {}  # YAML reads a key such as `on` as a boolean
     value_files: tuple[str, ...] = ()
 
     @property
     def remote(self) -> bool:
-        """Whether it is fetched, and not a folder or a file here."""
+        """Whether the chart is downloaded instead of read from a local path."""
         if self.repository or self.name.startswith(_REMOTE):
             return True
-        # `repo/chart`, as helm names what comes from a known repository.
+        # `repo/chart` is Helm's syntax for a chart in a known repository.
         plain = not self.name.startswith((".", "/", "~")) and not self.name.endswith((".tgz", ".tar.gz"))
         return bool(self.version) and plain
 
 
 class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One add-on with exactly one of SOURCES. `namespace` is for objects that name none, and of a release."""
+    """An add-on, with exactly one of SOURCES.
 
-    # Helm takes no longer names for a release.
+    `namespace` applies to the Helm release and to objects that have no namespace.
+    """
+
+    # Helm's length limit for release names.
     name: Annotated[
         str,
         msgspec.Meta(
@@ -68,7 +74,7 @@ class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def source(self) -> str:
-        """The one of SOURCES that it has."""
+        """The entry of SOURCES that is set."""
         return next((name for name in SOURCES if self._has(name)), "")
 
     def _has(self, source: str) -> bool:
@@ -76,7 +82,7 @@ class AddonSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def problems(addons: Sequence[AddonSettings]) -> Iterator[tuple[tuple[str, ...], str]]:
-    """What is wrong, each with the keys below `addons` that lead there."""
+    """Yield each error with its keys below `addons`."""
     seen: set[str] = set()
     for number, addon in enumerate(addons, start=1):
         here = (str(number),)
@@ -108,7 +114,7 @@ def _of_manifests(addon: AddonSettings) -> Iterator[str]:
         if address.scheme != "https" or not address.hostname:
             yield f"{one.url or 'a download without url'}: only https:// URLs are supported"
         elif "@" in address.netloc:
-            # The address is told in messages, and noted in the cluster.
+            # The URL appears in messages and is recorded in the cluster.
             yield (f"{address.hostname}: a URL with credentials is not supported; download the file yourself")
         if not _SHA256.match(one.sha256):
             yield (

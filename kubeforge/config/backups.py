@@ -1,4 +1,4 @@
-"""When, where and how many backups the machines make by themselves."""
+"""The `backup` setting: schedule, target and retention of automatic backups."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from control_plane.lib.s3 import bucket, signature
 
 FOLDER = "/var/backups/kubeforge"
 OPERATOR = "operator:"
-"""Begins a target on the operator's side."""
+"""The prefix of a target on the admin host."""
 _DAYS = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
 _SPAN = re.compile(r"(\d+)([mhd])")
 
@@ -31,9 +31,12 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`schedule`: cron's five fields in UTC, or a span; empty: none. `keep`: how many stay. `target`: a
-    folder on the control-plane machines, `s3://bucket/folder`, or `operator:folder` on the operator's
-    side."""
+    """Settings of scheduled backups.
+
+    `schedule` is a five-field cron expression in UTC or an interval; empty disables backups. `keep` is the
+    number to retain. `target` is a directory on the control-plane machines, `s3://bucket/prefix`, or
+    `operator:directory` on the admin host.
+    """
 
     schedule: str = ""
     keep: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 7
@@ -42,7 +45,7 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def on_machines(self) -> str:
-        """Where machines put them."""
+        """The target that the machines write backups to."""
         return FOLDER if self.target.startswith(OPERATOR) else self.target
 
     @property
@@ -52,12 +55,12 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def on_operator(self) -> str:
-        """The folder on the operator's side, relative to the inventory; empty for none."""
+        """The directory on the admin host, relative to the inventory, or empty."""
         return self.target.removeprefix(OPERATOR) if self.target.startswith(OPERATOR) else ""
 
 
 def store(settings: BackupSettings) -> bucket.Place | None:
-    """Return how the store is reached, None for folders."""
+    """Return the object storage connection settings, or None if the target is a directory."""
     if not settings.target.startswith(bucket.SCHEME):
         return None
     own = settings.s3
@@ -74,9 +77,9 @@ def store(settings: BackupSettings) -> bucket.Place | None:
 
 
 def calendar(schedule: str) -> tuple[str, ...]:
-    """Return systemd's calendar events, any of which starts a backup.
+    """Convert a schedule to systemd calendar events, any of which starts a backup.
 
-    Raises: ValueError for what is neither cron's form nor a span that divides an hour or a day.
+    Raises: ValueError unless it is a cron expression or an interval that divides an hour or a day.
     Source: crontab(5), systemd.time(7).
     """
     if span := _SPAN.fullmatch(schedule):
@@ -92,7 +95,7 @@ def calendar(schedule: str) -> tuple[str, ...]:
     days, months = "*" if parsed.any_day else _listed(parsed.days), _listed(parsed.months, 12)
     named = "" if parsed.any_weekday else ",".join(_DAYS[number] for number in sorted(parsed.weekdays))
     time = f"{_listed(parsed.hours, 24)}:{_listed(parsed.minutes, 60)}:00 UTC"
-    if named and not parsed.any_day:  # cron means either
+    if named and not parsed.any_day:  # cron matches either the weekday or the day of the month
         return f"*-{months}-{days} {time}", f"{named} *-{months}-* {time}"
     return (f"{named} *-{months}-{days} {time}".strip(),)
 

@@ -1,4 +1,4 @@
-"""Routers that the nodes tell their routes by BGP: the key `network.bgp`."""
+"""The `network.bgp` setting: the routers that nodes advertise their routes to."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ PORT = 179
 
 
 class BgpPeer(msgspec.Struct, frozen=True, kw_only=True):
-    """A router. `node_selector` are labels of the nodes that it is for, as the inventory has them; without
-    any it is for all."""
+    """A BGP router. `node_selector` selects its nodes by inventory labels; empty selects all."""
 
     address: str
     asn: Asn
@@ -26,8 +25,11 @@ class BgpPeer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BgpSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`asn` is the nodes' own autonomous system. They `announce` their pods' ranges, or the addresses of
-    `metal_load_balancer`, which nothing else announces then."""
+    """The nodes' AS number, their peers and what they advertise.
+
+    `announce` selects pod CIDRs, the addresses of `metal_load_balancer`, or both. Those addresses are then
+    announced only by BGP.
+    """
 
     asn: Asn | None = None
     peers: tuple[BgpPeer, ...] = ()
@@ -38,12 +40,12 @@ class BgpSettings(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.peers) and "load_balancers" in self.announce
 
     def peers_of(self, labels: Mapping[str, str]) -> tuple[BgpPeer, ...]:
-        """Those of a node with these labels."""
+        """Return the peers of a node with these labels."""
         return tuple(peer for peer in self.peers if peer.node_selector.items() <= labels.items())
 
 
 def problems(settings: BgpSettings, *, has_addresses: bool) -> Iterator[tuple[tuple[str, ...], str]]:
-    """What is wrong, each with the keys below `bgp` that lead there."""
+    """Yield each error with its keys below `bgp`."""
     if not settings.peers:
         if settings != BgpSettings():
             yield ("peers",), "no peers are listed, so nothing is announced; add {address: ..., asn: ...}"
@@ -77,7 +79,7 @@ def problems(settings: BgpSettings, *, has_addresses: bool) -> Iterator[tuple[tu
 
 
 def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """None for what is no address, or one that many have: a session to fe80:: needs an interface."""
+    """Parse a peer address, or return None if it is invalid or ambiguous, as fe80:: addresses are."""
     try:
         found = ipaddress.ip_address(text)
     except ValueError:
@@ -87,7 +89,7 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def of_node(settings: BgpSettings, labels: Mapping[str, str]) -> dict[str, Any]:
-    """Return the variable `kubeforge_bgp` of a machine. One without a peer announces in no other way."""
+    """Return a machine's `kubeforge_bgp` variable. A node without peers has no fallback."""
     peers = [
         {
             "address": str(ipaddress.ip_address(peer.address)),

@@ -1,7 +1,7 @@
-"""Settings of machines that are made in a cloud: the key `cloud` of the cluster settings.
+"""The `cloud` setting: machines and networks that KubeForge provisions in a cloud.
 
-The same for every cloud; sizes, regions and zones are the cloud's own names. What must hold between several
-values is checked in `kubeforge.inventory.validate`.
+The schema is the same for every cloud, but sizes, regions and zones use the cloud's names.
+`kubeforge.inventory.validate` checks rules that span several values.
 """
 
 from __future__ import annotations
@@ -27,8 +27,11 @@ class _Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ControlPlaneMachines(_Settings, frozen=True, kw_only=True):
-    """Control-plane machines, spread over the zones; an empty `size` takes the cloud's default, empty `zones`
-    are all of the cluster's. Machines that run otherwise than this says are replaced one at a time."""
+    """The control-plane machines, spread across zones.
+
+    `size` defaults to the cloud's default, and `zones` to all of the cluster's. Machines that no longer match
+    these settings are replaced one at a time.
+    """
 
     count: Literal[1, 3, 5, 7] = 3
     size: str = ""
@@ -38,12 +41,11 @@ class ControlPlaneMachines(_Settings, frozen=True, kw_only=True):
 
 
 class NodePool(_Settings, frozen=True, kw_only=True):
-    """Worker machines of one kind.
+    """A pool of identical worker machines.
 
-    `count` is how many there are now, within `min` and `max` (None: no bound); with a `max`, `kubeforge
-    watch` changes it. Machines named in `without` go, and others take their place. Empty `zones` are all of
-    the cluster's, an empty `image` is too. `spot` machines may be taken away by the cloud. Machines that run
-    otherwise than this says are replaced by new ones.
+    `count` is the current size, between `min` and `max` (None is unbounded). With `max`, `kubeforge watch`
+    scales the pool. `zones` and `image` default to the cluster's. The cloud may reclaim `spot` machines.
+    Machines that are listed in `without` or no longer match these settings are replaced.
     """
 
     name: Annotated[str, msgspec.Meta(pattern=POOL_NAME, description=POOL_NAME_IN_WORDS)]
@@ -63,12 +65,14 @@ class NodePool(_Settings, frozen=True, kw_only=True):
 
 
 class AccessSettings(_Settings, frozen=True, kw_only=True):
-    """How people reach the machines: through a `bastion`, each by a `public` address, by `private` ones
-    alone, the API too, from a network that is connected with theirs; or by the cloud's own ways to private
-    ones, `ssm` (AWS' Session Manager) and `iap` (Google's Identity-Aware Proxy).
+    """How administrators reach the machines.
 
-    `ssh_from` and `api_from` are the networks that may reach SSH and the API from outside. `nodes_from` has
-    nodes of one's own, which are not in the cloud.
+    `mode` is `bastion`, `public` (each machine has a public address), `private` (machines and API are
+    reachable only from a connected network), `ssm` (AWS Session Manager) or `iap` (Google Identity-Aware
+    Proxy).
+
+    `ssh_from` and `api_from` are the external networks allowed to reach SSH and the API. `nodes_from` lists
+    the networks of nodes outside the cloud.
     """
 
     mode: Literal["bastion", "public", "private", "ssm", "iap"] = "bastion"
@@ -79,26 +83,31 @@ class AccessSettings(_Settings, frozen=True, kw_only=True):
     """Whether nodes reach each other's metrics ports."""
 
     def is_public(self, *, node: bool) -> bool:
-        """Whether a machine has a public address: nodes only have where they need it."""
+        """Return whether a machine gets a public address. Nodes get one only in `public` mode."""
         return self.mode == "public" or (self.mode != "private" and not node)
 
 
 class DnsSettings(_Settings, frozen=True, kw_only=True):
-    """A `name` for the API in a `zone` that exists, given by the cloud's own identifier: of a hosted zone, of
-    a managed zone, or Azure's /subscriptions/.../dnsZones/<domain>."""
+    """A DNS name for the API in an existing zone.
+
+    `zone` is the ID of an AWS hosted zone or a GCP managed zone, or Azure's
+    /subscriptions/.../dnsZones/<domain>.
+    """
 
     name: str = ""
     zone: str = ""
 
 
 class ExistingNetwork(_Settings, frozen=True, kw_only=True):
-    """A network of one's own, which stays as it is: the `network` (in AWS also called `vpc`), subnets for
-    machines (`private`) and for what has a public address (`public`). In AWS there is one for each of
-    `cloud.zones`, in their order; elsewhere a subnet spans all zones, and one may serve for both.
+    """An existing network that KubeForge uses without changing it.
 
-    All machines are members of `security_groups` besides the cluster's own: AWS' security groups, Azure's
-    application security groups, Google's network tags. `kubeforge.config.providers` knows how each cloud
-    names all of them."""
+    `vpc` is an AWS alias for `network`. `private` lists subnets for machines, and `public` for resources with
+    a public address. AWS needs one for each of `cloud.zones`, in order. Elsewhere a subnet spans all zones
+    and may serve both purposes.
+
+    All machines also join `security_groups`: AWS security groups, Azure application security groups or GCP
+    network tags. `kubeforge.config.providers` has each cloud's ID formats.
+    """
 
     network: str = ""
     vpc: str = ""
@@ -112,12 +121,11 @@ class ExistingNetwork(_Settings, frozen=True, kw_only=True):
 
 
 class CloudSettings(_Settings, frozen=True, kw_only=True):
-    """One cluster's machines and network in a cloud.
+    """A cluster's machines and network in a cloud.
 
-    `region` must be given. `zones` empty takes the region's first three. `project` is GCP's, `subscription`
-    Azure's. `backend` is any Pulumi backend (empty: the cluster's state folder). `image` is an image's own
-    identifier (empty: Debian's official image of `debian_release`). `csi` installs the cloud's driver for
-    volumes.
+    `region` is required, and `zones` defaults to its first three. `project` is for GCP and `subscription` for
+    Azure. `backend` is any Pulumi backend and defaults to the state directory. `image` defaults to the
+    official image of `debian_release`. `csi` installs the cloud's CSI driver.
     """
 
     region: str = ""
@@ -139,13 +147,15 @@ class CloudSettings(_Settings, frozen=True, kw_only=True):
 
     @property
     def debian(self) -> DebianRelease:
-        """`up` always sets the release. Pulumi programs that do not may have a cluster on Debian 12."""
+        """The Debian release. `up` always sets it; other Pulumi programs may have a cluster on 12."""
         return self.debian_release or 12
 
 
 class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine that a stack has made, as its outputs tell of it; `pool` is empty outside the pools.
-    `joined`: it has worked as a part of the control plane."""
+    """A provisioned machine, as the stack outputs describe it.
+
+    `pool` is empty outside node pools. `joined` means that it has served in the control plane.
+    """
 
     name: str
     group: Literal["control_plane", "workers", "load_balancer", "bastion"]
@@ -165,10 +175,12 @@ class CloudMachine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CloudOutputs(msgspec.Struct, frozen=True, kw_only=True):
-    """What the inventory is made of. `api_host` is the load balancer's name or address; machines are reached
-    as `ssh_user`, through the machine of group `bastion` when there is one. `zones` are those that have
-    subnets. `details` are identifiers of the network and such, for the cloud controller manager's
-    configuration."""
+    """The stack outputs from which the inventory is built.
+
+    `api_host` is the load balancer's name or address. Machines are reached as `ssh_user`, through the bastion
+    if there is one. `zones` lists the zones with subnets. `details` holds resource IDs for the cloud
+    controller manager.
+    """
 
     machines: tuple[CloudMachine, ...]
     api_host: str

@@ -1,6 +1,6 @@
-"""What an inventory says under `component_flags`, judged by the components' own tables.
+"""Validates `component_flags` against each component's flag table.
 
-A flag that a component would refuse at its start is named before a machine is touched.
+A flag that a component would reject at startup is reported before any machine is changed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TABLES: Final[Mapping[str, FlagSet]] = {
 }
 _NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-"""All but tabs and line breaks, which the unit's template escapes."""
+"""Control characters except tabs and line breaks, which the unit template escapes."""
 _ONE_SHOT: Final = ("validate-only", "help", "version")
 
 

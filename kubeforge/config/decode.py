@@ -1,5 +1,4 @@
-"""Reads settings strictly: every fault is reported at once, with its place and, for unknown keys, the
-nearest name."""
+"""Decodes settings strictly and reports all errors at once, with locations and suggestions."""
 
 from __future__ import annotations
 
@@ -17,8 +16,7 @@ from kubeforge.config import families
 
 S = TypeVar("S", bound=msgspec.Struct)
 Where = Callable[[tuple[str, ...]], str]
-"""Turns a path of keys into the place shown to the operator, such as `my.yml:12:
-all.vars.kubeforge.pod_cidr`."""
+"""Converts a key path to a location, such as `my.yml:12: all.vars.kubeforge.pod_cidr`."""
 
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True} | dict.fromkeys(
     ("false", "no", "off", "0"), False
@@ -66,8 +64,11 @@ def _hook(kind: type, value: Any) -> Any:
 
 
 def _meant(value: Any, kind: Any) -> Any:
-    """Return a value in the type that is wanted where the text is the same: for Ansible `port: "6443"` and
-    `port: 6443` are one. A fraction is no text: 1.30 would become 1.3."""
+    """Convert a value to the expected type if that does not change its text.
+
+    Ansible treats `port: "6443"` and `port: 6443` alike. Floats do not become strings, because 1.30 would
+    become 1.3.
+    """
     if typing.get_origin(kind) is Annotated:
         kind = typing.get_args(kind)[0]
     if isinstance(value, dict) and typing.get_origin(kind) is dict:
@@ -111,7 +112,7 @@ def _convert(value: Any, kind: Any) -> Any:
 def _items(
     raw: Any, kind: type[msgspec.Struct], path: tuple[str, ...], where: Where, problems: list[str]
 ) -> tuple[msgspec.Struct, ...]:
-    """Return a list of mappings as `kind`; what lacks a required key is left out."""
+    """Decode a list of mappings as `kind`, omitting items that lack a required key."""
     if not isinstance(raw, list):
         problems.append(f"{where(path)}: expected a list of mappings, found {kind_of(raw)}")
         return ()
@@ -131,8 +132,7 @@ def _items(
 
 
 def decode(raw: Any, kind: type[S], path: tuple[str, ...], where: Where, problems: list[str]) -> S:
-    """Return `raw` (a YAML mapping) as `kind`; append one line to `problems` for each fault, with its
-    default kept."""
+    """Decode a YAML mapping as `kind`. An invalid field keeps its default and adds to `problems`."""
     if raw is None:
         raw = {}
     if not isinstance(raw, dict):
@@ -176,7 +176,7 @@ def _is_struct(kind: Any) -> bool:
 
 
 def kind_of(value: Any) -> str:
-    """What a value is, in the words of those who write YAML."""
+    """Describe a value's type in YAML terms."""
     names = {
         list: "a list",
         str: "text",
@@ -189,7 +189,7 @@ def kind_of(value: Any) -> str:
 
 
 def _form(hint: Any) -> str:
-    """The words in which a setting's pattern is described, the pattern itself where it has none."""
+    """Return the description of a setting's pattern, or the pattern if it has none."""
     for one in typing.get_args(hint):
         if isinstance(one, msgspec.Meta):
             return str(one.description or one.pattern)

@@ -1,4 +1,4 @@
-"""Networks of one IP family or of both, written as upstream's flags are: `10.244.0.0/16,fd00:10:244::/56`."""
+"""Single-stack and dual-stack CIDRs in upstream's syntax: `10.244.0.0/16,fd00:10:244::/56`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ EXAMPLE = "10.244.0.0/16, fd00:10:244::/56, or both separated by a comma"
 
 @dataclasses.dataclass(frozen=True)
 class Networks:
-    """Of two, the first is of the family by which machines reach each other."""
+    """One CIDR for each IP family. Machines reach each other over the family of the first."""
 
     first: Network
     second: Network | None = None
@@ -41,7 +41,7 @@ class Networks:
         return any(address in network for network in self.all)
 
     def overlap(self, other: Networks) -> tuple[Network, Network] | None:
-        """The first two that share addresses."""
+        """Return the first pair of overlapping networks."""
         return next(
             (
                 (one, two)
@@ -54,7 +54,7 @@ class Networks:
 
 
 def parse(value: Any) -> Networks:
-    """Read a text, or a list of texts.
+    """Parse CIDRs from a comma-separated string or a list of strings.
 
     Raises: ValueError.
     """
@@ -76,7 +76,7 @@ def _network(text: str) -> Network:
 
 
 def addresses(text: str) -> tuple[str, str]:
-    """A machine's address, and the one of the other family or "", written as for the kubelet's `--node-ip`.
+    """Parse `--node-ip` syntax into the primary address and the secondary one, which may be empty.
 
     Raises: ValueError.
     """
@@ -87,19 +87,21 @@ def addresses(text: str) -> tuple[str, str]:
 
 
 def in_url(host: str) -> str:
-    """A name or address as it stands before a port."""
+    """Put an IPv6 address in brackets, so that a port can follow."""
     return f"[{host}]" if ":" in host else host
 
 
 def room(network: Networks, *, is_dual: bool) -> int:
-    """How many addresses, the first and the last included, each network of machines on this computer has."""
+    """Return the size of the smallest local machine network, including its first and last address."""
     second = for_machines(network, is_dual=is_dual)
     return min(one.num_addresses for one in (network.first, second) if one)
 
 
 def for_machines(network: Networks, *, is_dual: bool) -> Network | None:
-    """The second network of machines on this computer: the one that is set, else where the cluster has IPv6
-    beside IPv4 a private one that follows from the IPv4 network."""
+    """Return the secondary network for local machines.
+
+    If none is set, an IPv4-primary dual-stack cluster gets a private IPv6 network derived from the IPv4 one.
+    """
     if network.second is not None or not is_dual or network.first.version == 6:
         return network.second
     packed = network.first.network_address.packed

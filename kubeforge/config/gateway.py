@@ -1,4 +1,4 @@
-"""Settings of the ways into the cluster, an HAProxy on each node: the key `gateway`."""
+"""The `gateway` setting: ingress through an HAProxy on each node."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import msgspec
 
 
 class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Ingresses and Gateways of the class `kubeforge` are served by every node, once `enabled`.
+    """Settings for serving Ingresses and Gateways of the class `kubeforge` on every node.
 
-    `timeout` is how long a pod may take for the next part of its answer, `max_connections` how many clients a
-    node has at a time; with `access_log` HAProxy logs each request.
+    `timeout` is how long a pod may take to send the next part of its response. `max_connections` applies per
+    node. `access_log` makes HAProxy log each request.
     """
 
     enabled: bool = False

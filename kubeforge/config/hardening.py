@@ -1,6 +1,6 @@
-"""How far a cluster is hardened: what its settings say, and what it began with where they say nothing.
+"""Determines a cluster's hardening level: the configured one, or the one it was created with.
 
-A default that is new is for new clusters. One that exists keeps what it has, until its settings ask for more.
+New defaults apply only to new clusters. An existing cluster keeps its level until its settings change it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def encryption(settings: schema.ClusterSettings, state: states.ClusterState) -> 
 
 
 def missing(settings: schema.ClusterSettings, state: states.ClusterState) -> tuple[str, ...]:
-    """Return what new clusters have and this one lacks without its settings saying so."""
+    """Return the default protections that this older cluster lacks without having opted out."""
     if settings.hardening or level(settings, state) != "none":
         return ()
     own = settings.encryption_at_rest and STANDARD[0]

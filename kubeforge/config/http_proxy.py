@@ -13,7 +13,7 @@ _EXCEPTION = re.compile(r"(?:\*\.)?[\w.:/\[\]-]+", re.ASCII)
 
 
 class HttpProxySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`url` is the proxy for all requests, unless `https_url` names another one for HTTPS."""
+    """Proxy settings. `url` is used for all requests, unless `https_url` is set for HTTPS."""
 
     url: str = ""
     https_url: str = ""

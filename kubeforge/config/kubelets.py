@@ -1,7 +1,7 @@
-"""Settings of a machine's kubelet: `kubelet` among the variables of machines, and in each pool.
+"""The `kubelet` settings of a machine or pool.
 
-Upstream's words in this project's spelling; `config` has all others as they are. Nothing given changes
-nothing: the kubelet's defaults hold.
+Fields are upstream's in snake case, and `config` accepts any other KubeletConfiguration field. Unset fields
+keep the kubelet's defaults.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from control_plane.api import quantity
 from control_plane.component_base import kubelet_configuration as upstream
 
 _WORDS = {name: key for key, name in upstream.FIELDS.items()}
-"""Upstream's words for those of our fields that mean the same."""
+"""Maps our field names to those of KubeletConfiguration."""
 FIXED = (
     *("address", "apiVersion", "authentication", "authorization", "cgroupDriver", "clusterDNS"),
     *("clusterDomain", "containerRuntimeEndpoint", "healthzBindAddress", "healthzPort", "kind", "port"),
     *("providerID", "registerNode", "resolvConf", "rotateCertificates", "serverTLSBootstrap"),
     *("staticPodPath", "tlsCertFile", "tlsCipherSuites", "tlsMinVersion", "tlsPrivateKeyFile"),
 )
-"""What follows from the cluster."""
+"""Fields derived from the cluster settings, which users cannot set."""
 _DISKS = [
     f"{disk}.{what}" for disk in ("nodefs", "imagefs", "containerfs") for what in ("available", "inodesFree")
 ]
@@ -36,7 +36,10 @@ Problems = Iterator[tuple[tuple[str, ...], str]]
 
 
 class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`reserved_memory` is by node (NUMA) and resource; empty, all that is reserved lies on node 0."""
+    """Kubelet settings that can differ between machines.
+
+    `reserved_memory` is keyed by NUMA node and resource. If it is empty, all reserved memory is on node 0.
+    """
 
     max_pods: Annotated[int, msgspec.Meta(ge=1, le=2500)] | None = None
     pod_pids_limit: Annotated[int, msgspec.Meta(ge=-1, le=4194304)] | None = None
@@ -68,10 +71,10 @@ class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
 def configuration(
     settings: KubeletSettings, beyond: Mapping[str, str] | None = None, *, is_local: bool = False
 ) -> dict[str, Any]:
-    """Return the fields of KubeletConfiguration that differ from the cluster's.
+    """Return the KubeletConfiguration fields that differ from the cluster's.
 
-    `beyond` is what the machine shows its kubelet and does not have. A local machine's disk is the
-    operator's own: how full that is says nothing of the node, so that neither images nor pods go for it.
+    `beyond` is capacity that the kubelet sees but the machine may not use. A local machine shares the admin
+    host's disk, so disk usage must not trigger image garbage collection or eviction.
     """
     found: dict[str, Any] = {"imageGCHighThresholdPercent": 100} if is_local else {}
     for field in msgspec.structs.fields(KubeletSettings):
@@ -79,7 +82,7 @@ def configuration(
         if field.name in _WORDS and value not in (None, "", (), {}):
             found[_WORDS[field.name]] = list(value) if isinstance(value, tuple) else value
     if given := (_DISK_OF_OTHERS if is_local else {}) | settings.eviction_hard:
-        # Upstream forgets all others when one is given.
+        # Upstream drops all default thresholds when any is set.
         found["evictionHard"] = upstream.KubeletConfiguration().eviction_hard | given
     if beyond:
         found["systemReserved"] = _sum(settings.system_reserved, beyond)
@@ -111,7 +114,7 @@ def _sum(one: Mapping[str, str], other: Mapping[str, str]) -> dict[str, str]:
 
 
 def kept(settings: KubeletSettings) -> dict[str, str]:
-    """Return what the system has of a machine for itself, by resource."""
+    """Return the total reserved for the system and Kubernetes, by resource."""
     found = _sum(settings.system_reserved, settings.kube_reserved)
     if settings.reserved_system_cpus:
         ranges = [part.partition("-") for part in settings.reserved_system_cpus.split(",")]
@@ -121,7 +124,7 @@ def kept(settings: KubeletSettings) -> dict[str, str]:
 
 
 def least_free(settings: KubeletSettings, signal: str, size: int, *, is_local: bool) -> int:
-    """Return the bytes that have to be free on a disk of `size`, or the kubelet takes no pods.
+    """Return the free bytes that a disk of `size` needs for the kubelet to admit pods.
 
     `signal` is `nodefs.available` or `imagefs.available`.
     """
@@ -133,14 +136,17 @@ def least_free(settings: KubeletSettings, signal: str, size: int, *, is_local: b
 
 
 def _reserved_memory(found: Mapping[str, Any]) -> str:
-    """What pods cannot have of a machine's memory. Raises: ValueError where a part of it is a percentage."""
+    """Return the memory that is not allocatable to pods.
+
+    Raises: ValueError if part of it is a percentage.
+    """
     eviction = found.get("evictionHard") or upstream.KubeletConfiguration().eviction_hard
     parts = [found.get(side, {}).get("memory", "0") for side in ("systemReserved", "kubeReserved")]
     return quantity.total([*parts, eviction.get("memory.available", "0")])
 
 
 def problems(settings: KubeletSettings, beyond: Mapping[str, str] | None = None) -> Problems:
-    """Return every fault, with the keys below `kubelet` where it is."""
+    """Yield each error with its keys below `kubelet`."""
     faults = [*_amounts(settings), *_further(settings)]
     yield from faults
     if faults:
@@ -211,7 +217,7 @@ def _amounts(settings: KubeletSettings) -> Problems:
 
 
 def _bare(error: ValueError, key: str = "") -> str:
-    """What is wrong, without the place that is told already."""
+    """Return the error message without its location, which is reported separately."""
     return str(error).partition(" - at `$")[0].removeprefix(f"{key}: ")
 
 
@@ -223,7 +229,7 @@ def _is_amount(text: str) -> bool:
 
 
 def _further(settings: KubeletSettings) -> Problems:
-    """What stands there in upstream's words."""
+    """Check the raw KubeletConfiguration fields in `config`."""
     for key, value in settings.config.items():
         own = upstream.FIELDS.get(key, "")
         if key in FIXED:

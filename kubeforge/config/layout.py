@@ -1,4 +1,4 @@
-"""Where machines go: names, sizes, zones and subnets, the same for all clouds. Pure."""
+"""Plans the names, sizes, zones and subnets of machines, for any cloud. No I/O."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ import msgspec
 
 from kubeforge.config import cloud, providers
 
-#: A network is cut into this many: public subnets in the lower half, private ones in the upper.
+#: The number of subnets in a network. The lower half is public, and the upper half private.
 _PARTS = 16
 
 
 class Planned(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine that shall exist. `pool` is empty outside the pools; `zone` counts from 0; an empty `image`
-    is the newest Debian 12."""
+    """A machine that should exist.
+
+    `pool` is empty outside node pools, `zone` is a zero-based index, and an empty `image` means the official
+    Debian image.
+    """
 
     name: str
     group: Literal["control_plane", "workers", "load_balancer", "bastion"]
@@ -37,24 +40,27 @@ class Planned(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def row(self) -> dict[str, Any]:
-        """What a `CloudMachine` has of it; the rest is for the cloud to say."""
+        """Return the `CloudMachine` fields that are known before the cloud creates it."""
         found: dict[str, Any] = msgspec.to_builtins(self)
         del found["zone"]
         return found
 
 
 def zones(provider: str, settings: cloud.CloudSettings) -> tuple[str, ...]:
-    """The cluster's zones, by the cloud's own names: those asked for, or the region's first three."""
+    """Return the configured zones, or the region's first three."""
     return settings.zones or providers.CLOUDS[provider].zones(settings.region)
 
 
 def settled(settings: cloud.CloudSettings, zones: Sequence[str]) -> cloud.CloudSettings:
-    """The settings of a cluster that has subnets in these zones: they stay, where none are asked for."""
+    """Pin the settings to the zones that already have subnets, unless zones are configured."""
     return settings if settings.zones else msgspec.structs.replace(settings, zones=tuple(zones))
 
 
 def subnets(network: ipaddress.IPv4Network, count: int, *, public: bool) -> tuple[str, ...]:
-    """One for each zone. Raises ValueError: the network is too small, or there are too many zones."""
+    """Return one subnet CIDR for each zone.
+
+    Raises: ValueError if the network is too small or there are too many zones.
+    """
     if network.prefixlen > 24 or count > _PARTS // 2:
         raise ValueError(f"{network} is too small for subnets in {count} zones; use a /24 or larger")
     parts = list(network.subnets(new_prefix=network.prefixlen + _PARTS.bit_length() - 1))
@@ -65,12 +71,12 @@ def subnets(network: ipaddress.IPv4Network, count: int, *, public: bool) -> tupl
 def machines(
     provider: str, settings: cloud.CloudSettings, present: Sequence[cloud.CloudMachine] = ()
 ) -> tuple[Planned, ...]:
-    """Every machine that the settings ask for. Of those `present`, a pool keeps the ones that are as it says,
-    the lowest numbers first; new ones take free numbers. The control plane also keeps others, until new ones
-    have taken their place one at a time.
+    """Return every machine that the settings ask for.
 
-    Raises:
-        ValueError: a pool names a zone that the cluster does not have.
+    A pool keeps the `present` machines that match it, lowest numbers first, and new ones get free numbers.
+    The control plane also keeps outdated machines until they have been replaced, one at a time.
+
+    Raises: ValueError if a pool names a zone that the cluster does not have.
     """
     names = zones(provider, settings)
     control = settings.control_plane
@@ -82,7 +88,7 @@ def machines(
         extra += [("lb1", "load_balancer", 0), ("lb2", "load_balancer", 1 % len(names))]
     if settings.access.mode == "bastion":
         extra.append(("bastion", "bastion", 0))
-    # Those are x86_64; an image of one's own is for the control plane's processors.
+    # These machines are x86_64, but a custom image is built for the control plane's architecture.
     image = settings.image if control.architecture == "x86_64" else ""
     found += [
         Planned(
@@ -101,8 +107,10 @@ def machines(
 def _control_plane(
     provider: str, settings: cloud.CloudSettings, present: Sequence[cloud.CloudMachine]
 ) -> list[Planned]:
-    """Machines that are otherwise than asked for stay until as many new ones work, which come one by one: so
-    etcd has one member more in between, and never one less."""
+    """Plan the control plane, keeping each outdated machine until its replacement works.
+
+    Replacements are added one at a time, so etcd temporarily has one extra member and never one too few.
+    """
     names, count = zones(provider, settings), settings.control_plane.count
     own = _places("the control plane", settings.control_plane.zones, names)
     model = _controller(provider, settings, own[0])
@@ -110,7 +118,7 @@ def _control_plane(
     wrong = replaced(provider, settings, present)
     fitting = [one for _, one in sorted(taken.items()) if one.name not in wrong]
     others = [one for _, one in sorted(taken.items()) if one not in fitting]
-    # What works goes before what only shall.
+    # Prefer machines that have already joined.
     chosen = sorted(fitting, key=lambda one: not one.joined)[:count]
     working = sum(one.joined for one in chosen)
     staying = others[max(0, len(others) - (count - working)) :]
@@ -127,7 +135,7 @@ def _control_plane(
 
 
 def _controller(provider: str, settings: cloud.CloudSettings, zone: int) -> Planned:
-    """What all machines of the control plane are like."""
+    """Return the template for control-plane machines."""
     control = settings.control_plane
     return Planned(
         name="cp",
@@ -141,7 +149,7 @@ def _controller(provider: str, settings: cloud.CloudSettings, zone: int) -> Plan
 
 
 def _places(whose: str, asked: Sequence[str], names: Sequence[str]) -> list[int]:
-    """Zones among the cluster's; all of them where none are asked for."""
+    """Return the indexes of the requested zones, or of all zones if none are requested."""
     unknown = [zone for zone in asked if zone not in names]
     if unknown:
         raise ValueError(f"{whose}: zone {unknown[0]} is not one of {', '.join(names)}")
@@ -167,7 +175,7 @@ def _pool(
         if number not in taken and f"{pool.name}-{number}" not in pool.without
     )
     while len(chosen) < pool.count:
-        # The emptiest zone, the first of several.
+        # Pick the first zone with the fewest machines.
         chosen[next(free)] = min(own, key=list(chosen.values()).count)
     return [
         msgspec.structs.replace(model, name=f"{pool.name}-{number}", zone=zone)
@@ -176,7 +184,7 @@ def _pool(
 
 
 def _model(provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, zone: int) -> Planned:
-    """What all machines of a pool are like."""
+    """Return the template for a pool's machines."""
     return Planned(
         name=pool.name,
         group="workers",
@@ -195,8 +203,7 @@ def _model(provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, z
 def leaving(
     provider: str, settings: cloud.CloudSettings, present: Sequence[cloud.CloudMachine]
 ) -> tuple[Planned, ...]:
-    """Machines of pools that are not asked for any more, or otherwise, and control-plane machines beyond
-    their number, as they were made."""
+    """Return the existing nodes that are no longer planned, with their original properties."""
     asked = {one.name for one in machines(provider, settings, present)}
     names = zones(provider, settings)
     return tuple(
@@ -225,14 +232,14 @@ def _as_made(machine: cloud.CloudMachine, names: Sequence[str]) -> Planned:
 def replaced(
     provider: str, settings: cloud.CloudSettings, present: Sequence[cloud.CloudMachine]
 ) -> dict[str, str]:
-    """Control-plane machines that new ones shall take the place of, and why."""
+    """Return the control-plane machines that need replacing, with the reason for each."""
     names = zones(provider, settings)
     controllers = [_as_made(one, names) for one in present if one.group == "control_plane"]
     return {one.name: why for one in controllers if (why := reason(provider, settings, one))}
 
 
 def reason(provider: str, settings: cloud.CloudSettings, machine: Planned) -> str:
-    """Why a machine that leaves is replaced; empty when it is not."""
+    """Return why a machine is being replaced, or an empty string if it is not."""
     if machine.group == "control_plane":
         own = settings.control_plane.zones
         if own and machine.zone not in _places("the control plane", own, zones(provider, settings)):
@@ -247,19 +254,18 @@ def reason(provider: str, settings: cloud.CloudSettings, machine: Planned) -> st
 
 
 def _number(machine: cloud.CloudMachine | Planned) -> int:
-    """Of a pool's machine, whose name is `<pool>-<number>`, or of the control plane's, `cp<number>`."""
+    """Return the number in a name like `<pool>-<number>` or `cp<number>`."""
     return int(machine.name.rpartition("-")[2].removeprefix("cp"))
 
 
 def zone_of(machine: cloud.CloudMachine, names: Sequence[str]) -> int:
-    """The place of a machine's zone among the cluster's, -1 when it is none of them. Azure's machines bear
-    region and number."""
+    """Return the index of a machine's zone, or -1. Azure machines report `<region>-<number>`."""
     places = [index for index, name in enumerate(names) if f"-{machine.zone}".endswith(f"-{name}")]
     return places[0] if places else -1
 
 
 def difference(machine: cloud.CloudMachine | Planned, wanted: Planned) -> str:
-    """What a machine that runs has otherwise, such as `spot was no and is yes now`; empty when nothing."""
+    """Describe how a machine differs from the plan, or return an empty string if it matches."""
     pairs = (
         ("architecture", machine.architecture, wanted.architecture),
         ("size", machine.size, wanted.size),

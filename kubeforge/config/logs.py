@@ -1,4 +1,4 @@
-"""Where the cluster's logs go: the key `logs`."""
+"""The `logs` setting: shipping the cluster's logs to a central backend."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ _EXAMPLES = {
     "syslog": "tls://syslog.example.com:6514",
 }
 _OWN = {"tenant": ("loki",), "index": ("elasticsearch", "opensearch")}
-"""Settings that one kind of store has, and others do not."""
+"""Settings that apply only to some backends."""
 
 
 class LogSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`store` and `url`: the central store; without them nothing is sent. `labels` go with every line,
-    `pod_labels` names those of pods that go with theirs; `audit` and `journal` add the API servers' audit log
-    and the journal of the cluster's units. `disk` is what may wait on a node once the kubelet has deleted
-    it."""
+    """The log backend and what is sent to it. Nothing is sent without `store` and `url`.
+
+    `labels` are added to every line, and `pod_labels` selects pod labels to add. `audit` and `journal` add
+    the API audit log and the journal of the cluster's units. `disk` limits the unsent logs that a node keeps
+    after the kubelet has deleted them.
+    """
 
     store: Kind = ""
     url: str = ""
@@ -73,7 +75,7 @@ def problems(settings: LogSettings) -> Iterator[tuple[str, str]]:
 
 
 def _has_port(url: str) -> bool:
-    """Whether it has a port that can be, or none."""
+    """Return whether the URL's port is valid or absent."""
     try:
         return urlsplit(url).port != 0
     except ValueError:
@@ -81,7 +83,7 @@ def _has_port(url: str) -> bool:
 
 
 def variables(settings: LogSettings) -> dict[str, Any]:
-    """Return the variable `kubeforge_logs`; `store` is the service's own form."""
+    """Return the `kubeforge_logs` variable. Its `store` is in the log shipper's format."""
     store = {
         "store": "elasticsearch" if settings.store == "opensearch" else settings.store,
         "url": settings.url,

@@ -45,9 +45,9 @@ def parse_size(text: str, *, has_disk: bool = False) -> Size:
 
 
 def reserved(text: str) -> dict[str, str]:
-    """Return what the kubelet of a machine of this size leaves alone, as upstream's `systemReserved`.
+    """Return the `systemReserved` that limits a local machine to this size.
 
-    A container sees the whole computer; what is beyond its own share is not for pods.
+    A container sees the whole host, so everything beyond its share is reserved.
     """
     size = parse_size(text)
     found = {}
@@ -59,12 +59,12 @@ def reserved(text: str) -> dict[str, str]:
 
 
 def computer_memory() -> int:
-    """Bytes."""
+    """Return the host's physical memory in bytes."""
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 class LocalPool(msgspec.Struct, frozen=True, kw_only=True):
-    """Worker machines of one kind; the words are those of a cloud's pool (`kubeforge.config.cloud`)."""
+    """A pool of identical workers. The fields mean the same as in `cloud.NodePool`."""
 
     name: Annotated[str, msgspec.Meta(pattern=cloud.POOL_NAME, description=cloud.POOL_NAME_IN_WORDS)]
     count: cloud.Count = 2

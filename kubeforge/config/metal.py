@@ -1,4 +1,4 @@
-"""Settings of `LoadBalancer` Services on machines of one's own: the key `metal_load_balancer`."""
+"""The `metal_load_balancer` setting: `LoadBalancer` Services on bare metal."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ POOL_NAME = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 
 
 class MetalPool(msgspec.Struct, frozen=True, kw_only=True):
-    """Further addresses under a name, which Services ask for by the annotation `kubeforge.io/address-pool`;
-    with `auto_assign` others get them too, once the pools before are used up."""
+    """A named address pool, which Services select with the annotation `kubeforge.io/address-pool`.
+
+    With `auto_assign`, other Services also use it once the earlier pools are exhausted.
+    """
 
     name: Annotated[str, msgspec.Meta(pattern=POOL_NAME, description="lowercase letters, digits and dashes")]
     addresses: tuple[str, ...]
@@ -24,13 +26,14 @@ class MetalPool(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MetalLoadBalancerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Free addresses in the nodes' own network, one for each Service; no load balancers without any.
+    """Unused addresses in the nodes' network to assign to `LoadBalancer` Services.
 
-    Services of two IP families get one of each where there are IPv6 addresses too.
-    `addresses` are ranges (10.0.0.10-10.0.0.20), networks or single addresses; with `avoid_buggy_addresses`
-    those that end in .0 and .255 are left out. keepalived announces them on `interface` (empty: the one with
-    the machine's own address) with one virtual router id of `router_ids` for each address of an IP family.
-    They are the pool `default`; `pools` are further ones.
+    `addresses` is the pool `default` and accepts ranges (10.0.0.10-10.0.0.20), CIDRs and single addresses.
+    `pools` adds more. Without addresses the feature is off. Dual-stack Services get one of each family.
+    `avoid_buggy_addresses` skips those that end in .0 and .255.
+
+    keepalived announces them on `interface`, by default the one with the machine's address. Within an IP
+    family, each address uses one virtual router ID from `router_ids`.
     """
 
     addresses: tuple[str, ...] = ()
@@ -45,12 +48,15 @@ class MetalLoadBalancerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ranges(self) -> tuple[address_ranges.AddressRange, ...]:
-        """Raises: ValueError."""
+        """The parsed address ranges of all pools.
+
+        Raises: ValueError.
+        """
         return address_ranges.parse_all(self.all_addresses)
 
     @property
     def all_addresses(self) -> tuple[str, ...]:
-        """Those of all pools, in their order."""
+        """The addresses of all pools, in order."""
         return (*self.addresses, *(text for pool in self.pools for text in pool.addresses))
 
     def has(self, version: int) -> bool:

@@ -1,7 +1,7 @@
-"""Pod networks of others: what `network.plugin` names besides KubeForge's own, and the add-on that brings it.
+"""The third-party CNI plugins that `network.plugin` can select, and their add-ons.
 
-An add-on of the plug-in's name in the settings takes the place of the one that is known here: another
-version, a mirror, further values. Either is told the pod network, see `kubeforge.stages.addons.cni_manifests`.
+A configured add-on with the plugin's name replaces the default one, for example to use another version, a
+mirror or more values. Either gets the pod CIDR; see `kubeforge.stages.addons.cni_manifests`.
 
 Source: flannel's Documentation/kube-flannel.yml, Calico's manifests/calico.yaml and Cilium's chart; checksums
 are those of the files in the tagged sources.
@@ -21,8 +21,11 @@ NONE = "none"
 
 
 class Plugin(msgspec.Struct, frozen=True, kw_only=True):
-    """`conflist` is the file that it writes into /etc/cni/net.d, `links` are interfaces that it leaves
-    behind; `ipv6`: whether it can be told an IPv6 network."""
+    """A third-party CNI plugin.
+
+    `conflist` is its file in /etc/cni/net.d, `links` are the interfaces that it leaves behind, and `ipv6` is
+    whether it can be given an IPv6 pod CIDR.
+    """
 
     conflist: str
     source: Literal["manifests", "chart"]
@@ -78,17 +81,17 @@ PLUGINS = {
 
 
 def is_foreign(settings: schema.ClusterSettings) -> bool:
-    """Whether pods are on a network that others bring."""
+    """Return whether a third-party plugin provides the pod network."""
     return settings.network.plugin != OWN
 
 
 def comes_by_addon(settings: schema.ClusterSettings) -> bool:
-    """Whether nothing that needs pods or Services can be proven before the add-ons are there."""
+    """Return whether pods or Services work only after the add-ons are installed."""
     return is_foreign(settings) or not settings.kube_proxy
 
 
 def complete(settings: schema.ClusterSettings) -> schema.ClusterSettings:
-    """Return the settings with the plug-in among the add-ons: the first, unless it is listed."""
+    """Return the settings with the plugin's add-on, which comes first unless it is already listed."""
     plugin = PLUGINS.get(settings.network.plugin)
     if plugin is None:
         return settings
@@ -101,7 +104,7 @@ def complete(settings: schema.ClusterSettings) -> schema.ClusterSettings:
 
 
 def _with_values(addon: addons.AddonSettings, settings: schema.ClusterSettings) -> addons.AddonSettings:
-    """A chart is told by values; those of the settings stand above them."""
+    """Pass the network settings to a chart as values. The user's values take precedence."""
     if addon.source != "chart":
         return addon
     values = _merged(_cilium(settings), addon.chart.values)
@@ -111,7 +114,7 @@ def _with_values(addon: addons.AddonSettings, settings: schema.ClusterSettings) 
 def _cilium(settings: schema.ClusterSettings) -> dict[Any, Any]:
     values: dict[Any, Any] = {"ipam": {"mode": "kubernetes"}, "kubeProxyReplacement": not settings.kube_proxy}
     if not settings.kube_proxy:
-        # `auto`: as the ConfigMap kube-public/cluster-info has it.
+        # `auto` reads the host from the ConfigMap kube-public/cluster-info.
         values |= {"k8sServiceHost": "auto", "k8sServicePort": settings.api.port}
     if settings.network.mode == "routes":
         values |= {
@@ -134,7 +137,7 @@ def _merged(below: dict[Any, Any], above: dict[Any, Any]) -> dict[Any, Any]:
 
 
 def problems(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...], str]]:
-    """What does not go together, each with the keys that lead there."""
+    """Yield each conflict between settings, with its keys."""
     name = settings.network.plugin
     if name != OWN and settings.network.encryption != "none":
         yield (
@@ -193,15 +196,17 @@ def problems(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...]
 
 
 def hides(settings: schema.ClusterSettings, found: str) -> bool:
-    """Whether a CNI configuration that is there goes before the cluster's: the first by name counts."""
+    """Return whether an existing CNI configuration shadows the cluster's. The first by name wins."""
     plugin = PLUGINS.get(settings.network.plugin)
     own = plugin.conflist if plugin else "" if is_foreign(settings) else "10-kubeforge.conflist"
     return bool(found) and found < own
 
 
 def kept(settings: schema.ClusterSettings, runs: str, found: str) -> str:
-    """Say why a machine's pods cannot come into another network than that of the plug-in `runs`; "" where
-    they can, which is while there is none: `found` is the first CNI configuration."""
+    """Return why the plugin cannot be changed from `runs`, or an empty string if it can.
+
+    It can change only while there is no pod network. `found` is the machine's first CNI configuration.
+    """
     wanted = settings.network.plugin
     plugin = PLUGINS.get(wanted)
     if runs in ("", wanted) or (runs == NONE and found in ("", plugin.conflist if plugin else "")):
@@ -214,8 +219,7 @@ def kept(settings: schema.ClusterSettings, runs: str, found: str) -> str:
 
 
 def units(settings: schema.ClusterSettings) -> tuple[str, ...]:
-    """Services of ours that every node has for its network. With another plug-in, kube-network is there only
-    to announce addresses."""
+    """Return each node's network units. With a third-party plugin, kube-network only announces addresses."""
     announces = bool(settings.metal_load_balancer.all_addresses) and settings.provider in (
         "none",
         "local",
@@ -228,7 +232,7 @@ def units(settings: schema.ClusterSettings) -> tuple[str, ...]:
 
 
 def variables(settings: schema.ClusterSettings) -> dict[str, Any]:
-    """For Ansible: nothing where network and proxy are KubeForge's own."""
+    """Return the Ansible variables, which are empty with the built-in network and kube-proxy."""
     found: dict[str, Any] = {}
     if is_foreign(settings):
         plugin = PLUGINS.get(settings.network.plugin)

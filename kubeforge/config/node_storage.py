@@ -9,13 +9,15 @@ import msgspec
 CLASS = "node-storage"
 """The name of its StorageClass."""
 FOLDER = r"^(/(?!\.\.?(/|$))[A-Za-z0-9._-]+){2,}$"
-"""An absolute path, not directly below the root: what is in it is the volumes' alone."""
+"""An absolute path at least two levels deep, because the directory must hold only volumes."""
 
 
 class NodeStorageSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`enabled`: unsaid, it is where there is no cloud with volumes of its own. `path`: the nodes' folder for
-    volumes. `default`: whether claims that name no class get them, unless the cluster has another default
-    class."""
+    """Settings of the StorageClass for node-local volumes.
+
+    `enabled` defaults to true outside clouds. `path` is the volume directory on each node. `default` makes it
+    the default StorageClass, unless the cluster already has one.
+    """
 
     enabled: bool | None = None
     path: Annotated[

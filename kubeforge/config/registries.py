@@ -1,4 +1,4 @@
-"""How nodes get images: the key `registries`, by each registry's name."""
+"""The `registries` setting: mirrors, credentials and TLS for each image registry."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ _HUB = {"docker.io": "registry-1.docker.io"}
 
 
 class RegistrySettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One registry. Its images may come from `mirrors` (URLs, asked in this order) before it is asked
-    itself; without `fallback` it never is. `username` and `password` are for pods that bring no login,
-    `ca` has the certificates of its authority (PEM). An `insecure` one may have any certificate, or speak
-    plain HTTP. What is said of a registry holds for it as a mirror too.
+    """How nodes pull from one registry. The settings also apply when it is used as a mirror.
+
+    `mirrors` are tried in order, then the registry itself if `fallback` is set. `username` and `password` are
+    for pods without pull secrets. `ca` holds CA certificates (PEM). `insecure` allows any certificate and
+    plain HTTP.
     """
 
     mirrors: tuple[str, ...] = ()
@@ -31,7 +32,7 @@ class RegistrySettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def problems(registries: Mapping[str, RegistrySettings]) -> Iterator[tuple[tuple[str, ...], str]]:
-    """What is wrong, each with the keys below `registries` that lead there."""
+    """Yield each error with its keys below `registries`."""
     for name, registry in registries.items():
         if name != ALL and not _NAME.match(name):
             yield (
@@ -61,7 +62,7 @@ def problems(registries: Mapping[str, RegistrySettings]) -> Iterator[tuple[tuple
 
 
 def logins(registries: Mapping[str, RegistrySettings]) -> list[dict[str, str]]:
-    """Return the variable `containerd_registry_logins`, by the hosts that ask for them."""
+    """Return the `containerd_registry_logins` variable: the credentials for each host."""
     return [
         {"host": _HUB.get(name, name), "username": registry.username, "password": registry.password}
         for name, registry in registries.items()
@@ -82,11 +83,11 @@ def hosts(registries: Mapping[str, RegistrySettings]) -> list[dict[str, Any]]:
 
 
 def _hosts(url: str, registries: Mapping[str, RegistrySettings], name: str = "") -> Iterator[dict[str, Any]]:
-    """A URL with what is known of it by `name`; for an insecure registry the same without TLS too."""
+    """Yield containerd's host entry for a URL, and a plain HTTP one too if the registry is insecure."""
     name = name or urlsplit(url).netloc
     registry = registries.get(name, registries.get(ALL, RegistrySettings()))
     url = url.rstrip("/")
-    # Told anything of certificates, containerd 2 begins with TLS where there is none.
+    # If any TLS option is set, containerd 2 tries TLS even on a plain HTTP host.
     plain = {"ca": "", "skip_verify": False, "override_path": "/v2" in urlsplit(url).path}
     if url.startswith("http://"):
         yield {"url": url, **plain}

@@ -1,4 +1,4 @@
-"""How nodes run containers: the keys `runtimes`, further ways beside runc, and `container_runtime`."""
+"""The settings `runtimes` (handlers besides runc) and `container_runtime` (an external runtime)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import msgspec
 from control_plane.api import quantity
 
 PACKAGED = {"crun": ("crun", "/usr/bin/crun")}
-"""Package and path of those that the distribution has, by the name of their entry."""
+"""The package and binary path of runtimes that distributions provide, by name."""
 _NAME = re.compile(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$")
 _SHIM = re.compile(r"^containerd-shim-([a-z0-9]+)-(v[0-9]+)$")
 _DEFAULT = "runc"
@@ -22,12 +22,12 @@ Problems = Iterator[tuple[tuple[str, ...], str]]
 
 
 class RuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One more way to run containers; its name is that of the RuntimeClass.
+    """An additional runtime handler, exposed as a RuntimeClass of the same name.
 
-    `path` is where it lies on the machines: a program that is called as runc is, or a shim of containerd
-    (`containerd-shim-...`), as gVisor, Kata Containers and Wasm have. `crun` needs none: it is installed.
-    `config` is the shim's own file; `annotations` are patterns of the pods' that it sees. `overhead` is what
-    a pod takes beside its containers, `node_selector` the labels of nodes that have it, if not all do.
+    `path` is a runc-compatible binary or a containerd shim (`containerd-shim-...`) on the machines, as
+    gVisor, Kata Containers and Wasm provide. `crun` needs no path, because it is installed. `config` is the
+    shim's configuration file, and `annotations` are patterns of pod annotations to pass on. `overhead` is the
+    pod overhead, and `node_selector` selects the nodes that have the runtime.
     """
 
     path: str = ""
@@ -38,13 +38,15 @@ class RuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def pod_fixed(self) -> dict[str, str]:
-        """The overhead as the API shows it, lest `plan` find a difference."""
+        """The overhead in the API's canonical form, so that `plan` sees no difference."""
         return {resource: quantity.canonical(amount) for resource, amount in self.overhead.items()}
 
 
 class ContainerRuntimeSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A container runtime that is there already, by the socket on which it speaks CRI: `endpoint`. It is
-    neither installed nor configured, and gets its images from registries."""
+    """An existing container runtime, reached at the CRI socket `endpoint`.
+
+    KubeForge neither installs nor configures it, and it pulls its images from registries.
+    """
 
     endpoint: str = ""
 
@@ -57,7 +59,7 @@ def handlers(runtimes: Mapping[str, RuntimeSettings]) -> list[dict[str, Any]]:
         shim = _SHIM.match(PurePosixPath(path).name)
         handler: dict[str, Any] = {"name": name, "path": path, "annotations": list(one.annotations)}
         if shim is not None:
-            # What gVisor's wants to read there; others do not look at it.
+            # gVisor's shim expects this value, and others ignore it.
             handler |= {"shim": f"io.containerd.{shim[1]}.{shim[2]}", "config": one.config}
         found.append(handler)
     return found
@@ -68,7 +70,7 @@ def packages(runtimes: Mapping[str, RuntimeSettings]) -> list[str]:
 
 
 def problems(runtimes: Mapping[str, RuntimeSettings]) -> Problems:
-    """What is wrong, each with the keys below `runtimes` that lead there."""
+    """Yield each error with its keys below `runtimes`."""
     for name, one in runtimes.items():
         if not _NAME.match(name) or len(name) > 63:
             yield (name,), f"{name!r} is not a valid name; use lowercase letters, digits and '-'"
@@ -102,7 +104,10 @@ def problems(runtimes: Mapping[str, RuntimeSettings]) -> Problems:
 
 
 def endpoint_problems(settings: ContainerRuntimeSettings, *, images: bool, containerd: str) -> Problems:
-    """`images`: those of one's own are named; `containerd`: a setting that only containerd can do, if any."""
+    """Yield the errors of an external runtime's settings.
+
+    `images` is whether custom images are set. `containerd` names a setting that requires containerd, if any.
+    """
     if not settings.endpoint:
         return
     if not re.match(r"^unix:///[^\s]+$", settings.endpoint):

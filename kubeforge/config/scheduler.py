@@ -1,4 +1,4 @@
-"""The scheduler's own settings: plug-ins in Python, and its configuration."""
+"""The `scheduler` setting: Python plugins and the scheduler's configuration."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _KEYS = (
     "enableContentionProfiling",
     "delayCacheUntilActive",
 )
-"""Of a KubeSchedulerConfiguration; the others are KubeForge's."""
+"""The KubeSchedulerConfiguration keys that users may set. KubeForge sets the others."""
 
 
 class SchedulerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`plugins`: folders with a pyproject.toml, or wheels, beside the inventory."""
+    """Scheduler settings. `plugins` lists project directories or wheels, relative to the inventory."""
 
     plugins: tuple[str, ...] = ()
     config: dict[str, Any] = {}
 
 
 def problems(settings: SchedulerSettings) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Return what is wrong with the names; the scheduler itself judges the rest, before machines change."""
+    """Yield unknown keys. The scheduler validates the values before any machine changes."""
     for key in settings.config:
         if key not in _KEYS:
             near = difflib.get_close_matches(key, _KEYS, n=1)

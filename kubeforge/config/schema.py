@@ -1,7 +1,7 @@
-"""The form of the cluster settings, the key `kubeforge:` in the inventory's `all.vars`.
+"""The schema of the cluster settings: the `kubeforge` key in the inventory's `all.vars`.
 
-Plain typed values with their defaults; what must hold between several of them is checked in
-`kubeforge.inventory.validate`, where the machines are known too.
+It holds only types and defaults. `kubeforge.inventory.validate` checks rules that span several settings or
+depend on the machines.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ApiSettings(_Settings, frozen=True, kw_only=True):
-    """The API's one address for everyone.
+    """The API endpoint that all clients use.
 
     `host` is what clients use; left empty it is the `vip`, else the load balancer, else the only
     control-plane machine. `vip` is a free address that keepalived moves between the load balancers (or
@@ -64,8 +64,11 @@ class ApiSettings(_Settings, frozen=True, kw_only=True):
 
 
 class NetworkSettings(_Settings, frozen=True, kw_only=True):
-    """Pod network: `routes` needs machines in one subnet, `vxlan` does not. `mtu` 0 finds it out. `plugin`
-    says whose it is: `none` is one that people install themselves."""
+    """The pod network.
+
+    `routes` requires all machines in one subnet, and `vxlan` does not. An `mtu` of 0 is autodetected. With
+    `plugin: none`, users install their own CNI plugin.
+    """
 
     plugin: Literal["kubeforge", "none", "flannel", "calico", "cilium"] = "kubeforge"
     mode: Literal["routes", "vxlan"] = "routes"
@@ -75,7 +78,7 @@ class NetworkSettings(_Settings, frozen=True, kw_only=True):
 
 
 class PkiSettings(_Settings, frozen=True, kw_only=True):
-    """Keys and certificates; a certificate is made anew when less than `renew_before` of its life is left."""
+    """Key algorithm and lifetimes. A certificate is reissued within `renew_before` of its expiry."""
 
     algorithm: Algorithm = "ecdsa-p256"
     ca_lifetime: datetime.timedelta = datetime.timedelta(days=3650)
@@ -84,7 +87,7 @@ class PkiSettings(_Settings, frozen=True, kw_only=True):
 
 
 class CsiImages(_Settings, frozen=True, kw_only=True):
-    """Images of the cloud's driver for volumes and of what runs beside it; empty names mean upstream's."""
+    """Images of the cloud's CSI driver and its sidecars. An empty name selects upstream's."""
 
     driver: str = ""
     provisioner: str = ""
@@ -95,8 +98,10 @@ class CsiImages(_Settings, frozen=True, kw_only=True):
 
 
 class ImageSettings(_Settings, frozen=True, kw_only=True):
-    """Container images; empty names mean those that KubeForge builds itself, for which no registry is
-    needed. `archives` are files beside the inventory, whose images every node gets."""
+    """Container images. An empty name selects one that KubeForge builds, which needs no registry.
+
+    `archives` lists files, relative to the inventory, whose images are loaded on every node.
+    """
 
     pause: str = ""
     test: str = ""
@@ -105,8 +110,11 @@ class ImageSettings(_Settings, frozen=True, kw_only=True):
 
 
 class UpgradeSettings(_Settings, frozen=True, kw_only=True):
-    """How nodes are changed that work: `batch` of them at a time, a number or a percentage; `drain` says when
-    pods leave them first: `reboot` for a restart of the machine, `always` or `never`."""
+    """How changes roll out to running nodes.
+
+    `batch` is the number or percentage of nodes changed at a time. `drain` is when to drain them first:
+    `reboot`, `always` or `never`.
+    """
 
     batch: (
         int

@@ -1,4 +1,4 @@
-"""Packages for volumes of other machines without a CSI driver: the key `volume_tools`."""
+"""The `volume_tools` setting: client packages for NFS and iSCSI volumes without a CSI driver."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Literal
 
 Tool = Literal["nfs", "iscsi"]
 PACKAGES: dict[Tool, str] = {"nfs": "nfs-common|nfs-utils", "iscsi": "open-iscsi|iscsi-initiator-utils"}
-"""As distributions call them."""
+"""Alternative package names across distributions."""
 
 
 def variables(tools: Iterable[Tool]) -> dict[str, list[str]]:
-    """Nothing for clusters that ask for none: what is installed stays."""
+    """Return the Ansible variables. Removing a tool from the setting does not uninstall it."""
     names = [PACKAGES[tool] for tool in tools]
     return {"kubeforge_volume_packages": names} if names else {}

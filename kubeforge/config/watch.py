@@ -1,5 +1,4 @@
-"""Settings of `kubeforge watch`: the key `watch`. Names and defaults of scaling are those of upstream's
-cluster-autoscaler."""
+"""The `watch` setting. Scaling options use the cluster-autoscaler's names and defaults."""
 
 from __future__ import annotations
 
@@ -12,8 +11,11 @@ MINUTE = datetime.timedelta(minutes=1)
 
 
 class WatchSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How the cluster is kept. A machine that does not work for `replace_after` is started or replaced;
-    0 leaves it to people, and so does `drift_interval` with differences from the inventory."""
+    """Settings of continuous reconciliation.
+
+    A machine that has been unhealthy for `replace_after` is started or replaced. Zero disables that, and a
+    `drift_interval` of zero disables drift correction.
+    """
 
     scan_interval: datetime.timedelta = datetime.timedelta(seconds=10)
     drift_interval: datetime.timedelta = 60 * MINUTE

@@ -1,1 +1,1 @@
-"""A Kubernetes API on this computer in a second: no machine, no root. See `control_plane.dev`."""
+"""Starts a local Kubernetes API that needs no machines or root. See `control_plane.dev`."""

@@ -1,6 +1,6 @@
-"""Clusters that outlive the command that started them: a folder for each, below the user's state.
+"""Manages background development clusters, each in a subdirectory of the user's state directory.
 
-Whether one still runs is told by a lock that it holds; its process id alone could be another's by now.
+A running cluster holds a lock. Its PID alone proves nothing, because PIDs are reused.
 """
 
 from __future__ import annotations
@@ -28,23 +28,25 @@ _LOOK_SECONDS = 0.02
 
 
 class Cluster(msgspec.Struct, frozen=True):
+    """A running background cluster and its directory."""
+
     folder: Path
     ready: launch.Ready
 
     @property
     def port(self) -> int:
-        """Of its address."""
+        """The API server's port."""
         return int(self.ready.server.rpartition(":")[2])
 
 
 def default_root() -> Path:
-    """Where their folders are."""
+    """Return the directory that holds background clusters."""
     base = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
     return Path(base) / "kubeforge" / "dev"
 
 
 def start(options: launch.Options, root: Path) -> Cluster:
-    """Return when it answers; nothing of it is left when it does not start.
+    """Start a cluster and wait until it is ready. A failed start leaves nothing behind.
 
     Raises: errors.DevError.
     """
@@ -53,7 +55,7 @@ def start(options: launch.Options, root: Path) -> Cluster:
     descriptor = os.open(folder / _LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     process: subprocess.Popen[bytes] | None = None
     try:
-        # Inherited: it is held for as long as the cluster's process lives.
+        # The cluster's process inherits the lock and holds it until it exits.
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         with (folder / "log").open("wb") as log:
             process = subprocess.Popen(
@@ -86,7 +88,7 @@ def _read(folder: Path) -> Cluster:
 
 
 def running(root: Path) -> Iterator[Cluster]:
-    """Give those that live; what others have left is removed."""
+    """Yield the running clusters, and delete the directories of dead ones."""
     for folder in sorted(root.glob("*/")):
         if _is_held(folder):
             if (folder / _READY).exists():  # else it is starting
@@ -99,7 +101,7 @@ def _is_held(folder: Path) -> bool:
     try:
         descriptor = os.open(folder / _LOCK, os.O_RDWR)
     except OSError:
-        return True  # it is being made just now
+        return True  # the directory is still being created
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -110,7 +112,7 @@ def _is_held(folder: Path) -> bool:
 
 
 def stop(cluster: Cluster) -> None:
-    """Return when it has ended. Raises: errors.DevError when it does not."""
+    """Stop a cluster and wait for it to exit. Raises: errors.DevError on timeout."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(cluster.ready.pid, signal.SIGTERM)
     deadline = time.monotonic() + _STOP_SECONDS

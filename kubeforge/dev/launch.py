@@ -1,7 +1,7 @@
-"""Starts a cluster of `control_plane.dev` and ends it.
+"""Starts and stops a `control_plane.dev` cluster as a child process.
 
-The cluster lives no longer than the process that started it, however that one ends: it reads from a pipe
-whose other end only its starter holds.
+The cluster exits with its parent, however the parent dies, because it reads from a pipe that only the parent
+holds open.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What a cluster tells when it answers."""
+    """The message that a cluster writes once it is ready."""
 
     kubeconfig: str
     server: str
@@ -59,7 +59,7 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 class Running:
-    """A cluster that answers. A context manager that stops it; so does `stop`."""
+    """A running cluster. Call `stop` or use it as a context manager."""
 
     def __init__(self, process: subprocess.Popen[bytes], ready: Ready, log: IO[bytes]) -> None:
         self.kubeconfig = Path(ready.kubeconfig)
@@ -76,21 +76,20 @@ class Running:
 
     @property
     def log(self) -> str:
-        """What it has logged until now; not after `stop`."""
+        """The cluster's log so far. It is unavailable after `stop`."""
         return _read(self._log)
 
     def alive(self) -> bool:
         return self._process.poll() is None
 
     def wait(self) -> None:
-        """Until it ends by itself."""
+        """Wait until the cluster exits."""
         self._process.wait()
 
     def stop(self) -> None:
-        """Returns when it has ended and its files are gone. Once more does nothing.
+        """Stop the cluster and wait until its files are deleted. Repeated calls do nothing.
 
-        Raises:
-            errors.DevError: it could not do what was asked for its end, to save its objects for instance.
+        Raises: errors.DevError if a shutdown task failed, such as saving a snapshot.
         """
         if self._log.closed:
             return
@@ -109,8 +108,11 @@ def command(options: Options, *more: str) -> list[str]:
 
 
 def environment() -> dict[str, str]:
-    """Images of containers like to forbid Python to keep what it compiles, which costs seconds at each start:
-    it is kept in the user's cache then."""
+    """Return the cluster's environment, with bytecode caching enabled.
+
+    Container images often disable it, which costs seconds at each start. In that case, bytecode goes to the
+    user's cache directory.
+    """
     found = dict(os.environ)
     if found.pop("PYTHONDONTWRITEBYTECODE", ""):
         found.setdefault("PYTHONPYCACHEPREFIX", str(cache.default_root() / "bytecode"))
@@ -118,10 +120,9 @@ def environment() -> dict[str, str]:
 
 
 def start(options: Options) -> Running:
-    """Return when everything answers: API, controllers, scheduler and nodes.
+    """Start a cluster and wait for its API server, controllers, scheduler and nodes.
 
-    Raises:
-        errors.DevError: it did not start; the message says why.
+    Raises: errors.DevError: it did not start; the message says why.
     """
     log = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the cluster
     process = subprocess.Popen(
@@ -130,7 +131,7 @@ def start(options: Options) -> Running:
         stdout=subprocess.PIPE,
         stderr=log,
         env=environment(),
-        start_new_session=True,  # Ctrl-C is for the starter, who ends this one
+        start_new_session=True,  # the parent handles Ctrl-C and stops the cluster
     )
     assert process.stdout is not None
     try:
@@ -159,18 +160,18 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 def _read(log: IO[bytes]) -> str:
-    # Without moving the position, which the cluster writes at.
+    # Do not move the file offset, which the cluster's process shares.
     size = os.fstat(log.fileno()).st_size
     return os.pread(log.fileno(), size, 0).decode(errors="replace")
 
 
 def fault(log: str, code: int) -> str:
-    """What to tell of a cluster that never was."""
+    """Return the error message for a cluster that failed to start."""
     return f"the cluster did not start: {_reason(log, code)}"
 
 
 def _reason(log: str, code: int) -> str:
-    """The line that says why; the last one with words where none is marked."""
+    """Return the log's error line, or its last non-empty line if there is none."""
     lines = [line.strip(" |+-") for line in log.splitlines()]
     lines = [line for line in lines if line] or [f"exit code {code}"]
     told = next((line.removeprefix("Error: ") for line in lines if line.startswith("Error: ")), lines[-1])

@@ -1,4 +1,4 @@
-"""What Ansible says about an inventory it cannot read, as lines of ours: file, line, what is wrong."""
+"""Turns Ansible's inventory errors and warnings into one-line messages with file and line."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _GENERAL = re.compile(r"Failed to parse inventory|Could not process|Error (?:loa
 
 
 def reason(error: BaseException) -> str:
-    """The one sentence of an error and its causes that says what is wrong."""
+    """Return the most useful message from an error and its causes."""
     messages = []
     cause: BaseException | None = error
     while cause is not None:
@@ -38,7 +38,7 @@ def reason(error: BaseException) -> str:
 
 
 def of(error: AnsibleError, where: source_locations.Places) -> errors.ConfigError:
-    """Turn an error into ours, with the file and line that it or its causes name."""
+    """Convert an Ansible error to a ConfigError, with the file and line that it or its causes name."""
     cause: BaseException | None = error
     place = ""
     while cause is not None:
@@ -48,14 +48,14 @@ def of(error: AnsibleError, where: source_locations.Places) -> errors.ConfigErro
             if isinstance(cause, AnsibleYAMLParserError) and (better := _ours(Path(file))):
                 return errors.ConfigError(better, hint=hint(better))
             place = f"{file}:{origin.line_num}: " if origin.line_num else f"{file}: "
-        # Some are raised anew as text, without naming their cause.
+        # Ansible re-raises some errors as text, without an explicit cause.
         cause = cause.__cause__ or cause.__context__
     told = place + reason(error)
     return errors.ConfigError([told], hint=hint([told]))
 
 
 def _ours(file: Path) -> list[str]:
-    """What our own reader has against a YAML file."""
+    """Return the errors that our own YAML reader finds in a file."""
     try:
         document = source.read(file)
     except errors.ConfigError as error:
@@ -68,7 +68,7 @@ def _ours(file: Path) -> list[str]:
 def _misshapen(
     document: source.Document, kind: str, value: Any, keys: source_locations.Keys
 ) -> Iterator[str]:
-    """Lists and texts where names with what belongs to them should be; `kind`: hosts, children or vars."""
+    """Yield an error for each value that should be a mapping. `kind` is hosts, children or vars."""
     if isinstance(value, str | None):
         return  # one name alone, or nothing
     if not isinstance(value, dict):
@@ -137,7 +137,7 @@ def _unread(file: Path, failures: dict[str, Any], where: source_locations.Places
 
 
 def _in_ini(file: Path, shown: str) -> str:
-    """Read the file once more, because Ansible forgets the line."""
+    """Locate an INI error by parsing the file again, because Ansible loses the line number."""
     plugin = inventory_loader.get("ini")
     plugin.inventory = InventoryData()
     plugin._origin = Origin(path=str(file), line_num=0)
@@ -161,7 +161,7 @@ def _unknown_key(key: str, group: str, where: source_locations.Places) -> str:
 
 
 def _told(event: Any, where: source_locations.Places) -> list[str]:
-    """What an event says, or better what our own reader says of the same file."""
+    """Return an event's message, or our reader's clearer one for the same file."""
     place = ""
     for one in _chain(event):
         if found := _ORIGIN.search(one.formatted_source_context or ""):

@@ -1,8 +1,8 @@
-"""An inventory as Ansible itself reads it: every form, plug-in, vault and template that Ansible knows.
+"""Reads an inventory with Ansible, supporting all its formats, plugins, vaults and templates.
 
-Nothing else but `faults` imports Ansible, which costs half a second: `load` imports this module when it reads
-an inventory. Ansible keeps what it read in its modules: a new `Reading` clears that and ends the one before.
-What Ansible would only warn about, because it leaves a part out, is an error here.
+Importing Ansible takes half a second, so only this module and `ansible_errors` do, and `load` imports them
+lazily. Ansible caches globally: a new `Reading` clears the caches and invalidates the previous one. Warnings
+about skipped parts of an inventory are treated as errors.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _HARMLESS = re.compile(
 
 
 class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
-    """Reads files as people save them."""
+    """A loader that tolerates byte-order marks, UTF-16 and typographic quotes."""
 
     _reads_yaml = False
 
@@ -60,7 +60,7 @@ class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
             self._reads_yaml = False
 
     def _get_file_contents(self, file_name: str) -> tuple[bytes, bool]:
-        """Called by itself for INI inventories alone."""
+        """Read and clean up a file. Ansible calls this directly only for INI inventories."""
         data, visible = super()._get_file_contents(file_name)
         if self._reads_yaml:
             clean = text.plain_comments(bytes(data))
@@ -76,7 +76,7 @@ class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
 
 
 class _Asked(vault.VaultSecret):  # type: ignore[misc]
-    """A password that is asked for when the first vault is met."""
+    """A vault password that is prompted for on first use."""
 
     _password = b""
 
@@ -114,10 +114,13 @@ def _secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str, vaul
 
 
 class Reading:
-    """What stands in the inventory: hosts with their groups, and their variables on demand."""
+    """An inventory parsed by Ansible: hosts and groups, with variables loaded on demand."""
 
     def __init__(self, sources: model.Sources) -> None:
-        """Raises: errors.ConfigError with what Ansible cannot read, or would leave out."""
+        """Parse the inventory.
+
+        Raises: errors.ConfigError if Ansible cannot read it or would skip part of it.
+        """
         _forget()
         self._loader = _Loader()
         secrets = _secrets(sources, self._loader)
@@ -127,11 +130,11 @@ class Reading:
         self.places = source_locations.Places(given, _expand)
         with DeferredWarningContext(variables={}) as warnings:
             try:
-                # As Ansible's commands do: it finds no group_vars beside a name without a folder.
+                # Use absolute paths as Ansible's commands do. It finds no group_vars for a bare file name.
                 paths = [path if "," in path else os.path.abspath(path) for path in sources.paths]
                 self._manager = InventoryManager(loader=self._loader, sources=paths)
                 self._variables = VariableManager(loader=self._loader, inventory=self._manager)
-                self._variables.safe_basedir = False  # group_vars of the current folder are a playbook's
+                self._variables.safe_basedir = False  # ./group_vars belongs to playbooks
             except AnsibleError as error:
                 raise ansible_errors.of(error, self.places) from error
         read = [str(file) for file in self._manager._inventory.processed_sources if file and "," not in file]
@@ -159,7 +162,7 @@ class Reading:
         return tuple(str(name) for name in self._manager.groups)
 
     def derive(self, groups: Mapping[str, tuple[str, ...]]) -> None:
-        """Put the hosts of some groups into further ones."""
+        """Add the hosts of the listed groups to each target group."""
         for target, members in groups.items():
             for name, present in self.hosts.items():
                 if set(present) & set(members):
@@ -168,7 +171,7 @@ class Reading:
         self._manager.reconcile_inventory()
 
     def add(self, host: str, groups: tuple[str, ...]) -> None:
-        """Have a machine that no file names, with the variables that files have for it."""
+        """Add a host that no file lists, so that group and host variables apply to it."""
         self._manager.add_host(host, "all")
         for group in groups:
             if group in self._manager.groups:
@@ -192,7 +195,7 @@ class Reading:
         return Variables(found, self._loader, self.places)
 
     def _of_all(self) -> dict[str, Any]:
-        """A host that is in no group sees just those."""
+        """Return the variables of `all`, by way of a temporary host that is in no other group."""
         name = "kubeforge-all"
         self._manager.add_host(name, "all")
         try:
@@ -201,7 +204,10 @@ class Reading:
             self._manager._inventory.remove_host(self._manager.get_host(name))
 
     def _refuse(self, warnings: list[Any]) -> None:
-        """Raises: errors.ConfigError where Ansible would go on without a part of the inventory."""
+        """Raise errors.ConfigError if a warning means that Ansible skipped part of the inventory.
+
+        Raises: errors.ConfigError where Ansible would go on without a part of the inventory.
+        """
         events = [warning.event for warning in warnings if not _HARMLESS.search(warning.event.msg)]
         problems = ansible_errors.explain(
             [event for event in events if _DROPS.search(event.msg)], self.places
@@ -214,7 +220,7 @@ class Reading:
 
 
 class Variables:
-    """Variables of one host as Ansible has them; templates and vaults are opened when one is asked for."""
+    """A host's Ansible variables. Templates and vaults are evaluated on access."""
 
     def __init__(self, raw: dict[str, Any], loader: DataLoader, noted: source_locations.Places) -> None:
         self._raw = raw
@@ -229,19 +235,19 @@ class Variables:
         return name in self._raw
 
     def raw(self, name: str) -> Any:
-        """The variable as it came out of its file: machines that have it from one place share it."""
+        """Return the unevaluated variable. Hosts that get it from one definition share the object."""
         return self._raw[name]
 
     def value(self, name: str, keys: source_locations.Keys) -> Any:
-        """Return a variable's value, all of it plain; `keys` is what messages call it.
+        """Return a variable's fully evaluated value. `keys` is its location in messages.
 
-        Raises: errors.ConfigError when a template cannot be filled or a vault not be opened.
+        Raises: errors.ConfigError if a template cannot be rendered or a vault cannot be decrypted.
         """
         self._note(next(key for key in self._raw if key == name), keys)
         return self._plain(self._raw[name], keys)
 
     def unopened(self, name: str) -> Any:
-        """Return a variable for Ansible to evaluate later; None for what no plain file could hold."""
+        """Return a variable for Ansible to evaluate later, or None if a plain file cannot hold it."""
         return _as_written(self._raw[name])
 
     def _note(self, key: Any, keys: source_locations.Keys) -> None:
@@ -285,7 +291,7 @@ def _as_written(value: Any) -> Any:
     if isinstance(value, vault.EncryptedString):
         return None
     if isinstance(value, str) and "{" in value and not TrustedAsTemplate.is_tagged_on(value):
-        return None  # marked !unsafe: a copy would be filled in
+        return None  # a copy would lose `!unsafe` and be templated
     return AnsibleTagHelper.as_native_type(value)
 
 
@@ -299,7 +305,7 @@ def _expand(pattern: str) -> list[str]:
 
 
 def _forget() -> None:
-    """Have files read again that an earlier reading in this process has seen."""
+    """Clear Ansible's caches, so that it reads files again."""
     if AnsibleCollectionConfig.collection_finder is None:
         plugins.init_plugin_loader()
     module = sys.modules.get("ansible.plugins.vars.host_group_vars")

@@ -1,6 +1,4 @@
-"""How ssh gets to machines of a cloud that have no public address: through the bastion, or by the cloud's own
-command, which the operator's rights in the account open the way for.
-"""
+"""SSH access to private cloud machines, through the bastion or the cloud's tunnel command."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ TUNNELS = {one.tunnel.mode: one.tunnel for one in providers.CLOUDS.values() if o
 
 
 def lacking(settings: cloud.CloudSettings) -> str:
-    """Return the program that is needed and not here, "" when all are."""
+    """Return the first program that the tunnel needs and that is not installed, if any."""
     tunnel = TUNNELS.get(settings.access.mode)
     return next((one for one in (tunnel.programs if tunnel else ()) if shutil.which(one) is None), "")
 
@@ -27,7 +25,7 @@ def arguments(
     state: states.ClusterState,
     key: str,
 ) -> str:
-    """What ssh needs to get to a machine, "" where it connects by itself."""
+    """Return the ssh arguments to reach a machine, which are empty for a direct connection."""
     bastion = next((one for one in outputs.machines if one.group == "bastion"), None)
     if tunnel := TUNNELS.get(settings.access.mode):
         command = tunnel.command(machine, settings)

@@ -1,7 +1,7 @@
-"""Machines of a cloud as machines of the inventory: planned by the settings, completed by a stack's outputs.
+"""Adds cloud machines to the inventory, from the settings and the stack's outputs.
 
-The operator's file names no hosts then: `cloud.control_plane` and `cloud.pools` say how many there are.
-Before the first `up` a machine has no address; afterwards the outputs in the state folder give it one.
+The inventory file does not list these hosts; `cloud.control_plane` and `cloud.pools` define them. They have
+no addresses until the first `up` saves the outputs in the state directory.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def is_cloud(settings: schema.ClusterSettings) -> bool:
 
 
 def folder(state: states.ClusterState) -> Path:
-    """What belongs to the machines: SSH key, stack, outputs."""
+    """Return the directory with the machines' SSH key, Pulumi stack and outputs."""
     return state.root / "machines"
 
 
@@ -38,8 +38,9 @@ def outputs_file(state: states.ClusterState) -> Path:
 
 
 def read_outputs(state: states.ClusterState) -> cloud.CloudOutputs | None:
-    """What the last `up` made; None before the first, and once `down` has begun. Without the file, or with a
-    damaged one, the stack's own state tells.
+    """Return the outputs of the last `up`, or None before the first and once `down` has begun.
+
+    If the file is missing or damaged, they are read from the local Pulumi state.
 
     Raises: errors.StateError when the file is damaged, and the stack's state is elsewhere.
     """
@@ -64,7 +65,7 @@ def read_outputs(state: states.ClusterState) -> cloud.CloudOutputs | None:
 def write_outputs(
     state: states.ClusterState, outputs: cloud.CloudOutputs, joined: Collection[str] = ()
 ) -> None:
-    """`joined`: provider ids of the machines that have worked as a part of the control plane."""
+    """Save the outputs. `joined` has the provider IDs of machines that have joined the control plane."""
     machines = tuple(
         msgspec.structs.replace(one, joined=one.provider_id in joined) for one in outputs.machines
     )
@@ -73,7 +74,7 @@ def write_outputs(
 
 
 def note_joined(state: states.ClusterState) -> bool:
-    """All machines of the control plane work; tells whether that was not known."""
+    """Mark all control-plane machines as joined, and return whether that changed anything."""
     outputs = read_outputs(state)
     if outputs is None:
         return False
@@ -84,7 +85,7 @@ def note_joined(state: states.ClusterState) -> bool:
 
 
 def replaced(inventory: model.Inventory, state: states.ClusterState) -> dict[str, str]:
-    """Control-plane machines that new ones have still to take the place of, and why."""
+    """Return the control-plane machines that still need replacing, with the reason for each."""
     outputs = read_outputs(state) if is_cloud(inventory.settings) else None
     if outputs is None:
         return {}
@@ -93,7 +94,7 @@ def replaced(inventory: model.Inventory, state: states.ClusterState) -> dict[str
 
 
 def _outputs_of_stack(state: states.ClusterState) -> cloud.CloudOutputs | None:
-    """From Pulumi's state that lies beside; None when there is none, or the stack has no outputs yet."""
+    """Read the outputs from the local Pulumi state, or return None if there are none."""
     for path in (folder(state) / "backend" / ".pulumi" / "stacks").glob("*/*.json"):
         try:
             latest = msgspec.json.decode(path.read_bytes())["checkpoint"]["latest"] or {}
@@ -103,7 +104,7 @@ def _outputs_of_stack(state: states.ClusterState) -> cloud.CloudOutputs | None:
                 ):
                     return msgspec.convert(resource["outputs"]["cluster"], cloud.CloudOutputs)
         except (msgspec.MsgspecError, OSError, KeyError, TypeError):
-            continue  # as damaged as the other file, which is then told
+            continue  # also damaged; the caller reports the outputs file
     return None
 
 
@@ -172,7 +173,7 @@ def _completed(
         "ansible_ssh_private_key_file": str(ssh_key(state)),
         "kubeforge_provider_id": made.provider_id,
         "kubeforge_zone": made.zone,
-        # Keys of the agent would use up the attempts that a server allows.
+        # The SSH agent's keys would use up the server's authentication attempts.
         "ansible_ssh_common_args": f"-o IdentitiesOnly=yes {through}".strip(),
     }
     places = {

@@ -1,4 +1,4 @@
-"""How Ansible reaches a machine: each of its variables under one name, as its plug-ins do."""
+"""Interprets Ansible's connection variables and their aliases as Ansible's plugins do."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ALIASES = {
 
 
 def normalised(variables: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the variables with the first name of each of `ALIASES` in the place of all its others."""
+    """Return the variables with each alias replaced by its canonical name."""
     others = {name for names in ALIASES.values() for name in names}
     found = {key: value for key, value in variables.items() if key not in others}
     for name, names in ALIASES.items():
@@ -38,7 +38,7 @@ SECRETS = ("ansible_password", "ansible_become_password", "ansible_ssh_private_k
 
 
 def secrets(inventory: model.Inventory) -> dict[str, str]:
-    """Environment variables with every machine's passwords: no file of ours has them."""
+    """Return the machines' passwords as environment variables, so that no file has to hold them."""
     return {
         secret_name(machine, name): str(machine.variables[name])
         for machine in inventory.machines
@@ -52,7 +52,7 @@ def secret_name(machine: model.Machine, variable: str) -> str:
 
 
 def as_root(machine: model.Machine, command: str) -> tuple[str, str]:
-    """Return how a machine's user runs a command as root, and what sudo reads first."""
+    """Return the command wrapped to run as root, and the input that sudo reads first."""
     if machine.ssh_user == "root":
         return command, ""
     password = machine.variables.get("ansible_become_password")
@@ -80,11 +80,11 @@ def proxy_command(machine: model.Machine) -> str:
 
 
 def jump(hops: str, target: str) -> str:
-    """Return ProxyJump's `user@one:2222,two` as a command: the last is connected to."""
+    """Convert a ProxyJump value such as `user@one:2222,two` to a ProxyCommand."""
     *before, last = hops.split(",")
     through = ["-J", ",".join(before)] if before else []
     if ":" in last and not last.startswith("ssh://"):
-        last = f"ssh://{last}"  # the one form in which ssh takes a port with its destination
+        last = f"ssh://{last}"  # ssh accepts a port in the destination only in URL form
     return shlex.join(["ssh", *through, "-W", target, last])
 
 

@@ -1,4 +1,4 @@
-"""Addresses of documentation, as `kubeforge init` writes them, are nobody's: none is contacted."""
+"""Detects the documentation addresses that `kubeforge init` writes, so that none is contacted."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ _NETWORKS = ("192.0.2.", "198.51.100.", "203.0.113.", "2001:db8:")
 
 
 def refuse(inventory: model.Inventory) -> None:
-    """Raises: errors.ConfigError with one line for each machine that has such an address."""
+    """Raise errors.ConfigError for each machine that still has an example address.
+
+    Raises: errors.ConfigError with one line for each machine that has such an address.
+    """
     problems = [
         f"{inventory.path}: {machine.name}: {machine.ssh_host} is an example address"
         for machine in inventory.machines

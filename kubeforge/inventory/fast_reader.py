@@ -1,8 +1,8 @@
-"""The plain inventories that `kubeforge init` writes, read without Ansible, which takes longer than all else.
+"""Reads simple inventories without Ansible, which is slow to import.
 
-One YAML file whose every group stands there once, without files beside it, templates, vaults, ranges or
-settings of Ansible that matter: there its rules come down to `Plain.variables`. For everything else, and
-whenever something is wrong, `load` has Ansible read. A test compares the two.
+A simple inventory is one YAML file that defines each group once, with no variable files, templates, vaults,
+host ranges or relevant Ansible settings. Ansible's rules then reduce to `Plain.variables`. For anything else,
+and after any error, `load` uses Ansible. A test compares the two readers.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ _HARMLESS = {
     "stdout_callback",
     "timeout",
 }
-"""Settings of Ansible that have no say in inventories."""
+"""Ansible settings that do not affect inventories."""
 _PLUGINS = ("~/.ansible/plugins/vars", "/usr/share/ansible/plugins/vars")
 
 
 class _NotPlain(Exception):
-    """Ansible has to read it."""
+    """The inventory needs Ansible's reader."""
 
 
 class Variables:
-    """Variables of one host; the same as `reading.Variables` where nothing needs evaluation."""
+    """A host's variables, like `ansible_reader.Variables` for values that need no evaluation."""
 
     def __init__(self, found: Mapping[str, Any]) -> None:
         self._found = found
@@ -68,7 +68,7 @@ class Variables:
 
 
 class Plain:
-    """What stands in the file; the same as `reading.Reading`."""
+    """A simple inventory, with the interface of `ansible_reader.Reading`."""
 
     def __init__(self, path: Path, content: Any) -> None:
         self.places = source_locations.Places([path], lambda pattern: [pattern])
@@ -110,7 +110,7 @@ class Plain:
         self._member.setdefault(name, set()).add(group)
 
     def _line(self, group: str) -> list[str]:
-        """A group and those around it, the outermost first."""
+        """Return a group and its ancestors, outermost first."""
         return [*self._line(self._parents[group]), group] if self._parents.get(group) else [group]
 
     def _groups_of(self, host: str) -> list[str]:
@@ -135,7 +135,7 @@ class Plain:
         self._member.setdefault(host, {"all"}).update(group for group in groups if group in self._shared)
 
     def variables(self, host: str = "") -> Variables:
-        """A closer group's win over a farther one's, then the later name's, a host's own over all."""
+        """Merge variables as Ansible does: deeper groups win, then later names, and the host over all."""
         found = dict(self._shared.get("all", {}))
         for group in self._groups_of(host) if host else ():
             found |= self._shared[group]
@@ -164,7 +164,7 @@ def read(sources: model.Sources) -> Plain | None:
 
 
 def _configured() -> bool:
-    """Has the operator settings or plug-ins of Ansible that could change what it reads?"""
+    """Return whether the user has Ansible settings or plugins that could affect the inventory."""
     if any(name.startswith("ANSIBLE_") and name != "ANSIBLE_VAULT_PASSWORD_FILE" for name in os.environ):
         return True
     if any(Path(folder).expanduser().exists() for folder in _PLUGINS):
@@ -181,7 +181,10 @@ def _configured() -> bool:
 
 
 def _check(node: yaml.Node) -> None:
-    """Raises: _NotPlain for what Ansible's YAML reads in a way of its own."""
+    """Raise _NotPlain for YAML that Ansible interprets in its own way.
+
+    Raises: _NotPlain for what Ansible's YAML reads in a way of its own.
+    """
     if node.tag not in _TAGS or (isinstance(node, yaml.ScalarNode) and _TEMPLATE.search(node.value)):
         raise _NotPlain
     if isinstance(node, yaml.MappingNode):

@@ -1,6 +1,6 @@
-"""Machines of one's own as nodes beside those that a cloud makes: in other networks, which are connected.
+"""Marks the user's own machines that join a cloud cluster from a connected network. No I/O.
 
-Their provider id and labels say so, for the cloud's controllers and drivers to leave them alone. Pure.
+Their provider ID and labels make the cloud's controllers and drivers ignore them.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ def marked(machine: model.Machine) -> model.Machine:
 
 
 def provider_id(cluster: str, name: str) -> str:
-    """What no cloud takes for one of its machines."""
+    """Return a provider ID that no cloud claims."""
     return f"kubeforge://{cluster}/{name}"
 
 
 def is_taken(settings: cloud.CloudSettings, name: str) -> bool:
-    """Whether a machine that the cloud makes may get this name."""
+    """Return whether the name is reserved for provisioned machines."""
     pools = (re.escape(pool.name) for pool in settings.pools)
     return re.fullmatch(rf"bastion|(cp|lb)\d+|({'|'.join(pools)})-\d+", name) is not None

@@ -1,4 +1,4 @@
-"""What must hold for the settings of kubelets: each by itself, and beside the flags that all of them have."""
+"""Validates the `kubelet` settings, alone and against the cluster-wide kubelet flags."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _FLAGS = {
     "topology-manager-policy-options": "topology_manager_policy_options",
     "topology-manager-scope": "topology_manager_scope",
 }
-"""Flags of the kubelet that go over its configuration."""
+"""Kubelet flags that override its configuration file."""
 
 
 def problems(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, str]]:
-    """Return every fault of `kubelet`, of machines and of pools."""
+    """Yield each error in the `kubelet` settings of machines and pools."""
     flags = inventory.settings.component_flags.get("kubelet", {})
     for place, size, settings in _all(inventory):
         if settings == kubelets.KubeletSettings():
@@ -37,7 +37,7 @@ def problems(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys
 
 
 def _all(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, str, kubelets.KubeletSettings]]:
-    """Those of the pools first: their machines have the same."""
+    """Yield all kubelet settings. Pools come first, because their machines repeat them."""
     provider = inventory.settings.provider if inventory.settings.is_hosted else "cloud"
     seen = []
     for number, pool in enumerate(pool_sizes.pools(inventory.settings), start=1):

@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any
 
 GROUPS = {"kube_control_plane": "control_plane", "kube_master": "control_plane", "kube_node": "workers"}
-"""Its groups of machines, the old one too; `etcd` is called the same here."""
+"""Maps kubespray's groups, including the legacy name, to ours. `etcd` keeps its name."""
 _ADDRESSES = {"IPv4": ("access_ip", "ip"), "IPv6": ("access_ip6", "ip6")}
-"""Where other machines reach one, else where its services listen; the first that is set is its address."""
+"""A machine's address variables, in order of precedence."""
 ADDRESSES = tuple(name for names in _ADDRESSES.values() for name in names)
 MACHINE_VARIABLES = (*ADDRESSES, "node_labels", "node_taints")
 
@@ -20,9 +20,9 @@ DERIVED = {
     "calico_rr": ("calico-rr",),
     "k8s_cluster": ("kube_control_plane", "kube_node", "calico_rr"),
 }
-"""Groups that its playbooks fill from others, so that `group_vars` of both count (roles/dynamic_groups)."""
+"""Groups that kubespray fills from others (roles/dynamic_groups), so both `group_vars` apply."""
 BASTION = "bastion"
-"""The host that it goes through to all others, when there is one."""
+"""The name of kubespray's jump host."""
 
 
 def address(variables: dict[str, Any]) -> str:

@@ -1,7 +1,6 @@
-"""Makes `model.Inventory` of what Ansible reads: our settings and machines, checked, every fault at once.
+"""Loads and validates an inventory as a `model.Inventory`, reporting all errors at once.
 
-Names of groups and variables that people bring from kubespray are understood; hosts in groups that are not
-ours are left alone.
+Kubespray's group and variable names are accepted. Hosts in unrelated groups are ignored.
 """
 
 from __future__ import annotations
@@ -45,14 +44,14 @@ if typing.TYPE_CHECKING:
 Resolve = Callable[[str], str]
 OUR_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _LIKE_A_GROUP, _LIKE_A_VARIABLE = 0.8, 0.88
-"""From this likeness on, a name is taken for a misspelt one of ours; kubespray has a `kubelet_address`."""
+"""The similarity at which a name counts as a typo. Kubespray's `kubelet_address` must stay below it."""
 _TAINT = re.compile(
     r"^(?P<key>[^=:]+)(?:=(?P<value>[^:]*))?:(?P<effect>NoSchedule|PreferNoSchedule|NoExecute)$"
 )
 
 
 def resolve_name(name: str, version: int) -> str:
-    """Return the address of a host name: of this IP family where it has one.
+    """Resolve a host name, preferring the given IP family.
 
     Raises: OSError.
     """
@@ -61,9 +60,9 @@ def resolve_name(name: str, version: int) -> str:
 
 
 def load(given: Path | model.Sources, *, resolve: Resolve | None = None) -> model.Inventory:
-    """Read and check an inventory.
+    """Read and validate an inventory.
 
-    Raises: errors.ConfigError with every fault found.
+    Raises: errors.ConfigError with every error found.
     """
     sources = given if isinstance(given, model.Sources) else model.Sources(paths=(str(given),))
     simple = fast_reader.read(sources)
@@ -101,7 +100,7 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
 
 
 def _with_pools(reader: Reader, inventory: model.Inventory) -> model.Inventory:
-    """The machines of local pools besides."""
+    """Add the machines of local or libvirt pools."""
     reader.problems += validate_provisioned.in_local_pools(inventory.settings, reader.where)
     if reader.problems:
         return inventory
@@ -117,7 +116,10 @@ def _with_pools(reader: Reader, inventory: model.Inventory) -> model.Inventory:
 
 
 def open_reader(sources: model.Sources) -> Reader:
-    """Raises: errors.ConfigError when there is no such file, or Ansible cannot read it."""
+    """Parse the inventory with Ansible.
+
+    Raises: errors.ConfigError when there is no such file, or Ansible cannot read it.
+    """
     missing = [path for path in sources.paths if "," not in path and not Path(path).exists()]
     if missing:
         raise errors.ConfigError(
@@ -137,7 +139,7 @@ def open_reader(sources: model.Sources) -> Reader:
 
 
 def _home(first: str) -> Path:
-    """The path beside which the state lies: the first file, or a name inside the folder."""
+    """Return the path next to which the state is stored: the file, or a name inside the directory."""
     if "," in first and not Path(first).exists():
         return Path("inventory").resolve()
     path = Path(first).resolve()
@@ -151,8 +153,7 @@ def _of_cloud(
     raw: Mapping[str, Any],
     resolve: Resolve,
 ) -> model.Inventory:
-    """The machines that the settings plan, with their addresses once they were made, and workers of one's
-    own."""
+    """Build a cloud inventory from the planned machines, their addresses and the user's own workers."""
     for name, groups in reader.machines.items():
         if groups != ("workers",):
             reader.problem(
@@ -189,7 +190,7 @@ def _of_cloud(
 
 
 class Reader:
-    """Takes what is ours out of a reading, and notes every fault."""
+    """Extracts KubeForge's settings and machines from a parsed inventory, and collects errors."""
 
     def __init__(self, reading: readings.Reading | fast_reader.Plain) -> None:
         self._reading = reading
@@ -233,7 +234,7 @@ class Reader:
         return ("all", "children", groups[0], "hosts", name) if groups else ("all", "hosts", name)
 
     def _value(self, variables: Variables, name: str, keys: source_locations.Keys) -> Any:
-        """One variable; None, with its fault noted, when it cannot be evaluated."""
+        """Evaluate a variable. On failure, record the error and return None."""
         try:
             return variables.value(name, keys)
         except errors.ConfigError as error:
@@ -255,7 +256,7 @@ class Reader:
         }
 
     def settings(self) -> tuple[schema.ClusterSettings, Mapping[str, Any]]:
-        """The settings, and what the files say of them."""
+        """Return the decoded settings and their raw values."""
         raw = self.raw_settings()
         found = decode.decode(
             raw, schema.ClusterSettings, source_locations.SETTINGS, self.where, self.problems
@@ -263,7 +264,7 @@ class Reader:
         return found, raw if isinstance(raw, dict) else {}
 
     def raw_settings(self) -> Any:
-        """What stands under `kubeforge`, above what kubespray's variables say."""
+        """Return the `kubeforge` variable, merged over the settings imported from kubespray."""
         shared = self._reading.variables()
         self._refuse_misspelt(shared, ("all", "vars"))
         raw = self._block(shared)
@@ -311,7 +312,7 @@ class Reader:
         return imported.settings
 
     def _block(self, shared: Variables) -> Any:
-        """The value of `kubeforge`: at whatever group it stands, the cluster has one."""
+        """Return the `kubeforge` variable. Any group may set it, but all hosts must agree."""
         having = [one for one in (shared, *map(self._of, self.machines)) if "kubeforge" in one]
         if not having:
             return {}
@@ -349,7 +350,7 @@ class Reader:
                 self.problem((*keys, name), f"unknown variable; {decode.nearest(name.lower(), known)}")
 
     def _variables(self, variables: Variables, place: source_locations.Keys) -> dict[str, Any]:
-        """What a machine keeps: how it is reached, what is ours, and for our own inventories all the rest."""
+        """Return a machine's connection and KubeForge variables, and all others unless from kubespray."""
         found: dict[str, Any] = {}
         for name in variables:
             if name in OUR_VARIABLES or name.startswith("ansible_"):
@@ -362,7 +363,7 @@ class Reader:
         return connection.normalised(found)
 
     def joined(self, machine: model.Machine) -> model.Machine:
-        """A machine that the files do not name, with the variables of all and of its groups."""
+        """Apply the variables of `all` and its groups to a machine that no file lists."""
         self._reading.add(machine.name, machine.groups)
         merged = self._variables(self._reading.variables(machine.name), ("all", "vars"))
         kubelet = self._kubelet(merged, ("all", "vars"))
@@ -412,7 +413,7 @@ class Reader:
         )
 
     def _refuse_unusable(self, merged: dict[str, Any], place: source_locations.Keys) -> None:
-        """How a machine is reached is a word or a number: what else Ansible reads there was not meant."""
+        """Reject connection variables that Ansible parsed differently than the user intended."""
         for name in ("ansible_host", "ansible_user", "ansible_port"):
             value = str(merged.get(name) or "")
             if re.search(r"\s[#;]", value):
@@ -426,14 +427,14 @@ class Reader:
 
         way = str(merged.get("ansible_connection") or "ssh").rpartition(".")[2]
         if way not in ("ssh", "smart", "paramiko", "paramiko_ssh"):
-            # `local` would install the machine's services on the operator's computer.
+            # `local` would install the machine's services on the admin host.
             self.problem(
                 (*place, "ansible_connection"),
                 f"KubeForge connects with ssh, not {way}; remove this variable",
             )
 
     def _through_bastion(self, machine: Mapping[str, Any]) -> str:
-        """As kubespray's roles have it: by exactly these variables of the host."""
+        """Return the SSH arguments for kubespray's bastion, from the variables that its roles use."""
         bastion = self._of(kubespray.BASTION)
         names = [name for name in ("ansible_host", "ansible_user", "ansible_port") if name in bastion]
         host = {name: self._value(bastion, name, (*self.place(kubespray.BASTION), name)) for name in names}

@@ -1,5 +1,4 @@
-"""What must hold between the addresses of `LoadBalancer` Services and everything else; pure, one line for
-each fault."""
+"""Checks the `LoadBalancer` address pools for conflicts with other settings. No I/O."""
 
 from __future__ import annotations
 
@@ -11,12 +10,12 @@ from kubeforge.config import families, metal
 from kubeforge.inventory import model
 
 API_ROUTER_ID = 51
-"""The role keepalived's default, for the API's own virtual address."""
+"""The keepalived role's default virtual router ID, which the API's VIP uses."""
 Found = Iterator[tuple[tuple[str, ...], str]]
 
 
 def problems(inventory: model.Inventory) -> Found:
-    """Return every fault of `metal_load_balancer`."""
+    """Yield each error in `metal_load_balancer`."""
     settings = inventory.settings.metal_load_balancer
     place = ("all", "vars", "kubeforge", "metal_load_balancer")
     here = (*place, "addresses")

@@ -12,10 +12,10 @@ from kubeforge.inventory import clouds, members, model
 def planned(
     settings: schema.ClusterSettings, hosts: Sequence[model.Machine], present: Mapping[str, members.Member]
 ) -> tuple[model.Machine, ...]:
-    """Every machine that the pools ask for, beside the `hosts` that the inventory names.
+    """Return the machines that the pools add to the inventory's `hosts`.
 
-    Of those in the cluster, a pool keeps the ones that are as it says, the lowest numbers first; new ones
-    take free numbers and addresses.
+    A pool keeps its existing machines that still match, lowest numbers first. New ones get free numbers and
+    addresses.
 
     Raises: ValueError when the network has no address left.
     """
@@ -64,13 +64,13 @@ def _names(pool: machines.LocalPool, named: set[str], present: Mapping[str, memb
 def _free(
     settings: schema.ClusterSettings, hosts: Sequence[model.Machine], present: Mapping[str, members.Member]
 ) -> Iterator[str]:
-    """The last ones first: people give theirs out from the other end."""
+    """Yield unused addresses from the top down, because users assign theirs from the bottom."""
     used = {host.address for host in hosts} | {member.address for member in present.values()}
     used |= {str(settings.api.vip), str(settings.libvirt.gateway)}
     try:
         reserved = settings.metal_load_balancer.ranges
     except ValueError:
-        reserved = ()  # told with all other faults
+        reserved = ()  # validation reports this error
     room = families.room(settings.hosted.network, is_dual=settings.pod_cidr.second is not None)
     lowest, highest = 2, room - 2
     if settings.provider == "libvirt" and settings.libvirt.pool_addresses:

@@ -1,7 +1,8 @@
-"""Which machines are in the cluster, whatever the inventory says by now: a note in its state.
+"""Records in the state which machines are in the cluster, even if the inventory no longer lists them.
 
-A machine is noted before anything is done to it, and forgotten once it has left. How it is reached is taken
-from the machines that stay: the note travels by the control plane, and nothing in it must ever be run here.
+A machine is recorded before its first change and dropped after its removal. Connection options come from the
+remaining machines, because the record is shared through the control plane and nothing in it may be executed
+on the admin host.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ ROLES = ("control_plane", "etcd", "workers")
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine as the last `up` had it; `own`: one of the operator's beside those of a cloud."""
+    """A machine as of the last `up`. `own` marks a user's machine in a cloud cluster."""
 
     name: str
     address: str
@@ -53,7 +54,7 @@ def of(inventory: model.Inventory, machine: model.Machine) -> Member:
 def read(state: states.ClusterState) -> dict[str, Member]:
     """Return the cluster's machines by name.
 
-    Raises: errors.StateError when the note is damaged.
+    Raises: errors.StateError if the record is damaged.
     """
     try:
         found = msgspec.json.decode(state.members.read_bytes(), type=tuple[Member, ...])
@@ -67,7 +68,7 @@ def read(state: states.ClusterState) -> dict[str, Member]:
 
 
 def _of_last_run(state: states.ClusterState) -> tuple[Member, ...]:
-    """A cluster that is older than the note: Ansible's inventory has the same."""
+    """Read the members from the generated Ansible inventory, for clusters that predate the record."""
     generated = state.ansible / "inventory.yml"
     if not generated.exists():
         return ()
@@ -93,7 +94,7 @@ def _write(state: states.ClusterState, found: dict[str, Member]) -> None:
 
 
 def join(state: states.ClusterState, inventory: model.Inventory) -> None:
-    """Note all machines of the inventory; those that have not left yet stay noted."""
+    """Record the inventory's machines, keeping those that have not been removed yet."""
     _write(state, read(state) | {machine.name: of(inventory, machine) for machine in inventory.machines})
 
 
@@ -102,7 +103,7 @@ def leave(state: states.ClusterState, names: Collection[str]) -> None:
 
 
 def machine(member: Member, inventory: model.Inventory) -> model.Machine:
-    """Return a member as a machine that is reached as one that stays: by its key, jump host and password."""
+    """Return a member as a machine, with the key, jump host and password of a similar remaining one."""
     alike = [one for one in inventory.machines if hybrid.is_own(one) is member.own]
     same = [one for one in alike if set(one.groups) & set(member.groups)]
     neighbour = next(iter(same or alike), None)

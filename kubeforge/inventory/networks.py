@@ -1,4 +1,4 @@
-"""What must hold between the networks of pods, Services and machines, and the machines' addresses; pure."""
+"""Validates the pod, Service and machine networks and the machines' addresses. No I/O."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _overlaps(settings: schema.ClusterSettings) -> Found:
 
 
 def _sizes(settings: schema.ClusterSettings) -> Found:
-    """Services need 10 addresses, and the API server knows each one."""
+    """Check CIDR sizes. Services need at least 10 addresses, and the API server tracks each one."""
     limits = {4: (12, 27), 6: (64, 123)}
     for network in settings.service_cidr.all:
         largest, smallest = limits[network.version]
@@ -93,7 +93,7 @@ def _shown(networks: families.Networks) -> str:
 
 
 def _of_local_machines(settings: schema.ClusterSettings) -> Found:
-    """They have an address of each family of the cluster, the first one's first."""
+    """Check that the local machines' network has the cluster's IP families in the same order."""
     pods, network = settings.pod_cidr, settings.hosted.network
     second = families.for_machines(network, is_dual=pods.second is not None)
     found = families.Networks(network.first, second)
@@ -144,8 +144,10 @@ def _machines(inventory: model.Inventory) -> Found:
 
 
 def _outside(settings: schema.ClusterSettings, text: str) -> str:
-    """Where a local machine's address is not, "" where it can be used: its second one has the same place in
-    the second network, which may be smaller."""
+    """Name the range that a local machine's address must be in, or return "" if it is valid.
+
+    Its secondary address has the same offset in the secondary network, which may be smaller.
+    """
     network, address = settings.hosted.network, ipaddress.ip_address(text)
     if address not in network:
         return f"in {settings.provider}.network {network}"

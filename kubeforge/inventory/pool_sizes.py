@@ -1,6 +1,6 @@
-"""How large `kubeforge watch` has made the pools: a note in the cluster's state, for every `up` to keep to.
+"""Records the pool sizes that `kubeforge watch` has set, so that `up` keeps them.
 
-A count that the operator writes anew wins over what was noted for the old one.
+Changing a pool's `count` in the inventory overrides the recorded size.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Pool = TypeVar("Pool", cloud.NodePool, machines.LocalPool)
 
 
 class Scaled(msgspec.Struct, frozen=True, kw_only=True):
-    """`asked` is the count that the inventory had; `without` names machines that go, or have gone."""
+    """A pool's autoscaled size. `asked` is the inventory's count, and `without` lists removed machines."""
 
     asked: int
     count: int
@@ -30,7 +30,10 @@ Notes = Mapping[str, Scaled]
 
 
 def read(state: states.ClusterState) -> Notes:
-    """Raises: errors.StateError when the note is damaged."""
+    """Return the recorded sizes.
+
+    Raises: errors.StateError if the file is damaged.
+    """
     try:
         return msgspec.json.decode(state.pools.read_bytes(), type=dict[str, Scaled])
     except FileNotFoundError:
@@ -55,7 +58,7 @@ def pools(settings: schema.ClusterSettings) -> Sequence[cloud.NodePool | machine
 
 
 def apply(settings: schema.ClusterSettings, notes: Notes) -> schema.ClusterSettings:
-    """Return the settings with the pools as large as they were made."""
+    """Return the settings with the recorded pool sizes."""
     if not notes:
         return settings
     replace = msgspec.structs.replace

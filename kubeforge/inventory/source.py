@@ -1,7 +1,7 @@
-"""YAML with places: reads a file into plain values and remembers the line of every key.
+"""Reads YAML into plain values and remembers the line of every key.
 
-Duplicate keys are refused, because YAML would silently keep the last. What Ansible's own tags (`!vault`,
-`!unsafe`) mark is read as the text that stands there.
+Duplicate keys are rejected, because YAML would silently keep the last. Values with Ansible's tags (`!vault`,
+`!unsafe`) are read as literal text.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def construct(content: str, check: Callable[[yaml.Node], None]) -> Any:
 
 
 def fault(path: Path, content: str, error: yaml.YAMLError) -> errors.ConfigError:
-    """Tell where a file is no YAML, and why."""
+    """Build the error for invalid YAML, with its location and cause."""
     mark = getattr(error, "problem_mark", None)
     reason = getattr(error, "problem", None) or str(error) or "cannot be parsed"
     lines = content.splitlines()

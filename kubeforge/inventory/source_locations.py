@@ -1,7 +1,7 @@
-"""Where in the operator's files something stands, for messages; looked up only when there is a fault.
+"""Finds the file and line of an inventory key. The search runs only for error messages.
 
-A key is a path as in a YAML inventory: `("all", "vars", "kubeforge", "pod_cidr")`, and
-`("all", "children", GROUP, "hosts", NAME, VARIABLE)` with our name of the group.
+A key is a path as in a YAML inventory: `("all", "vars", "kubeforge", "pod_cidr")`, and `("all", "children",
+GROUP, "hosts", NAME, VARIABLE)` with our name of the group.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SETTINGS = ("all", "vars", "kubeforge")
 
 
 class Places:
-    """The inventory `files` (as the operator named them) and what was noted while reading them."""
+    """Locates keys in the inventory `files`, using positions recorded while they were read."""
 
     def __init__(self, files: Sequence[Path], expand: Callable[[str], Collection[str]]) -> None:
         self._files = files
@@ -31,7 +31,7 @@ class Places:
         self._noted.setdefault(keys, (file, line))
 
     def shown(self, file: str) -> str:
-        """A file's name as the operator gave it, or from here."""
+        """Return a file's name as the user gave it, or relative to the current directory."""
         for given in self._files:
             if os.path.abspath(given) == file:
                 return str(given)
@@ -60,7 +60,7 @@ class Places:
         return f"{group}.{key}"
 
     def _name(self, keys: Keys, file: str) -> Keys:
-        """The key as it stands in that file: variables begin there without `all.vars` unless it is YAML."""
+        """Return the key as that file spells it. Only YAML inventories have the `all.vars` prefix."""
         if any(os.path.abspath(given) == file for given in self._files) and _is_yaml(Path(file)):
             return keys
         return keys[2:] if keys[:2] == ("all", "vars") else keys[4:]

@@ -1,8 +1,6 @@
-"""Text files as people save them, made what they meant: byte-order marks, UTF-16, blanks and quotes of word
-processors.
+"""Normalizes text files: byte-order marks, UTF-16, and word processors' spaces and quotes.
 
-Only what stands where the format wants a blank or a quote is replaced; values keep every character of theirs.
-The number of lines never changes.
+Spaces and quotes are replaced only where they are syntax, never inside values. Line numbers do not change.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from kubeforge import errors
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it begins with
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose BOM is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -25,7 +23,7 @@ _ODD = re.compile(f"[{_BLANKS}{_INVISIBLE}“”„‟‘’‚‛]")
 _BLANK = re.compile(f"[{_BLANKS}]")
 _NOTHING = re.compile(f"[{_INVISIBLE}]")
 _BESIDE_SIGNS = re.compile(
-    # At a line's start and end, and beside the signs that part keys, values and items.
+    # At the start and end of a line, and next to the separators of keys, values and items.
     f"^[ {_BLANKS}{_INVISIBLE}]+|(?<=[:,\\[{{-])[ {_BLANKS}{_INVISIBLE}]+|[ {_BLANKS}{_INVISIBLE}]+(?=[:#]|$)"
 )
 _QUOTED = re.compile(
@@ -53,14 +51,14 @@ def to_utf8(data: bytes) -> bytes:
 
 
 def plain_comments(data: bytes) -> bytes:
-    """Nobody reads comments but people: they may be in any encoding."""
+    """Replace invalid UTF-8 in comments, so that they can be in any encoding."""
     return _LATIN_COMMENT.sub(lambda found: found.group().decode(errors="replace").encode(), data)
 
 
 def decode(data: bytes, shown: str) -> str:
-    """Return a file's text; `shown` is its name for messages.
+    """Return a file's text. `shown` is its name in messages.
 
-    Raises: errors.ConfigError for what is no text, or in an old code page, where letters would be guessed.
+    Raises: errors.ConfigError for binary data, or for a legacy code page that would have to be guessed.
     """
     data = to_utf8(data)
     try:
@@ -82,7 +80,7 @@ def decode(data: bytes, shown: str) -> str:
 
 
 def clean_yaml(text: str) -> str:
-    """Return YAML with plain blanks and quotes where YAML looks for them; block texts stay as they are."""
+    """Normalize the spaces and quotes that are YAML syntax. Block scalars are unchanged."""
     if not _ODD.search(text):
         return text
     lines = []
@@ -102,7 +100,7 @@ def clean_yaml(text: str) -> str:
 
 
 def clean_ini(text: str) -> str:
-    """Return an INI inventory with plain blanks and quotes; what stands in plain quotes stays as it is."""
+    """Normalize spaces and quotes in an INI inventory, except inside ASCII quotes."""
     if not _ODD.search(text):
         return text
     parts = _STRAIGHT.split(text)

@@ -1,5 +1,7 @@
-"""What must hold between settings and machines; pure, one clear line for each fault: where, what, why, what
-to do."""
+"""Validates the rules that span settings and machines. No I/O.
+
+Each error is one line that says where, what, why and what to do.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +59,7 @@ _CHILDREN = ("all", "children")
 
 
 def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
-    """Return every fault of a decoded inventory."""
+    """Return every error in a decoded inventory."""
     checks = (
         _versions,
         _members,
@@ -172,7 +174,7 @@ def _members(inventory: model.Inventory) -> Found:
         )
         return
     members = len(inventory.etcd)
-    # While machines of a cloud are replaced there is one more.
+    # A cloud cluster has one extra member while machines are replaced.
     if members and members % 2 == 0 and not clouds.is_cloud(settings):
         group = "etcd" if inventory.group("etcd") else "control_plane"
         yield (
@@ -233,7 +235,7 @@ def _names(inventory: model.Inventory) -> Found:
                 ),
             )
         if not machine.address:
-            continue  # a cloud's, not made yet
+            continue  # a cloud machine that does not exist yet
         other = owners.setdefault(machine.address, machine.name)
         if other != machine.name:
             yield (

@@ -1,4 +1,4 @@
-"""What must hold for machines that KubeForge makes, in a cloud or in local pools, before they are planned."""
+"""Validates cloud and pool settings before machines are planned from them."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from kubeforge.config import cloud, decode, layout, libvirt, machines, providers
 from kubeforge.config.providers import interface
 
 CLOUD_NAME = 20
-"""Characters that a cluster's name may have in a cloud, where `-api` and a random end are put behind it."""
+"""The maximum length of a cluster's name in a cloud, leaving space for `-api` and a random suffix."""
 TAINT_EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 _HOST = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)+")
 Found = Iterator[tuple[tuple[str, ...], str]]
 
 
 def in_cloud(settings: schema.ClusterSettings, where: decode.Where) -> list[str]:
-    """Return every fault of a cloud's settings, before machines are planned by them."""
+    """Return every error in the cloud settings."""
     checks = (_cloud, _cloud_own, _cloud_pools, _cloud_network, _cloud_access, _cloud_dns)
     return [f"{where(path)}: {text}" for check in checks for path, text in check(settings)]
 
 
 def in_local_pools(settings: schema.ClusterSettings, where: decode.Where) -> list[str]:
-    """Return every fault of local pools, before machines are planned by them."""
+    """Return every error in the local pools."""
     return [f"{where(path)}: {text}" for path, text in _local_pools(settings)]
 
 
@@ -64,7 +64,7 @@ def _cloud(settings: schema.ClusterSettings) -> Found:
 
 
 def _cloud_own(settings: schema.ClusterSettings) -> Found:
-    """What only this cloud minds."""
+    """Run the provider-specific checks."""
     known = providers.CLOUDS[settings.provider]
     try:
         known.check_tags(settings.cloud)
@@ -199,7 +199,7 @@ def _cloud_network(settings: schema.ClusterSettings) -> Found:
 
 
 def _existing(known: interface.Cloud, settings: cloud.CloudSettings) -> interface.Problems:
-    """Of a network that a cluster finds there."""
+    """Check the settings of an existing network."""
     existing = settings.existing
     if existing.vpc and existing.network:
         yield "existing.vpc", "is the same as cloud.existing.network; remove one of the two"

@@ -1,4 +1,4 @@
-"""What runs on each machine: its services, its release, and when its certificates end."""
+"""Reads a machine's services, release and certificate expiry dates."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SESSIONS = (
 
 
 class Services(msgspec.Struct, frozen=True):
-    """What a machine says of itself; a `problem` is why it says nothing."""
+    """A machine's status. `problem` says why it could not be read."""
 
     problem: str = ""
     down: tuple[str, ...] = ()
@@ -48,7 +48,7 @@ class Services(msgspec.Struct, frozen=True):
 
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Services:
-    """Ask a machine over SSH."""
+    """Read a machine's status over SSH."""
     roles = checks.roles_of(inventory, machine)
     units = [unit for role in roles for unit in _SERVICES[role]]
     if machine in inventory.cluster:
@@ -89,5 +89,5 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
 
 
 def sessions_down(lines: Iterable[str]) -> Iterator[str]:
-    """Read the peers' addresses."""
+    """Extract the addresses of BGP peers without a session from the script's output."""
     return (line.removeprefix("bgp=") for line in lines if line.startswith("bgp="))

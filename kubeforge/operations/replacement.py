@@ -1,7 +1,6 @@
-"""An `up` that goes on until a cloud's control plane is as the settings say: its machines are replaced one
-after the other, each in a run of the whole pipeline.
+"""Repeats `up` to replace a cloud's outdated control-plane machines, one for each pipeline run.
 
-Nothing is kept in between but which machines have worked: whatever ends a run, the next one goes on.
+The only saved progress is which machines have joined, so the next `up` resumes an interrupted replacement.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ def run(
     *,
     packages: bool = False,
 ) -> pipeline.Outcome:
-    """Run `stages` as often as it takes; `load` reads the inventory again, whose machines are others then.
+    """Run `stages` until no machine needs replacing. `load` rereads the inventory between runs.
 
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
     state, times = context.state, Counter[str]()
-    # Each machine takes a run; the first new one and what was begun before take two more.
+    # One run for each machine, plus one for the first new machine and one for an earlier unfinished run.
     for left in reversed(range(len(clouds.replaced(inventory, state)) + 3)):
         outcome = pipeline.run(context, inventory, stages, packages=packages)
         times.update(dict(outcome.times))

@@ -1,4 +1,4 @@
-"""Has everything that hangs on an old key made anew in the running cluster, before the key is forgotten."""
+"""Renews everything in the running cluster that depends on an old key, before the key is removed."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from kubeforge.state.remote import machines
 Progress = Callable[[str, str], None]
 Answer = TypeVar("Answer")
 DEADLINE = 300.0
-"""Seconds until all pods have new tokens: kubelets write them when they start."""
+"""Seconds to wait for pods' new tokens, which kubelets write when they start."""
 REREAD = 70.0
-"""Seconds after which clients have read a changed token: a minute in upstream's, with a little leeway."""
+"""Seconds until clients have reloaded a changed token: upstream's one minute, plus a margin."""
 POLL = 2.0
 _TRIES = 5
 _RENEW = (
@@ -41,9 +41,9 @@ _RENEW = (
     "&& systemctl restart kubelet; true"
 )
 _AUTHENTICATION = {"ca": "client-ca-file", "front-proxy-ca": "requestheader-client-ca-file"}
-"""What extension API servers know callers by, in a ConfigMap."""
+"""The ConfigMap keys of the CAs with which extension API servers authenticate clients."""
 _TOKEN_SECRETS = "type=kubernetes.io/service-account-token"
-# The first part of a token, which names the key it is signed with. What is secret is in the others.
+# Only the JWT header is read. It names the signing key and is not secret.
 _HEADERS = (
     "grep -rhoE '^eyJ[A-Za-z0-9_-]+' /var/lib/kubelet/pods/*/volumes/kubernetes.io~projected/*/..data/ "
     "2>/dev/null | sort -u"
@@ -51,7 +51,7 @@ _HEADERS = (
 
 
 async def rewrite_secrets(api: rest.Client) -> int:
-    """Write every Secret once more as it is, by which it is sealed with the key that seals now.
+    """Rewrite every Secret unchanged, which encrypts it with the current key.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
@@ -69,7 +69,7 @@ async def rewrite_secrets(api: rest.Client) -> int:
 
 
 async def renew_token_secrets(api: rest.Client) -> int:
-    """Empty the Secrets that hold tokens without end; the controller manager fills them at once.
+    """Clear legacy service account token Secrets, so that the controller manager reissues them.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
@@ -85,7 +85,7 @@ async def renew_token_secrets(api: rest.Client) -> int:
 
 
 async def forget_authority(api: rest.Client, path: str, old: Sequence[x509.Certificate]) -> None:
-    """Have extension API servers believe an old authority no longer: API servers only add to what they know.
+    """Remove an old CA from the extension API servers' trust, because API servers only ever add CAs.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
@@ -128,7 +128,7 @@ def renew_kubelets(
     now: datetime.datetime,
     progress: Progress,
 ) -> None:
-    """Have kubelets get their certificates from the new authority, and see that they did.
+    """Make the kubelets renew their certificates from the new CA, and wait until they have.
 
     Raises: errors.VerifyError when one has not.
     """
@@ -156,7 +156,10 @@ def renew_kubelets(
 
 
 def _on_all(chosen: Sequence[model.Machine], ask: Callable[[model.Machine], Answer]) -> tuple[Answer, ...]:
-    """Raises: errors.VerifyError when a machine cannot be reached."""
+    """Call `ask` for all machines in parallel.
+
+    Raises: errors.VerifyError when a machine cannot be reached.
+    """
     try:
         with futures.ThreadPoolExecutor(max_workers=min(64, len(chosen))) as pool:
             return tuple(pool.map(ask, chosen))
@@ -167,7 +170,7 @@ def _on_all(chosen: Sequence[model.Machine], ask: Callable[[model.Machine], Answ
 def renew_pods_tokens(
     inventory: model.Inventory, state: states.ClusterState, old: certificates.PrivateKey, progress: Progress
 ) -> None:
-    """Restart kubelets, which get new tokens for their pods then, and wait until pods use them.
+    """Restart the kubelets so that they request new pod tokens, and wait until pods use them.
 
     Raises: errors.VerifyError when pods keep old ones.
     """
@@ -192,13 +195,19 @@ def renew_pods_tokens(
 
 
 def _run(state: states.ClusterState, script: str, machine: model.Machine) -> str:
-    """Raises: ssh.Unreachable."""
+    """Run a script on a machine as root.
+
+    Raises: ssh.Unreachable.
+    """
     with ssh.connect(machine, state.known_hosts) as client:
         return machines.as_root(client, machine, script)
 
 
 def key_id(key: certificates.PrivateKey) -> str:
-    """Source: kubernetes/pkg/serviceaccount/jwt.go, keyIDFromPublicKey."""
+    """Return the JWT key ID of a service account signing key.
+
+    Source: kubernetes/pkg/serviceaccount/jwt.go, keyIDFromPublicKey.
+    """
     public = key.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -206,7 +215,7 @@ def key_id(key: certificates.PrivateKey) -> str:
 
 
 def _key_of(header: str) -> str:
-    """Other things may begin like a token."""
+    """Return the key ID in a JWT header, or an empty string if the text only resembles one."""
     try:
         found = msgspec.json.decode(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
     except ValueError:

@@ -1,4 +1,4 @@
-"""Credentials of people: tokens that end, each with a record in the API that can be taken away."""
+"""Issues expiring user tokens. Each has a record in the API, and deleting that revokes it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _TIME = "%Y-%m-%dT%H:%M:%SZ"
 
 
 class Credential(msgspec.Struct, frozen=True, kw_only=True):
-    """What the record says of a token."""
+    """The record of a user's token."""
 
     record: str
     user: str
@@ -38,7 +38,7 @@ class Credential(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check(user: str, groups: tuple[str, ...], lasts: datetime.timedelta) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if the user name, a group name or the lifetime is invalid."""
     for name in (user, *groups):
         if not name or name != name.strip() or "," in name or not name.isprintable():
             raise ValueError(f"{name!r} is not a valid user or group name")
@@ -61,7 +61,7 @@ def of_record(record: Object) -> Credential:
 
 
 async def credentials(api: rest.Client, now: datetime.datetime) -> tuple[Credential, ...]:
-    """Return those that still count, by user; the records of others are removed."""
+    """Return the valid credentials sorted by user, and delete the records of expired ones."""
     selector = ",".join(f"{name}={value}" for name, value in LABELS.items())
     found = await api.list(api_resources.CONFIG_MAPS, NAMESPACE, label_selector=selector)
     every = [of_record(record) for record in found.items]
@@ -78,9 +78,9 @@ async def make(
     groups: tuple[str, ...],
     expires: datetime.datetime,
 ) -> str:
-    """Return a kubeconfig for `user`, of which the API servers know.
+    """Issue a token for `user` and return a kubeconfig with it.
 
-    Raises: errors.VerifyError when they do not take such credentials.
+    Raises: errors.VerifyError if the API servers do not accept it.
     """
     name = "kubeforge-user-" + "".join(secrets.choice(_ALPHABET) for _ in range(10))
     record = {
@@ -114,7 +114,7 @@ async def make(
 
 
 async def revoke(api: rest.Client, user: str, now: datetime.datetime) -> int:
-    """Take all credentials of `user` away; returns how many there were."""
+    """Revoke all credentials of `user`, and return their number."""
     own = [one for one in await credentials(api, now) if one.user == user]
     for one in own:
         await _delete(api, one)
@@ -131,9 +131,9 @@ async def _delete(api: rest.Client, credential: Credential) -> None:
 
 @contextlib.asynccontextmanager
 async def session(inventory: model.Inventory, state: states.ClusterState) -> AsyncIterator[rest.Client]:
-    """The API as the operator's own client sees it.
+    """Yield an API client with admin credentials.
 
-    Raises: errors.VerifyError when it does not answer, or refuses.
+    Raises: errors.VerifyError if the API is unavailable or rejects a request.
     """
     try:
         async with stage.client(state) as api:

@@ -1,7 +1,7 @@
-"""Pulumi components for programs of one's own: `kubeforge.pulumi.AwsCluster("prod", ...)`.
+"""Pulumi components for users' programs, such as `kubeforge.pulumi.AwsCluster("prod", ...)`.
 
-They make machines, network and load balancer, and give what `kubeforge up` needs as outputs. Each needs its
-cloud's package, one of KubeForge's extras, which is loaded when the component is first named.
+They create the machines, network and load balancer, and output what `kubeforge up` needs. Each requires its
+cloud's package, a KubeForge extra that is imported on first use.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _COMPONENTS = {cloud.component: (name, cloud.distribution) for name, cloud in pr
 
 
 def installing(distribution: str) -> str:
-    """The command that installs a cloud's package, in the release that KubeForge was tested with.
+    """Return the command that installs the tested version of a cloud's package.
 
-    By its own name, because extras can be named only where KubeForge's source is.
+    It names the package directly, because installing an extra requires KubeForge's source tree.
     """
     requirements = importlib.metadata.requires("kubeforge") or ()
     pinned = [one.partition(";")[0].strip() for one in requirements if one.startswith(f"{distribution}==")]

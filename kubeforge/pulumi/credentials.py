@@ -1,5 +1,4 @@
-"""Credentials for a cloud, and where they come from when nothing was set: the machine that KubeForge itself
-runs on."""
+"""Helpers for the clouds' credential checks, including detection of an instance identity."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ _DMI = Path("/sys/class/dmi/id")
 
 
 class Missing(Exception):
-    """There are none, or not as they were set; `hint` says what to do now."""
+    """Cloud credentials are missing or misconfigured. `hint` says what to do."""
 
     def __init__(self, problem: str, *, hint: str) -> None:
         super().__init__(problem)
@@ -17,11 +16,11 @@ class Missing(Exception):
 
 
 def runs_on(vendor: str, dmi: Path = _DMI) -> bool:
-    """Tell whether this computer is a cloud's machine, which may have an identity of its own there."""
+    """Return whether the admin host is an instance in this cloud, and so may have an identity."""
     for name in ("sys_vendor", "product_name", "bios_vendor"):
         try:
             if vendor in (dmi / name).read_text():
                 return True
         except OSError:
-            continue  # no such file, or not for everybody: then it is not known to be one
+            continue  # a missing or unreadable file proves nothing
     return False

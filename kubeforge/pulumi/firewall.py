@@ -1,7 +1,7 @@
-"""Who may reach which port: one table for all clouds, turned into their own rules by each component. Pure.
+"""The firewall rules for all clouds, which each component translates to its own resources.
 
-Least privilege: what is not in the table is closed. Node ports are opened by the cloud-controller-manager for
-each load balancer, pods' traffic travels between nodes inside VXLAN.
+Everything not listed is closed. The cloud-controller-manager opens node ports for each load balancer, and pod
+traffic between nodes is encapsulated in VXLAN.
 """
 
 from __future__ import annotations
@@ -12,11 +12,10 @@ import msgspec
 
 from kubeforge.config import cloud, monitoring
 
-#: Of machines; `balancer` is the cloud's own load balancer for the API.
+#: A machine role, or `balancer` for the cloud's API load balancer.
 Role = Literal["control_plane", "workers", "load_balancer", "bastion", "balancer"]
-#: A role; the networks of `access` (who may reach SSH or the API from outside, and workers that are not in
-#: the cloud); the addresses by which nodes are seen from outside, since they too call the API's public
-#: address; or Google's proxy for people.
+#: A traffic source: a role, one of the network lists in `access`, the nodes' egress addresses (nodes also use
+#: the API's public address), or Google's Identity-Aware Proxy.
 Peer = Literal[
     "control_plane",
     "workers",
@@ -36,8 +35,10 @@ VXLAN = 8472
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True):
-    """`to` may be reached by `source` on `first`..`last`. `why` becomes the cloud's description of the rule:
-    AWS takes letters, digits, spaces and ._-:/()#,@[]+=&;{}!$* alone."""
+    """Allows `source` to reach `to` on the ports `first` to `last`.
+
+    `why` is the rule's description. AWS accepts only letters, digits, spaces and ._-:/()#,@[]+=&;{}!$* in it.
+    """
 
     to: Role
     source: Peer
@@ -91,7 +92,7 @@ _METRICS = (
 
 
 def roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
-    """The roles that there are in this cluster."""
+    """Return the roles that exist in this cluster."""
     found: list[Role] = ["control_plane", "workers"]
     found.append("load_balancer" if settings.api_load_balancer == "haproxy" else "balancer")
     if settings.access.mode == "bastion":
@@ -100,14 +101,14 @@ def roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
 
 
 def networks(settings: cloud.CloudSettings, peer: Peer) -> list[str]:
-    """Those by which `access` names a peer; none for other peers."""
+    """Return the CIDRs of a peer that is an `access` setting, and none for other peers."""
     return [str(network) for network in getattr(settings.access, peer, ())]
 
 
 def rules(settings: cloud.CloudSettings) -> tuple[Rule, ...]:
     """The whole table for one cluster."""
     found = [*_ALWAYS, *(_METRICS if settings.access.metrics else ())]
-    # A public address is called from outside, also by machines that are next to it.
+    # Traffic to a public address arrives from outside, even from machines in the same network.
     nodes: tuple[Peer, ...] = (
         ("control_plane", "workers") if settings.access.mode == "private" else ("nodes_outside",)
     )
@@ -133,7 +134,7 @@ def rules(settings: cloud.CloudSettings) -> tuple[Rule, ...]:
         elif role == "balancer":
             continue
         elif settings.access.mode == "ssm":
-            continue  # an agent on the machine itself connects
+            continue  # the agent on the machine connects outbound
         elif settings.access.mode == "iap":
             found.append(_rule(role, "iap", "tcp", f"{SSH}", "people reach machines through Google's proxy"))
         elif settings.access.mode == "bastion":

@@ -1,7 +1,7 @@
-"""SSH by paramiko: connects as the inventory says, with the operator's agent, keys and ~/.ssh/config.
+"""Connects with paramiko, using the inventory, the SSH agent, key files and ~/.ssh/config.
 
-A machine's host key is noted on first contact in the cluster's own known_hosts file, which Ansible and
-`kubeforge ssh` use too; a changed key is refused.
+A host key is saved on first contact in the cluster's known_hosts file, which Ansible and `kubeforge ssh` also
+use. A changed key is rejected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kubeforge.inventory import connection, model
 from kubeforge.ssh import framing
 from kubeforge.ssh import keys as private_keys
 
-# Its threads print tracebacks of what we tell in a line of our own.
+# paramiko's threads log tracebacks for errors that we report ourselves.
 logging.getLogger("paramiko").addHandler(logging.NullHandler())
 logging.getLogger("paramiko").propagate = False
 
@@ -32,7 +32,7 @@ _saving = threading.Lock()
 
 
 class Unreachable(Exception):
-    """A machine cannot be reached or does not let us in; `hint` says what to do."""
+    """A machine is unreachable or rejects the login. `hint` says what to do."""
 
     def __init__(self, machine: str, cause: str, hint: str) -> None:
         super().__init__(f"{machine}: {cause}")
@@ -42,7 +42,7 @@ class Unreachable(Exception):
 
 
 class Output(msgspec.Struct, frozen=True):
-    """What a command left."""
+    """A command's exit code and output."""
 
     code: int
     stdout: str
@@ -121,7 +121,7 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
     except (OSError, paramiko.SSHException, EOFError) as error:
         reason = str(error) or type(error).__name__
         if isinstance(error, ssh_exception.NoValidConnectionsError):
-            # Its own text names neither cause; each address tried has one.
+            # The error's message is generic. The causes are stored for each address.
             reason = ", ".join({str(getattr(one, "strerror", None) or one) for one in error.errors.values()})
         if isinstance(error, (socket.timeout, TimeoutError)):
             reason = f"no response within {TIMEOUT:.0f} s"
@@ -152,7 +152,7 @@ def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: floa
 
 
 def _route(machine: model.Machine) -> tuple[str, int, str, list[str], paramiko.ProxyCommand | None]:
-    """Return host, port, user, key files and the proxy, the inventory before ~/.ssh/config."""
+    """Return host, port, user, key files and proxy. The inventory overrides ~/.ssh/config."""
     config = paramiko.SSHConfig()
     file = Path("~/.ssh/config").expanduser()
     if file.exists():

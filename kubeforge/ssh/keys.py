@@ -1,4 +1,4 @@
-"""Is a private key file one that `ssh` reads? It is stricter than our own client, and names no cause."""
+"""Checks private key files for `ssh`, which is stricter than paramiko and does not explain errors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kubeforge.inventory import text
 
 
 def is_public(data: bytes) -> bool:
-    """A public key chooses one of the SSH agent's."""
+    """Return whether this is a public key, which selects a key in the SSH agent."""
     return data.startswith((b"ssh-", b"ecdsa-", b"sk-"))
 
 

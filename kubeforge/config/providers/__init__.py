@@ -1,4 +1,4 @@
-"""The table of clouds, from which all other code has their names and what differs between them."""
+"""The table of supported clouds, from which all other code gets their names and differences."""
 
 from __future__ import annotations
 
@@ -9,4 +9,4 @@ from kubeforge.config.providers import aws, azure, gcp, interface
 
 Name = Literal["aws", "gcp", "azure"]
 CLOUDS: Mapping[str, interface.Cloud] = {"aws": aws.CLOUD, "gcp": gcp.CLOUD, "azure": azure.CLOUD}
-"""By `provider` of the settings."""
+"""Keyed by the `provider` setting."""

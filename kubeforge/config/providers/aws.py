@@ -1,4 +1,4 @@
-"""Amazon Web Services.
+"""Defaults, validation, CSI driver and prices for Amazon Web Services.
 
 Sources: github.com/kubernetes-sigs/aws-ebs-csi-driver deploy/; docs.aws.amazon.com/systems-manager "Allow and
 control permissions for SSH connections through Session Manager".
@@ -61,7 +61,7 @@ def _driver(cluster: str, settings: cloud.CloudSettings) -> interface.Driver:
         node="ebs-csi-node",
         controller_arguments=(
             "controller",
-            # The tag is what the control plane's rights go by.
+            # The control plane's IAM permissions depend on this tag.
             f"--k8s-tag-cluster-id={cluster}",
             *([f"--extra-tags={tags}"] if tags else []),
         ),
@@ -107,7 +107,7 @@ CLOUD = interface.Cloud(
         ),
         command=_session,
     ),
-    # Of us-east-1, looked up in 2026.
+    # Prices in us-east-1, as of 2026.
     prices=interface.Prices(
         sizes={
             "t3.micro": 0.0104,

@@ -1,4 +1,4 @@
-"""Microsoft Azure.
+"""Defaults, validation, CSI driver and prices for Microsoft Azure.
 
 Source: github.com/kubernetes-sigs/azuredisk-csi-driver deploy/ and docs/driver-parameters.md.
 """
@@ -30,7 +30,7 @@ _DNS_ZONES = re.compile(
 )
 #: The size of Debian's images in GiB. Azure rejects a smaller OS disk.
 _IMAGE_DISK = 30
-#: Beginnings of an identifier, and the field of an image reference that takes it.
+#: Maps ID prefixes to the image reference field that accepts them.
 _IMAGES = {
     "/subscriptions/": "id",
     "/communitygalleries/": "community_gallery_image_id",
@@ -59,7 +59,10 @@ def dns_zone(identifier: str) -> tuple[str, str]:
 
 
 def image(name: str) -> dict[str, str]:
-    """Fields of an image reference, of `publisher:offer:sku:version` or an identifier. Raises ValueError."""
+    """Convert `publisher:offer:sku:version` or a resource ID to image reference fields.
+
+    Raises: ValueError.
+    """
     for beginning, field in _IMAGES.items():
         if name.lower().startswith(beginning):
             return {field: name}
@@ -73,7 +76,7 @@ def image(name: str) -> dict[str, str]:
 
 
 def zone_label(region: str, zone: str) -> str:
-    """A number alone would be the same zone in every region."""
+    """Return the zone label. It includes the region, because zone numbers repeat across regions."""
     return f"{region.lower()}-{zone}"
 
 
@@ -145,7 +148,7 @@ def _driver(cluster: str, settings: cloud.CloudSettings) -> interface.Driver:
         node="csi-azuredisk-node",
         controller_arguments=(),
         node_arguments=("--nodeid=$(KUBE_NODE_NAME)", "--allow-empty-cloud-config=true"),
-        # Disks are encrypted always; the driver has tags from nowhere else.
+        # Disks are always encrypted. The driver accepts tags only through the StorageClass.
         classes=(
             interface.DiskClass(
                 "managed-disk", {"skuName": "StandardSSD_LRS", **({"tags": tags} if tags else {})}
@@ -197,7 +200,7 @@ CLOUD = interface.Cloud(
     network=_NETWORK,
     subnet=_SUBNET,
     network_problems=_network_problems,
-    # Of eastus, looked up in 2026.
+    # Prices in eastus, as of 2026.
     prices=interface.Prices(
         sizes={
             "Standard_B2ats_v2": 0.0094,

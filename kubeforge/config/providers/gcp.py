@@ -1,4 +1,4 @@
-"""Google Cloud.
+"""Defaults, validation, CSI driver and prices for Google Cloud.
 
 Sources: github.com/kubernetes-sigs/gcp-compute-persistent-disk-csi-driver deploy/;
 cloud.google.com/iap/docs/using-tcp-forwarding.
@@ -16,19 +16,19 @@ _SIZES: dict[cloud.Architecture, str] = {"x86_64": "e2-standard-2", "aarch64": "
 _NETWORK = "its name, or projects/<host project>/global/networks/<name>"
 _SUBNET = "the name of a subnetwork"
 _NAME = r"[a-z](?:[-a-z0-9]{0,61}[a-z0-9])?"
-#: Of a Shared VPC too, which is in the host project; projects of a domain have it before a colon.
+#: Also matches a Shared VPC in its host project, and domain-scoped projects (`domain:project`).
 _NETWORKS = re.compile(
     rf"(?:(?:https://\S+/)?projects/(?P<project>[-a-z0-9.:]+)/global/networks/)?(?P<name>{_NAME})"
 )
 _TAG_KEY, _TAG_VALUE = re.compile(r"[a-z][-_a-z0-9]{0,62}"), re.compile(r"[-_a-z0-9]{0,63}")
-#: Series of machines that take no other disks than Hyperdisk.
+#: Machine series that support only Hyperdisk.
 _HYPERDISK = re.compile(r"(a4x?|c4[ad]?|g4|h4d|m4|n4[ad]?|x4|z3)-")
 #: Letters of the first three zones, in regions where they are not a, b and c.
 _LETTERS = {"europe-west1": "bcd", "us-east1": "bcd"}
 
 
 def network(settings: cloud.CloudSettings) -> tuple[str, str]:
-    """Project and name of the network of one's own. Raises ValueError."""
+    """Return the project and name of the existing network. Raises: ValueError."""
     found = _NETWORKS.fullmatch(settings.existing.given)
     project = (found and found["project"]) or settings.project
     if found is None or not project:
@@ -37,7 +37,7 @@ def network(settings: cloud.CloudSettings) -> tuple[str, str]:
 
 
 def disk(size: str) -> str:
-    """The type of balanced disks that machines of a size take."""
+    """Return the balanced disk type that a machine type supports."""
     return "hyperdisk-balanced" if _HYPERDISK.match(size) else "pd-balanced"
 
 
@@ -89,7 +89,7 @@ def _driver(cluster: str, settings: cloud.CloudSettings) -> interface.Driver:
 
 
 def _disk_classes(settings: cloud.CloudSettings) -> tuple[interface.DiskClass, ...]:
-    """Those whose disks can be attached to the cluster's machines; all are encrypted."""
+    """Return the disk classes that the cluster's machines can attach. All are encrypted."""
     machines = settings.pools or (settings.control_plane,)
     types = {disk(one.size or _SIZES[one.architecture]) for one in machines}
     known = {"persistent-disk": "pd-balanced", "hyperdisk": "hyperdisk-balanced"}
@@ -131,7 +131,7 @@ CLOUD = interface.Cloud(
         hint="this needs the role roles/iap.tunnelResourceAccessor in the project",
         command=_iap,
     ),
-    # Of us-central1, looked up in 2026.
+    # Prices in us-central1, as of 2026.
     prices=interface.Prices(
         sizes={
             "e2-micro": 0.0084,

@@ -1,6 +1,6 @@
-"""What the rest of KubeForge knows of a cloud before anything asks it. Pure.
+"""The static description of a cloud, available without calling its API.
 
-Each module beside this has the `CLOUD` of its name; the table of them is in `kubeforge.config.providers`.
+Each sibling module defines one `CLOUD`, and `kubeforge.config.providers` lists them.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ import msgspec
 from kubeforge.config import cloud
 
 Problems = Iterator[tuple[str, str]]
-"""Keys below `cloud`, with a dot between, and what is wrong there."""
+"""Pairs of a dotted key below `cloud` and an error message."""
 
 
 class Prices(msgspec.Struct, frozen=True, kw_only=True):
-    """US dollars on demand, without taxes, traffic and discounts, in the cheapest large region; elsewhere it
-    is up to a third more. `sizes` and the rest are for an hour, `disk` is for a GiB and month; `spot` is the
-    part of the price that such machines cost."""
+    """On-demand prices in US dollars, without taxes, traffic or discounts.
+
+    They are for the cheapest large region; others cost up to a third more. `disk` is per GiB-month, `spot` is
+    a fraction of the on-demand price, and the rest are per hour.
+    """
 
     sizes: Mapping[str, float]
     disk: float
@@ -31,9 +33,11 @@ class Prices(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tunnel(msgspec.Struct, frozen=True, kw_only=True):
-    """The cloud's own way to machines without public addresses, which the operator's rights in the account
-    open: a `mode` of `cloud.access`. `programs` have to be on the operator's computer; `command` connects to
-    the port `%p` of a machine."""
+    """A cloud's tunnel to private machines, authorized by the administrator's cloud credentials.
+
+    `mode` is its `cloud.access.mode`. `programs` must be installed on the admin host, and `command` connects
+    to port `%p` of a machine.
+    """
 
     mode: str
     programs: tuple[str, ...]
@@ -42,18 +46,18 @@ class Tunnel(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DiskClass(msgspec.Struct, frozen=True):
-    """A kind of disks that claims may ask for."""
+    """A StorageClass for one type of cloud disk."""
 
     name: str
     parameters: Mapping[str, str]
 
 
 class Driver(msgspec.Struct, frozen=True, kw_only=True):
-    """The CSI driver of one cluster, by the names, images and flags of upstream, so that its guides hold.
+    """A cluster's CSI driver, with upstream's names, images and flags so that its guides apply.
 
-    Of `classes` the first is the default one. `paths` are folders of the machine that the node's part needs
-    beside the kubelet's and `/dev`; `config` is a file of the control plane with what the controller has to
-    know of the cloud."""
+    The first of `classes` is the default. `paths` are host directories that the node plugin needs besides the
+    kubelet's and `/dev`. `config` is the controller's cloud configuration file on the control plane.
+    """
 
     name: str
     container: str
@@ -74,22 +78,17 @@ class Driver(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cloud(msgspec.Struct, frozen=True, kw_only=True):
-    """One cloud. Functions of a cluster take its name and its settings.
+    """Everything specific to one cloud. Per-cluster functions take the cluster's name and settings.
 
-    `component` is in `kubeforge.pulumi` and needs `distribution`. `account` is the one of the settings
-    `project` and `subscription` that says whose the machines are, and has to be given where
-    `needs_account`.
-
-    `sizes` are those of nodes, with two cores and eight gigabytes; `small_size` is for other machines.
-    `zones` gives a region's first three, `zone_label` what nodes of a zone are labelled with.
-
-    `tag_problem` tells what is wrong with a key and value, "" when nothing is; `problems` what is wrong
-    besides, `network_problems` with a network of one's own, whose identifier looks like `network`, and those
-    of its subnets like `subnet`.
-
-    `driver` makes volumes; `controller_config` is the file that the cloud-controller-manager reads, also
-    before there are outputs; `traces` says how people find what both have made. `example` stands below
-    `cloud` in an inventory to start from.
+    - `component` is its class in `kubeforge.pulumi`, which needs the package `distribution`.
+    - `account` names the setting (`project` or `subscription`) that `needs_account` makes required.
+    - `sizes` are the node defaults, with two cores and 8 GB. `small_size` is for other machines.
+    - `zones` returns a region's first three zones, and `zone_label` a zone's node label.
+    - `tag_problem` validates a tag, `network_problems` an existing network, and `problems` the rest.
+      `network` and `subnet` show the ID formats.
+    - `driver` describes the CSI driver. `controller_config` returns the cloud-controller-manager's
+      configuration, even before the stack has outputs. `traces` explains how to find their resources.
+    - `example` is the `cloud` section of a starter inventory.
     """
 
     component: str
@@ -115,14 +114,14 @@ class Cloud(msgspec.Struct, frozen=True, kw_only=True):
     example: str
 
     def check_tags(self, settings: cloud.CloudSettings) -> None:
-        """Raises ValueError."""
+        """Raise ValueError if the cloud would reject one of the tags."""
         for key, value in settings.tags.items():
             if problem := self.tag_problem(key, value):
                 raise ValueError(f"tag {key}={value}: {problem}")
 
 
 def tag_list(settings: cloud.CloudSettings) -> str:
-    """The tags as drivers take them; one with a comma cannot be told to them."""
+    """Format the tags for CSI drivers, omitting those with a comma, which drivers cannot parse."""
     return ",".join(f"{key}={value}" for key, value in settings.tags.items() if "," not in f"{key}{value}")
 
 
@@ -147,7 +146,7 @@ def _misnamed(settings: cloud.CloudSettings, kind: str, pattern: re.Pattern[str]
 
 
 def spanning_subnets(settings: cloud.CloudSettings, provider: str, form: str, *, zones: int = 1) -> Problems:
-    """For clouds whose subnets span all zones: one is enough, or there may be one for each of `zones`."""
+    """Check the subnet count in a cloud with regional subnets: one, or one for each of `zones`."""
     existing = settings.existing
     for kind in ("private", "public"):
         if len(getattr(existing, kind)) not in (0, 1, zones):

@@ -1,5 +1,5 @@
-"""Checks manifests against an API server of their own: `kubeforge dev --check`.
+"""`kubeforge dev --check`: validates manifests against a temporary API server.
 
-`sources` finds and renders texts → `documents` makes objects of them that know their lines → `server` sends
-them → `findings` says what is wrong, and where → `reports` writes it down.
+`sources` finds and renders files, `documents` parses them with line numbers, `server` submits the objects,
+`findings` maps the responses to lines, and `reports` formats the result.
 """

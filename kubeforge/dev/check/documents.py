@@ -1,6 +1,6 @@
-"""Texts → objects that know on which line each of their fields stands.
+"""Parses manifests into objects that know the line number of each field.
 
-Documents are parted as kubectl parts them, and read as it reads them.
+Documents are split and parsed as kubectl does it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PLACE = re.compile(r"^:(\d+): ")
 
 
 class Manifest:
-    """An object. `above`: where it stands in its document, for the items of a list (`items[2]`)."""
+    """A parsed object and its location. `above` is the path of a list item, such as `items[2]`."""
 
     def __init__(self, source: Text, part: str, before: int, obj: Object, above: str = "") -> None:
         self.path = _path(source, part)
@@ -57,11 +57,11 @@ class Manifest:
 
     @property
     def shown(self) -> str:
-        """`Deployment shop/web`."""
+        """The display name, such as `Deployment shop/web`."""
         return f"{self.kind} {self.namespace + '/' if self.namespace else ''}{self.name or '(no name)'}"
 
     def line(self, field: str = "") -> int:
-        """The line of a field (`spec.ports[0].port`), or of the nearest one above it that is there."""
+        """Return the line of a field such as `spec.ports[0].port`, or of its nearest existing parent."""
         if self._rendered:
             return 1
         if not field and not self._above:
@@ -75,7 +75,7 @@ class Manifest:
 
 
 def read(source: Text) -> Iterator[Manifest | Finding]:
-    """Yield the objects of a text, and what makes it unreadable."""
+    """Yield the objects in a file, and a finding for each parse error."""
     try:
         text = texts.decode(source.data, source.path)
     except errors.ConfigError as error:
@@ -86,7 +86,7 @@ def read(source: Text) -> Iterator[Manifest | Finding]:
         yield Finding(path=source.path, line=line, rule="syntax", message=message)
         return
     found = [one for part, before in _parts(text) for one in _document(source, part, before)]
-    # Folders also hold YAML that is meant for others.
+    # Directories also contain YAML files that are not manifests.
     if source.named or any(isinstance(one, Manifest) for one in found) or _MEANT.search(text):
         yield from found
 
@@ -145,13 +145,13 @@ def _objects(source: Text, part: str, before: int, value: Object, fault: Any) ->
 
 
 def _path(source: Text, part: str) -> str:
-    """Helm says which template a document is of."""
+    """Return a document's path, which for a chart is the template in Helm's source comment."""
     found = _SOURCE.search(part) if source.chart else None
     return f"{source.chart}/{found[1]}" if found else source.path
 
 
 def _syntax(error: ValueError, part: str) -> tuple[int, str]:
-    """The line of a fault, and what it is."""
+    """Return the line and message of a syntax error."""
     cause = error.__cause__
     mark = getattr(cause, "problem_mark", None) or getattr(cause, "context_mark", None)
     lines = part.split("\n")
@@ -167,7 +167,7 @@ def _first_line(part: str) -> int:
 
 
 def _line(node: Any, field: str) -> int:
-    """From 1. Keys may hold dots: the longest one that fits is taken."""
+    """Return a field's one-based line. Keys may contain dots, so the longest match wins."""
     line = int(node.start_mark.line) + 1
     while field:
         if isinstance(node, yaml.SequenceNode):
@@ -192,7 +192,7 @@ def _line(node: Any, field: str) -> int:
 
 
 def _after(key: str, field: str) -> str | None:
-    """What of a path is left below a key; None: it does not begin with it."""
+    """Return the rest of a field path after `key`, or None if it does not start with it."""
     if field.startswith(f"[{key}]"):
         return field[len(key) + 2 :].removeprefix(".")
     if field == key:

@@ -1,4 +1,4 @@
-"""What the server said → what is wrong on which line. Pure.
+"""Converts API server responses to findings with line numbers. No I/O.
 
 Source: k8s.io/apimachinery/pkg/runtime, k8s.io/apiserver/pkg/endpoints/handlers (strict decoding).
 """
@@ -59,7 +59,7 @@ def of(manifest: Manifest, answer: Answer) -> Iterator[Finding]:
 
 
 def _told(error: StatusError) -> Iterator[tuple[str, str, str]]:
-    """Rule, field and message of each fault."""
+    """Yield the rule, field and message of each cause of an error."""
     causes = error.details.get("causes") or ()
     if error.code == 422 and causes:
         for cause in causes:

@@ -1,4 +1,4 @@
-"""What is checked, and what was found."""
+"""The findings and report of a manifest check."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ Severity = Literal["error", "warning"]
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """`line` counts from 1. `rule` is the kind of fault, for tools that group them; `object` is empty for
-    what concerns a whole file."""
+    """An error or warning in a manifest.
+
+    `line` is one-based. `rule` is a category that tools can group by. `object` is empty if the finding
+    concerns the whole file.
+    """
 
     path: str
     line: int
@@ -34,7 +37,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """`objects`: path and name of each that was checked, in the order of the files."""
+    """The result of a check. `objects` has the path and name of each checked object, in file order."""
 
     objects: tuple[tuple[str, str], ...]
     findings: tuple[Finding, ...]

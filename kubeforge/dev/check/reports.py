@@ -1,4 +1,4 @@
-"""A report as text for people, JSON for scripts, JUnit for pipelines and SARIF for code scanning. Pure.
+"""Formats a report as text, JSON, JUnit XML or SARIF. No I/O.
 
 Source: docs.oasis-open.org/sarif/sarif/v2.1.0, github.com/testmoapp/junitxml.
 """
@@ -27,7 +27,7 @@ _RULES = {
     "unknown-kind": "The API has no such kind in this version",
     "warning": "The API server warns",
 }
-#: What XML cannot hold.
+#: Characters that XML forbids.
 _CONTROL = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
@@ -70,7 +70,7 @@ def _json(report: Report) -> str:
 
 
 def _junit(report: Report) -> str:
-    """A suite for each file, a case for each object; what concerns a whole file is a case of its own."""
+    """Write a suite for each file, with a case for each object and one for file-level findings."""
     found: dict[tuple[str, str], list[Finding]] = {case: [] for case in report.objects}
     for finding in report.findings:
         found.setdefault((finding.path, finding.object), []).append(finding)

@@ -1,4 +1,4 @@
-"""One check from the paths to the report. The server starts while the files are read."""
+"""Runs a manifest check. The API server starts while the files are being read."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def _read(paths: Sequence[Path]) -> tuple[list[documents.Manifest], list[Finding
     found: list[Finding] = []
     seen: set[str] = set()
     for source in sources.find(paths):
-        if source.path in seen:  # named, and in a folder that is named
+        if source.path in seen:  # given both directly and through its directory
             continue
         seen.add(source.path)
         for one in [source] if isinstance(source, Finding) else documents.read(source):

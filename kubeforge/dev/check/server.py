@@ -1,7 +1,7 @@
-"""Sends objects to an API server that is there for this check alone.
+"""Submits objects to the temporary API server.
 
-What bears on others (definitions, policies, namespaces, accounts, classes) is made, in that order; all else
-is a dry run.
+Objects that affect others (CRDs, policies, namespaces, service accounts and classes) are created, in that
+order. All others are submitted as dry runs.
 
 Source: kubernetes.io/docs/reference/using-api/api-concepts (dry run, field validation).
 """
@@ -48,8 +48,11 @@ _ENFORCE, _WARN = "pod-security.kubernetes.io/enforce", "pod-security.kubernetes
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """What the server said of an object. `unknown`: it serves no such kind; `others` are the group versions
-    in which it serves one of that name. `enforced`: its namespace refuses pods that break its policy."""
+    """The server's response to one object.
+
+    `unknown` means that the kind is not served, and `others` lists group versions that have a kind of that
+    name. `enforced` means that the namespace enforces a Pod Security level.
+    """
 
     warnings: tuple[str, ...] = ()
     error: StatusError | None = None
@@ -64,7 +67,7 @@ Kinds = dict[tuple[str, str], GroupVersionResource]
 
 
 async def ask(kubeconfig: Path, manifests: Sequence[Manifest]) -> list[Answer]:
-    """Return the server's answer to each. Raises: errors.DevError when it breaks off."""
+    """Submit the manifests and return the responses. Raises: errors.DevError if the server stops."""
     server = _Server(config.load_kubeconfig(str(kubeconfig)))
     try:
         return await server.check(manifests)
@@ -80,7 +83,7 @@ class _Server:
         self._pool = Pool(address.hostname or "", address.port or 443, found.ssl_context(), found.server_name)
         self._kinds: Kinds = {}
         self._enforced: set[str] = set()
-        #: Names that no namespace can have.
+        #: Invalid namespace names, with their errors.
         self._unfit: dict[str, StatusError] = {}
         self._slots = asyncio.Semaphore(_AT_ONCE)
 
@@ -110,7 +113,7 @@ class _Server:
         await self._established([manifests[index] for index in definitions if answers[index].error is None])
         named = {manifests[index].name for index in namespaces if manifests[index].name}
         used = {"default", *(manifest.namespace for manifest in manifests if manifest.namespace)}
-        await self._make_namespaces(used - named)  # before there are policies for them
+        await self._make_namespaces(used - named)  # before policies can reject them
         await send(those(*_POLICIES), real=True)
         await send(namespaces, real=True)
         await self._make_namespaces(named)
@@ -137,7 +140,7 @@ class _Server:
                         self._kinds.setdefault((found.api_version, found.kind), found)
 
     async def _established(self, definitions: Sequence[Manifest]) -> None:
-        """Waits until what they define is served."""
+        """Wait until the kinds of these CRDs are served."""
         missing = {kind for manifest in definitions for kind in _defined(manifest.object)}
         deadline = time.monotonic() + _DEFINITION_SECONDS
         while missing and time.monotonic() < deadline:
@@ -147,7 +150,7 @@ class _Server:
                 await asyncio.sleep(_POLL)
 
     async def _make_namespaces(self, names: Iterable[str]) -> None:
-        """Those that are not there yet, each with the account that pods need."""
+        """Create missing namespaces, each with the default service account that pods need."""
         for name in sorted(names):
             status, _, body = await self._request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
             if status == 422:
@@ -186,7 +189,7 @@ class _Server:
         return Answer(unknown=True, others=others, similar=names[close[0]] if close else "")
 
     def _told_of_pods(self, namespace: Object) -> Object:
-        """Enforced are only the rules for pods: the server warns of templates whose pods would be refused."""
+        """Add a Pod Security `warn` label to a namespace, because `enforce` ignores pod templates."""
         metadata = namespace.get("metadata")
         labels = metadata.get("labels") if isinstance(metadata, dict) else None
         if not isinstance(metadata, dict) or not isinstance(labels, dict) or _ENFORCE not in labels:
@@ -206,7 +209,7 @@ class _Server:
         *,
         accept: str = "application/json",
     ) -> tuple[int, tuple[str, ...], bytes]:
-        """Status, warnings and body of the answer."""
+        """Send a request and return the response's status, warnings and body."""
         content = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = [("User-Agent", _AGENT), ("Accept", accept), ("Content-Type", content)]
         target = f"{path}?{urlencode(params)}" if params else path
@@ -231,13 +234,13 @@ def _parameters(manifests: Iterable[Manifest]) -> Iterable[str]:
 
 
 def _of_namespace(error: StatusError) -> StatusError:
-    """What is wrong with a namespace's name, told of an object that is to be in it."""
+    """Rewrite an invalid namespace's error as an error in an object's `metadata.namespace`."""
     causes = [{**cause, "field": "metadata.namespace"} for cause in error.details.get("causes") or ()]
     return StatusError(error.code, error.reason, error.message, {**error.details, "causes": causes})
 
 
 def _defined(definition: Object) -> Iterable[tuple[str, str]]:
-    """The apiVersions and the kind that a definition brings."""
+    """Yield each apiVersion and kind that a CRD serves."""
     spec = definition["spec"]
     for version in spec["versions"]:
         if version.get("served"):

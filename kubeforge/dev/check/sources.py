@@ -1,6 +1,6 @@
-"""Finds the texts: files, whole folders, Kustomize's folders and Helm's charts, and standard input.
+"""Finds manifests in files, directories, kustomizations, Helm charts and standard input.
 
-What has to be rendered is rendered by the programs that do so in earnest.
+Kustomizations and charts are rendered by the real tools.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ _COMPONENT = re.compile(rb"^kind:\s*[\"']?Component", re.MULTILINE)
 
 
 class Text(msgspec.Struct, frozen=True, kw_only=True):
-    """`named`: the user has named this very file, so it has to hold manifests. `rendered`: a program made it,
-    so that its lines are not those of `path`; `chart` is the folder of the chart that it is of."""
+    """The content of one manifest source.
+
+    `named` means that the user named this file, so it must contain manifests. `rendered` means that a tool
+    generated it, so its lines do not match `path`. `chart` is the directory of its Helm chart.
+    """
 
     path: str
     data: bytes
@@ -40,7 +43,10 @@ class Text(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def expect(paths: Sequence[Path]) -> None:
-    """Raises: errors.DevError for a path that is not there."""
+    """Raise errors.DevError if a path does not exist.
+
+    Raises: errors.DevError for a path that is not there.
+    """
     for path in paths:
         if str(path) != STDIN and not path.exists():
             raise errors.DevError(
@@ -60,12 +66,12 @@ def find(paths: Sequence[Path]) -> Iterator[Text | Finding]:
 
 
 def is_chart(path: Path) -> bool:
-    """Whether it is a folder with a Helm chart."""
+    """Return whether the directory is a Helm chart."""
     return (path / _CHART).is_file()
 
 
 def is_kustomization(path: Path) -> bool:
-    """Whether it is a folder that Kustomize builds."""
+    """Return whether the directory is a kustomization."""
     return any((path / name).is_file() for name in _KUSTOMIZATIONS)
 
 
@@ -76,14 +82,14 @@ def _folder(path: Path) -> Iterator[Text | Finding]:
         yield _fault(path, f"cannot be read: {error.strerror}")
         return
     if _CHART in names:
-        if _LIBRARY.search((path / _CHART).read_bytes()):  # for other charts, of no use by itself
+        if _LIBRARY.search((path / _CHART).read_bytes()):  # a library chart cannot be rendered alone
             return
         release = ["template", "release", str(path), "--include-crds", "--kube-version", KUBERNETES_VERSION]
         yield _rendered("helm", release, path / _CHART, chart=str(path))
         return
     kustomization = next((name for name in _KUSTOMIZATIONS if name in names), "")
     if kustomization:
-        if not _COMPONENT.search((path / kustomization).read_bytes()):  # for other folders, the same
+        if not _COMPONENT.search((path / kustomization).read_bytes()):  # nor can a Kustomize component
             alone = shutil.which("kubectl") is None and shutil.which("kustomize") is not None
             program, verb = ("kustomize", "build") if alone else ("kubectl", "kustomize")
             yield _rendered(program, [verb, str(path)], path / kustomization)

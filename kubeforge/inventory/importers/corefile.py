@@ -64,7 +64,10 @@ def add_config_map(config_map: Any, result: Imported) -> None:
 
 
 def _parse(text: str) -> list[_Directive]:
-    """Raises: ValueError."""
+    """Parse a Corefile into nested directives.
+
+    Raises: ValueError.
+    """
     blocks: list[list[_Directive]] = [[]]
     line, continues = 1, False
     for token in _TOKEN.findall(text):
@@ -91,7 +94,10 @@ def _parse(text: str) -> list[_Directive]:
 
 
 def _zone(word: str) -> str:
-    """Raises: ValueError."""
+    """Return the domain of a zone such as `dns://example.org:53`.
+
+    Raises: ValueError.
+    """
     name = word.removeprefix("dns://").removesuffix(":53")
     return "." if name in (".", "") else name_servers.domain(name)
 
@@ -131,7 +137,10 @@ def _server(server: _Directive, result: Imported) -> Iterator[tuple[_Directive, 
 
 
 def _cluster_domain(zones: list[str], result: Imported) -> None:
-    """Raises: ValueError."""
+    """Import the cluster domain from the zones of the `kubernetes` plugin.
+
+    Raises: ValueError.
+    """
     domains = [zone for zone in map(_zone, zones) if not zone.endswith(".arpa")]
     if (
         len(domains) != 1
@@ -142,7 +151,10 @@ def _cluster_domain(zones: list[str], result: Imported) -> None:
 
 
 def _forward(zones: list[str], arguments: list[str], result: Imported) -> None:
-    """Raises: ValueError."""
+    """Import a `forward` directive as upstream servers or stub domains.
+
+    Raises: ValueError.
+    """
     if len(arguments) < 2:
         raise ValueError("it names no server")
     source, servers = _zone(arguments[0]), [one.removeprefix("dns://") for one in arguments[1:]]

@@ -17,6 +17,8 @@ _OF_ONE_MACHINE = (
 
 
 class Argument(NamedTuple):
+    """A component's flag and the place in the imported file that set it."""
+
     name: str
     value: str
     source: Tracked

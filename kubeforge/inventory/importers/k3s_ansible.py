@@ -48,7 +48,7 @@ _ADVICE = {
 
 
 class Host(NamedTuple):
-    """`connection` has the `ansible_` variables, and `variables` all others."""
+    """A k3s host. `connection` has its `ansible_` variables, and `variables` all others."""
 
     is_server: bool
     connection: dict[str, Any]

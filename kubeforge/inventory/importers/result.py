@@ -18,8 +18,11 @@ VERSION = "this release installs Kubernetes 1.37"
 
 
 class Imported(msgspec.Struct, kw_only=True):
-    """`settings` go under `kubeforge`, and `variables` apply to all machines. `groups` has each machine's
-    variables by group and name. `unsupported` maps what was not imported to advice, which may be empty."""
+    """The settings and machines imported from another installer.
+
+    `settings` go under `kubeforge`, and `variables` apply to all machines. `groups` has each machine's
+    variables by group and name. `unsupported` maps what was not imported to advice, which may be empty.
+    """
 
     settings: Settings = {}
     variables: dict[str, Any] = {}

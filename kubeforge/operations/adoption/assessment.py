@@ -44,7 +44,10 @@ _FIXED = (
 
 
 class Assessment(msgspec.Struct, frozen=True, kw_only=True):
-    """`inventory` is YAML text. `pki` has the files for the state's directory of that name."""
+    """The derived inventory and keys of a cluster, and the findings about adopting it.
+
+    `inventory` is YAML text. `pki` has the files for the state's directory of that name.
+    """
 
     inventory: str
     pki: dict[str, bytes]

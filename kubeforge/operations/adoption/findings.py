@@ -23,7 +23,7 @@ class Lines:
 
 
 class Findings:
-    """`blockers` make an adoption unsafe. `notes` name what changes or has no counterpart."""
+    """An assessment's findings. `blockers` make adoption unsafe; `notes` list changes and omissions."""
 
     def __init__(self) -> None:
         self.blockers = Lines()

@@ -29,7 +29,10 @@ _NOT_SOURCES = ("capacity", "claimRef", "nodeAffinity")
 
 
 class Objects(msgspec.Struct, frozen=True, kw_only=True):
-    """`volumes` names one user of each volume type. `proxy` is None without a kube-proxy DaemonSet."""
+    """The API objects that an assessment needs.
+
+    `volumes` names one user of each volume type. `proxy` is None without a kube-proxy DaemonSet.
+    """
 
     nodes: tuple[meta.Object, ...]
     kubeadm: dict[str, Any] = {}

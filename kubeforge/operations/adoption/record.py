@@ -13,10 +13,12 @@ Direction = Literal["adopt", "undo", "finish"]
 
 
 class Record(msgspec.Struct, kw_only=True):
-    """`started` and `done` hold steps as "phase machine". A step is recorded before it is started.
+    """The progress of an adoption.
 
-    `touched` is set before the first change to a machine. `proxy` has the fields of the kube-proxy
-    DaemonSet as they were.
+    `started` and `done` hold steps as "phase machine". A step is recorded before it is started.
+
+    `touched` is set before the first change to a machine. `proxy` has the fields of the kube-proxy DaemonSet
+    as they were.
     """
 
     direction: Direction = "adopt"

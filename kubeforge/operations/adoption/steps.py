@@ -41,7 +41,7 @@ def _name(wave: Wave) -> str:
 def begin(
     inventory: model.Inventory, state: states.ClusterState, files: Mapping[str, bytes], now: datetime.datetime
 ) -> None:
-    """Create the state from the cluster's keys. The record comes first, because it keeps `up` away."""
+    """Create the state from the cluster's keys. The record is written first, because it blocks `up`."""
     record.write(state, record.Record())
     for name, content in files.items():
         states.write_atomic(state.pki / name, content)
@@ -85,7 +85,7 @@ class Adoption:
         pipeline.run(self._context, self._inventory, (*stages, self._stage("remove", self._remove)))
 
     def finish(self) -> None:
-        """Give up the way back. The caller then runs `up`."""
+        """Make the adoption final. The caller then runs `up`."""
         if missing := [_name(one) for one in waves(self._inventory) if _name(one) not in self._record.done]:
             raise errors.StateError(
                 f"the adoption has not converted {missing[0]} yet", hint="run: kubeforge adopt"

@@ -1,1 +1,1 @@
-"""The cluster's data as a file: saved from one machine, put back on all that hold it."""
+"""Backs up the cluster's datastore to a file, and restores it on all datastore machines."""

@@ -1,4 +1,4 @@
-"""What a backup is, told without a cluster."""
+"""Verifies and describes a backup without a cluster."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ _LEASES = "/registry/leases/"
 
 
 def describe(found: contents.Contents) -> Iterator[str]:
-    """Yield lines for people.
+    """Yield a human-readable summary.
 
-    Raises: contents.NoBackup, errors.StateError: keys are in it, and do not open its Secrets.
+    Raises: contents.NoBackup or errors.StateError if the backup's keys do not decrypt its Secrets.
     """
     try:
         manifest = found.backup.manifest or _manifest(found)
     except (entries.Damaged, KeyError, TypeError, yaml.YAMLError):
-        manifest = archive.Manifest()  # of a cluster that is not ours
+        manifest = archive.Manifest()  # not a KubeForge cluster
     by = f", by KubeForge {manifest.release}" if manifest.release else ""
     name, time = manifest.cluster or "without a name", manifest.time or "undated"
     yield f"{found.file} is intact: cluster {name}, {time}{by}"
@@ -35,7 +35,7 @@ def describe(found: contents.Contents) -> Iterator[str]:
 
 
 def _manifest(found: contents.Contents) -> archive.Manifest:
-    """Of a datastore's file alone: as far as its objects tell."""
+    """Derive a manifest from the objects of a bare datastore snapshot."""
     plain = {key: value for key, value in found.found if key == _CONFIGURATION or key.startswith(_LEASES)}
     name = ""
     if configuration := plain.pop(_CONFIGURATION, b""):

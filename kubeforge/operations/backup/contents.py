@@ -1,4 +1,4 @@
-"""A backup as the operator has it: opened, checked without a cluster, and fitted to the one that takes it."""
+"""Opens and verifies a backup, and adapts it to the cluster that restores it."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ NO_KEYS = keys.Keys("")
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """An opened backup and what is in it; `file` for messages."""
+    """An open backup and its entries. `file` is its name in messages."""
 
     file: str
     backup: archive.Backup
     found: entries.Entries
 
     def keys(self) -> keys.Keys:
-        """Return the keys in it.
+        """Return the backup's encryption keys.
 
-        Raises: errors.StateError when the passphrase is missing or another one.
+        Raises: errors.StateError if the passphrase is missing or wrong.
         """
         if not self.backup.keys:
             return NO_KEYS
@@ -42,7 +42,7 @@ class NoBackup(errors.ConvergeError):
 
 @contextlib.contextmanager
 def opened(file: Path, name: str = "") -> Iterator[Contents]:
-    """Open a backup, for messages under the `name` that people gave it.
+    """Open a backup. `name` is its name in messages.
 
     Raises: NoBackup.
     """
@@ -58,7 +58,7 @@ def opened(file: Path, name: str = "") -> Iterator[Contents]:
                     hint=f"it is unpacked in {archive.scratch()}; set TMPDIR to use another directory",
                 ) from error
             yield Contents(name, backup, found)
-    except entries.Damaged as error:  # also found later, since it is read bit by bit
+    except entries.Damaged as error:  # entries are read lazily, so damage can appear later
         raise NoBackup(f"{name} is not an intact backup: {error}", hint="use another backup") from error
 
 
@@ -81,8 +81,9 @@ def fit(
     without_unreadable: bool = False,
     live: Mapping[str, Object] | None = None,
 ) -> foreign_backup.Adoption:
-    """Return what has to be changed in the data for the cluster of `inventory`; `given` are the old cluster's
-    keys, `live` this cluster's Nodes by name.
+    """Return the changes that the backup's data needs for the cluster of `inventory`.
+
+    `given` has the old cluster's keys, and `live` this cluster's Nodes by name.
 
     Raises: NoBackup, errors.StateError.
     """

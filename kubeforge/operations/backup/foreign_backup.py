@@ -1,7 +1,7 @@
-"""What of a backup belongs to the cluster it was made of, and is put right for the one that takes it; pure.
+"""Adapts a backup's objects to the cluster that restores it. No I/O.
 
-Some is so in any backup: API servers and machines that are gone. The rest only where the authorities are
-others: then no machine, token or component's Lease of the old cluster means anything here.
+Records of API servers and machines that no longer exist are removed from any backup. If the CA differs, the
+backup is from another cluster, whose machines, tokens and component Leases are also invalid here.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _STRANGE: Final = (
     "/registry/leases/kube-node-lease/",
     "/registry/csinodes/",
     "/registry/volumeattachments/",
-    # API servers add their authorities to those that it has.
+    # API servers add their CAs to those already listed.
     "/registry/configmaps/kube-system/extension-apiserver-authentication",
 )
-"""Of another cluster, nothing of these is true here; whoever needs them makes them anew."""
+"""Objects that are dropped from another cluster's backup. Their owners recreate them."""
 _OWN_LEASES: Final = frozenset(
     f"/registry/leases/kube-system/{name}"
     for name in ("kube-controller-manager", "kube-scheduler", "cloud-controller-manager")
@@ -39,11 +39,11 @@ _OWN_LEASES: Final = frozenset(
 """Held by processes of the old cluster, which the new ones would wait for. Users' Leases stay."""
 _NODES: Final = "/registry/minions/"
 _CREDENTIAL: Final = "kubeforge.io/credential"
-"""Labels the records of people's tokens, which the old cluster has signed."""
+"""The label on records of user tokens, which the old cluster signed."""
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the data goes: its authority's certificates (PEM), its nodes' names, and its keys.
+    """The target cluster: its CA certificates (PEM), node names and encryption keys.
 
     By node name, `live` has the Nodes before the restore, if the API could be asked, and `taints` those of
     the inventory.
@@ -59,8 +59,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Adoption(msgspec.Struct, frozen=True, kw_only=True):
-    """`changes`: new values by key, None to delete; `unreadable`: what no key opens; `problems`: why the
-    data cannot be used here at all; `notes`: what users will not find as it was."""
+    """The result of adapting a backup.
+
+    `changes` maps keys to new values, or to None for deletion. `unreadable` lists entries that no key
+    decrypts. `problems` prevent the restore, and `notes` tell users what will differ.
+    """
 
     changes: dict[str, bytes | None]
     unreadable: tuple[str, ...] = ()
@@ -74,7 +77,7 @@ def certificates(text: str) -> tuple[str, ...]:
 
 
 def authority(found: entries.Entries) -> tuple[str, ...]:
-    """Return the certificates of the authority that the data's cluster had."""
+    """Return the CA certificates of the backup's cluster."""
     path = f"/registry/configmaps/kube-system/{_ROOT_CA}"
     value = next((value for key, value in found if key == path), None)
     return certificates(entries.decode(value)["data"]["ca.crt"]) if value else ()
@@ -155,7 +158,7 @@ class _Adopting:
             }
 
     def value(self, key: str, plain: bytes) -> bytes | None:
-        """Return the value that this cluster shall have, None for none."""
+        """Return an entry's value for this cluster, or None to delete it."""
         if key.startswith(_API_SERVERS) or (
             self.foreign and (key.startswith(_STRANGE) or key in _OWN_LEASES)
         ):
@@ -214,7 +217,7 @@ class _Adopting:
         return [self._with_bundles(item) for item in value] if isinstance(value, list) else value
 
     def _bundle(self, bundle: str) -> str:
-        """Certificates in Secrets were signed by the old authority, which therefore stays beside the new."""
+        """Add the new CA to a bundle that has the old one, which still signs certificates in Secrets."""
         has = certificates(base64.b64decode(bundle).decode(errors="replace"))
         if not set(has) & set(self._before):
             return bundle

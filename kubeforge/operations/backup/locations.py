@@ -1,4 +1,4 @@
-"""Finds backups where the cluster's machines put them: on themselves or in a store; brings them here."""
+"""Lists and downloads scheduled backups from the machines or object storage."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TIMEOUT = 60.0
 
 
 def folder(inventory: model.Inventory) -> Path | None:
-    """Return the folder for backups on the operator's side, None where `backup.target` is none."""
+    """Return the backup directory on the admin host, or None if `backup.target` is elsewhere."""
     own = inventory.settings.backup.on_operator
     return inventory.path.parent / Path(own).expanduser() if own else None
 
@@ -37,18 +37,18 @@ def folder(inventory: model.Inventory) -> Path | None:
 def missing(
     cluster: str, here: Collection[str], there: Mapping[str, Collection[str]], keep: int
 ) -> dict[str, str]:
-    """Return which files are fetched, with the machine that has each: of the newest `keep` those that are not
-    `here`."""
+    """Return those of the newest `keep` backups that are not `here`, each with its machine."""
     machines = {name: machine for machine, names in there.items() for name in names}
     newest = record.own(cluster, {*here, *machines})[-keep:]
     return {name: machines[name] for name in newest if name not in here}
 
 
 def fetch(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
-    """Bring new backups of the machines into the folder here, where the newest `backup.keep` stay.
+    """Download new backups to the admin host, and keep the newest `backup.keep`.
 
-    Returns their names, and what is wrong with machines that could not be asked.
-    Raises: errors.ConfigError when there is no such folder in the settings, or it cannot be written.
+    Returns their names, and the errors of machines that could not be queried.
+
+    Raises: errors.ConfigError if no local directory is configured or it is not writable.
     """
     target, settings = folder(inventory), inventory.settings
     if target is None:
@@ -72,8 +72,7 @@ def fetch(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[
 
 
 def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
-    """Return all backups that the cluster's machines made, the newest last, under names that `found` takes;
-    and what could not be asked."""
+    """Return all scheduled backups, oldest first and named as `found` expects, and any errors."""
     settings, name = inventory.settings.backup, inventory.settings.name
     if store := _store(settings):
         with _told():
@@ -89,7 +88,7 @@ def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[lis
 
 @contextlib.contextmanager
 def found(name: str, inventory: model.Inventory, state: states.ClusterState) -> Iterator[Path]:
-    """Have a backup as a file: one here, in the store, or on a machine as `MACHINE:/path`.
+    """Yield a backup as a local file, downloading it from object storage or `MACHINE:/path`.
 
     Raises: errors.ConfigError, contents.NoBackup.
     """
@@ -114,7 +113,10 @@ def found(name: str, inventory: model.Inventory, state: states.ClusterState) -> 
 
 
 def _store(settings: backups.BackupSettings) -> bucket.Bucket | None:
-    """Raises: errors.ConfigError without credentials."""
+    """Return the target bucket, or None if the target is a directory.
+
+    Raises: errors.ConfigError without credentials.
+    """
     place = backups.store(settings)
     if place is None:
         return None
@@ -130,7 +132,10 @@ def _store(settings: backups.BackupSettings) -> bucket.Bucket | None:
 
 @contextlib.contextmanager
 def _told() -> Iterator[None]:
-    """Raises: contents.NoBackup for what the store refuses."""
+    """Convert object storage errors to contents.NoBackup.
+
+    Raises: contents.NoBackup for what the store refuses.
+    """
     try:
         yield
     except bucket.StoreError as error:
@@ -142,7 +147,7 @@ def _told() -> Iterator[None]:
 def _on_machines(
     inventory: model.Inventory, state: states.ClusterState
 ) -> tuple[dict[str, list[str]], list[str]]:
-    """Return the files in each control-plane machine's folder, and what is wrong with the others."""
+    """Return the backup files on each control-plane machine, and the errors of unreachable ones."""
     there: dict[str, list[str]] = {}
     problems = []
     place = shlex.quote(inventory.settings.backup.on_machines)

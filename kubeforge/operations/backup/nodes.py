@@ -47,7 +47,7 @@ def of_other_cluster(
             metadata[part] = (metadata.get(part) or {}) | (live["metadata"].get(part) or {})
         return stored(live) | {"metadata": metadata}
     if spec.get("providerID"):
-        return None  # the cloud's controller knows new machines by their registration alone
+        return None  # the cloud controller initializes only newly registered nodes
     kept = {name: value for name, value in spec.items() if name not in (*_CIDRS, "taints", "unschedulable")}
     if spec.get("podCIDR") and _is_within(spec["podCIDR"], pod_cidr):
         kept |= {name: spec[name] for name in _CIDRS if name in spec}

@@ -1,4 +1,4 @@
-"""Notes in the cluster that an operator made a backup, and reads which was the last."""
+"""Records manual backups in a ConfigMap, and reads the record of the last backup."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def last(api: rest.Client) -> record.Record | None:
 
 
 def note(state: states.ClusterState, file: str, now: datetime.datetime) -> None:
-    """Note a backup that was made just now; where the API does not answer, it stays the operator's secret."""
+    """Record a backup that was just made. This is skipped if the API is unavailable."""
     made = record.Record(time=record.show(now), operator=identity.operator(), file=file)
     config_map = {
         "apiVersion": "v1",

@@ -1,4 +1,4 @@
-"""Saves the cluster's data to a file and puts such a file back, by the playbooks `backup` and `restore`."""
+"""Runs the playbooks that back up, restore and recover the datastore."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PLACES = {
     "etcd": ("/var/lib/etcd", "etcd"),
     "sqlite": ("/var/lib/kube-apiserver/state.db", "kube-apiserver"),
 }
-"""Where each store's data is on a machine, and whose."""
+"""The location and owner of each datastore's data on a machine."""
 
 
 def holders(inventory: model.Inventory) -> tuple[model.Machine, ...]:
@@ -44,11 +44,11 @@ def _arguments(inventory: model.Inventory, **more: Any) -> tuple[str, str]:
 
 
 def save(inventory: model.Inventory, state: states.ClusterState, file: Path, progress: Progress) -> str:
-    """Write a backup to `file` and return the machine its data came from: the first that can give it.
+    """Write a backup to `file` from the first machine that can provide one, and return its name.
 
-    The file gets its name only after it was read back.
+    The file gets its final name only after it has been read back.
 
-    Raises: errors.ConvergeError when none can.
+    Raises: errors.ConvergeError if every machine fails.
     """
     problem: errors.ConvergeError | None = None
     with tempfile.TemporaryDirectory(prefix=f".{file.name}.", dir=file.absolute().parent) as folder:
@@ -73,7 +73,10 @@ def save(inventory: model.Inventory, state: states.ClusterState, file: Path, pro
 def _pack(
     inventory: model.Inventory, state: states.ClusterState, data: Path, target: Path, name: str
 ) -> None:
-    """Raises: contents.NoBackup when `data` cannot be restored."""
+    """Write the backup archive and verify it.
+
+    Raises: contents.NoBackup when `data` cannot be restored.
+    """
     try:
         archive.write(target, manifest(inventory, datetime.datetime.now(datetime.UTC)), data, _keys(state))
     except entries.Damaged as error:
@@ -82,14 +85,14 @@ def _pack(
 
 
 def manifest(inventory: model.Inventory, now: datetime.datetime) -> archive.Manifest:
-    """Return what a backup says of itself."""
+    """Return the metadata of a new backup."""
     return archive.Manifest(
         cluster=inventory.settings.name, time=f"{now:%Y-%m-%dT%H:%M:%SZ}", release=kubeforge.__version__
     )
 
 
 def lacks_keys(state: states.ClusterState) -> bool:
-    """Tell whether backups lack the keys of Secrets, because there is no passphrase to seal them with."""
+    """Return whether backups omit the encryption keys because there is no passphrase to protect them."""
     return state.encryption.exists() and not encryption.passphrase()
 
 
@@ -107,7 +110,7 @@ def restore(
     changes: Mapping[str, bytes | None],
     progress: Progress,
 ) -> None:
-    """Put the file `data` with `changes` into the cluster, and restart what knows the state before.
+    """Restore the snapshot `data` with `changes` applied, and restart services that cache the old state.
 
     Raises: errors.ConvergeError; run again, it starts over.
     """

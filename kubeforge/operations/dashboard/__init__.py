@@ -1,1 +1,1 @@
-"""The page of `kubeforge dashboard`: a small server on this computer, and what it shows."""
+"""The local web server of `kubeforge dashboard` and the data that it shows."""

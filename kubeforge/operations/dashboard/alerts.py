@@ -1,4 +1,4 @@
-"""What somebody should look at, the worst first; pure."""
+"""Builds the dashboard's alerts, most severe first. No I/O."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from kubeforge.operations.dashboard.rows import Row
 
 SOON = 30 * 86400.0
-"""Seconds before its end in which a certificate that nothing renews is told."""
+"""Seconds before expiry at which a certificate without automatic renewal is reported."""
 _ORDER = ("bad", "warn", "busy")
 
 
@@ -21,7 +21,7 @@ def of(
     differences: Sequence[str],
     now: float,
 ) -> list[Row]:
-    """Each with its page."""
+    """Return all alerts, each with the page that has its details."""
     found = [
         *_nodes(nodes, machines),
         *_pods(pods),
@@ -48,7 +48,7 @@ def _nodes(nodes: Sequence[Row], machines: Mapping[str, Row]) -> Iterator[Row]:
 
 
 def _pods(pods: Sequence[Row]) -> Iterator[Row]:
-    """Pods with the same trouble in one namespace are one matter."""
+    """Yield pod alerts, grouping pods with the same problem in one namespace."""
     nowhere = [one for one in pods if not one["node"] and one["tone"] == "warn"]
     if nowhere:
         names = (

@@ -1,4 +1,4 @@
-"""Keeps what the page shows up to date: objects by watches, load by the metrics API, machines over SSH."""
+"""Keeps the dashboard's data current through watches, the metrics API and SSH."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 
 ALIVE = 5.0
-"""Seconds between two questions whether the API is well."""
+"""Seconds between API health checks."""
 SAMPLE = 15.0
-"""Seconds between two looks at the load, as often as the metrics API has something new."""
+"""Seconds between usage samples, which is the metrics API's resolution."""
 MACHINES = 60.0
 _KEPT = 6 * 3600 // int(SAMPLE)
 _METRICS = "/apis/metrics.k8s.io/v1beta1"
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """What `kubeforge plan` says, once somebody has asked for it."""
+    """The progress and result of a `kubeforge plan` that the user requested."""
 
     running: bool = False
     step: str = ""
@@ -49,7 +49,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cluster:
-    """`revision` is another one whenever something has changed."""
+    """The dashboard's live view of a cluster. `revision` increases with every change."""
 
     def __init__(self, inventory: model.Inventory, state: states.ClusterState) -> None:
         self.revision = 1
@@ -105,7 +105,7 @@ class Cluster:
     # -- what is asked for
 
     async def _look(self, api: rest.Client) -> None:
-        """Is the API well, who has tokens, and when was the last backup?"""
+        """Poll the API's health, the user tokens and the last backup."""
         problem = ""
         try:
             await api.raw("GET", "/readyz", timeout=ALIVE)
@@ -126,7 +126,7 @@ class Cluster:
             self._changed()
 
     async def _sample(self, api: rest.Client) -> None:
-        """A cluster without the metrics API has no curves."""
+        """Sample node and pod usage. Without the metrics API, the charts stay empty."""
         found: list[dict[str, tuple[float, float]]] = []
         for kind in ("nodes", "pods"):
             try:
@@ -177,7 +177,7 @@ class Cluster:
     # -- comparing, on request
 
     def compare(self) -> None:
-        """Begin to find out what `kubeforge up` would change; touches nothing."""
+        """Start computing what `kubeforge up` would change, without changing anything."""
         if self.comparison.running:
             return
         self.comparison = Comparison(running=True, step="begins")
@@ -215,8 +215,10 @@ class Cluster:
     # -- what the page gets
 
     def snapshot(self) -> bytes:
-        """All but the load's past, as JSON. It is built once for a revision, and anew each half minute, since
-        what is young now is old then."""
+        """Return everything except the usage history as JSON.
+
+        It is cached for each revision, but for at most 30 seconds, because some values depend on age.
+        """
         key = (self.revision, int(time.time() // 30))
         if self._built[:2] != key:
             self._built = (*key, msgspec.json.encode(self._snapshot(time.time())))
@@ -256,13 +258,13 @@ class Cluster:
         }
 
     def load(self, after: float) -> bytes:
-        """The samples since then: time, and CPU and memory by node."""
+        """Return the samples after a time, each with its time and the CPU and memory by node."""
         return msgspec.json.encode([one for one in self._samples if one[0] > after])
 
 
 @contextlib.asynccontextmanager
 async def kept(cluster: Cluster) -> AsyncIterator[asyncio.Task[None]]:
-    """Have `cluster` kept up to date while inside, by the task that it gives."""
+    """Keep `cluster` up to date during the block, and yield the task that does so."""
     task = asyncio.create_task(cluster.run())
     try:
         yield task

@@ -1,5 +1,7 @@
-"""Why pods wait, asked of the scheduler's own filters: a process of its own, as they are not for the
-operator's side to load."""
+"""Explains pending pods with the scheduler's filters.
+
+They run in a subprocess, because the admin package must not import the scheduler.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +19,14 @@ _LINE = 64 << 20
 
 
 class Reasons:
-    """Starts when it is asked first."""
+    """A client of the subprocess, which starts on first use."""
 
     def __init__(self, kubeconfig: Path) -> None:
         self._kubeconfig = kubeconfig
         self._process: asyncio.subprocess.Process | None = None
 
     async def ask(self) -> messages.Reasons:
-        """Nothing where it does not answer: the scheduler's own message is there all the same."""
+        """Return the reasons, or none on failure. The scheduler's own message is shown either way."""
         try:
             async with asyncio.timeout(_SECONDS):
                 process = self._process = self._process or await self._start()
@@ -46,7 +48,7 @@ class Reasons:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.DEVNULL,
             limit=_LINE,
-            start_new_session=True,  # Ctrl-C is for us
+            start_new_session=True,  # the parent handles Ctrl-C
         )
 
     async def close(self) -> None:

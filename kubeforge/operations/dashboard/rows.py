@@ -1,5 +1,6 @@
-"""What the page shows of the cluster's objects; pure. `tone` is how well a thing is: ok, busy, warn, bad or
-done.
+"""Converts API objects to dashboard rows. No I/O.
+
+A row's `tone` is its health: ok, busy, warn, bad or done.
 
 Source: kubernetes pkg/printers/internalversion (a pod's status in one word).
 """
@@ -18,12 +19,12 @@ Row = dict[str, Any]
 _STARTING = ("ContainerCreating", "PodInitializing", "Pending", "Terminating")
 _ROLE = "node-role.kubernetes.io/"
 _UNTOLD = 30.0
-"""Seconds for which a pod may wait before that is a matter for somebody."""
+"""Seconds that a pod may wait before it is flagged."""
 MOST_EVENTS = 500
 
 
 def seconds(stamp: object) -> float:
-    """A time of the API's in seconds since 1970; 0 where there is none."""
+    """Convert an API timestamp to Unix time, or to 0 if it is missing or invalid."""
     try:
         return datetime.datetime.fromisoformat(str(stamp)).timestamp() if stamp else 0.0
     except ValueError:
@@ -40,8 +41,9 @@ def cores(text: Any) -> float:
 
 
 def requests(pod: Object) -> tuple[float, float]:
-    """CPU in cores and memory in bytes that a pod asks for; its containers start after its init containers,
-    unless these stay.
+    """Return a pod's effective CPU (cores) and memory (bytes) requests.
+
+    Init containers run before the others, except sidecars, which keep running.
 
     Source: kubernetes pkg/api/v1/resource (PodRequests).
     """
@@ -70,7 +72,7 @@ def requests(pod: Object) -> tuple[float, float]:
 
 
 def _word(pod: Object) -> tuple[str, str]:
-    """A pod's state, and what its runtime says of it."""
+    """Return a pod's one-word status and the runtime's message."""
     status = pod.get("status") or {}
     if "deletionTimestamp" in pod["metadata"]:
         return "Terminating", ""
@@ -134,7 +136,7 @@ def _condition(found: Object, kind: str) -> Mapping[str, str]:
 
 
 def node(found: Object, pods: Sequence[Row], usage: tuple[float, float] | None) -> Row:
-    """`pods` are the rows of those on it."""
+    """Return a node's row. `pods` are the rows of its pods."""
     status = found.get("status") or {}
     ready = _condition(found, "Ready")
     has = status.get("allocatable") or {}
@@ -196,12 +198,12 @@ def event(found: Object) -> Row:
 
 
 def events(found: Iterable[Object]) -> list[Row]:
-    """The newest first."""
+    """Return the rows of the most recent events, newest first."""
     return sorted(map(event, found), key=lambda one: float(one["time"]), reverse=True)[:MOST_EVENTS]
 
 
 def usage(answer: Mapping[str, Any]) -> dict[str, tuple[float, float]]:
-    """What the metrics API says, by node, or by namespace and pod."""
+    """Return CPU and memory from a metrics API response, by node or by `namespace/pod`."""
     found = {}
     for item in answer.get("items") or ():
         metadata = item["metadata"]

@@ -1,7 +1,7 @@
-"""Serves the page to this computer alone, below a path that nobody can guess.
+"""Serves the dashboard on loopback only, under an unguessable path.
 
-Other programs' pages cannot read it: they know neither the path nor a name under which it is served. Whatever
-comes from the cluster goes out as JSON and becomes text on the page.
+Other websites cannot read it, because both the path and the Host header must match. Cluster data is sent as
+JSON and rendered as text.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _HEADERS = (
 
 
 class Dashboard:
-    """`token` stands in the URL."""
+    """The dashboard's HTTP server. `token` is the secret part of its URL."""
 
     def __init__(self, shown: cluster.Cluster, token: str = "") -> None:
         self.token = token or secrets.token_urlsafe(24)
@@ -57,7 +57,7 @@ class Dashboard:
         await self._server.stop()
 
     async def answer(self, request: http.Request) -> http.Response:
-        """A name of others that leads here is theirs, not ours: their page would be asking."""
+        """Handle a request. Unknown Host headers are rejected to prevent DNS rebinding."""
         _, token, name = (*request.path.split("/", 2), "", "")[:3]
         known = hmac.compare_digest(token.encode(), self.token.encode())
         if request.headers.get("Host") not in self._names or not known:

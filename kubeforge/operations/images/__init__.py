@@ -1,1 +1,1 @@
-"""Carries container images between files, this computer's podman or docker, and the nodes' containerd."""
+"""Transfers container images between archives, the local podman or Docker, and the nodes."""

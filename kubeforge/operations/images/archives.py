@@ -1,8 +1,8 @@
-"""Reads image archives as `docker save`, `podman save`, `skopeo`, `ctr images export` and
-`kubeforge images save` write them: OCI layouts and docker archives, packed or not.
+"""Reads OCI and Docker image archives, compressed or not.
 
-A docker archive is seen as the OCI layout that it could have been: its layers' checksums stand in the
-image's configuration, so nothing is read twice.
+It supports the output of `docker save`, `podman save`, `skopeo`, `ctr images export` and `kubeforge images
+save`. A Docker archive is presented as an OCI layout. Its layer digests come from the image configuration, so
+nothing is read twice.
 
 Source: opencontainers/image-spec, image-layout.md and image-index.md; moby/docker-image-spec, v1.2.
 """
@@ -35,12 +35,14 @@ _CONFIG = "application/vnd.oci.image.config.v1+json"
 
 
 class Blob(NamedTuple):
+    """A blob's digest and its size in bytes."""
+
     digest: str
     size: int
 
 
 class Variant(msgspec.Struct, frozen=True, kw_only=True):
-    """What a machine of one architecture needs of an image: `config` is what runtimes call the image's ID."""
+    """The blobs of an image for one architecture. `config` is the image ID that runtimes show."""
 
     config: str
     blobs: tuple[Blob, ...]
@@ -58,7 +60,7 @@ class Archive:
     """An open archive; its methods may be called from any thread."""
 
     def __init__(self, path: Path, handle: int) -> None:
-        """`path` is for messages, `handle` the archive without packing."""
+        """Wrap the uncompressed archive that is open as `handle`. `path` is for messages."""
         self.path = path
         self._handle = handle
         self._places: dict[str, tuple[int, int]] = {}
@@ -82,14 +84,17 @@ class Archive:
         return json.loads(b"".join(self.chunks(digest)))
 
     def _read(self, files: Mapping[str, tuple[int, int]], name: str) -> Any:
-        """A file of the archive, not a blob."""
+        """Parse a JSON file of the archive by name."""
         offset, size = files[name]
         if size > _MAX_JSON:
             raise ValueError(f"{name} is too large")
         return json.loads(os.pread(self._handle, size, offset))
 
     def load(self, given_name: str = "") -> None:
-        """Raises: ValueError, KeyError, tarfile.TarError for what is no archive of images."""
+        """Index the archive's images.
+
+        Raises: ValueError, KeyError or tarfile.TarError if it is not an image archive.
+        """
         with os.fdopen(os.dup(self._handle), "rb") as file:
             files = dict(_files(file))
         tags: dict[str, list[str]] = {}
@@ -165,7 +170,7 @@ class Archive:
         found: dict[str, Variant] = {}
         for child in value["manifests"]:
             if child.get("platform", {}).get("os") == "unknown" or not self._has(child["digest"]):
-                continue  # what tells how an image was built, or is for a platform that was left out
+                continue  # an attestation, or a platform that was omitted
             manifest = self._json(child["digest"])
             if "manifests" not in manifest and (variant := self._variant((top,), child, manifest)):
                 found.setdefault(*variant)
@@ -215,14 +220,14 @@ def opened(path: Path, name: str = "") -> Iterator[Archive]:
 
 
 def _name(descriptor: layout.Descriptor) -> str:
-    """A reference's name may be a tag alone, which says nothing of the image."""
+    """Return the image name from a descriptor's annotations. A bare tag does not count."""
     annotations = descriptor.get("annotations") or {}
     name = str(annotations.get(layout.REF_NAME) or "")
     return str(annotations.get(layout.NAME) or "") or (name if "/" in name or ":" in name else "")
 
 
 def _files(file: BinaryIO) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Yield each file's place and size; links, as older dockers write them, lead to what they stand for."""
+    """Yield each file's offset and size, resolving the links that older Docker versions write."""
     links: dict[str, str] = {}
     places: dict[str, tuple[int, int]] = {}
     with tarfile.open(fileobj=file, mode="r:") as archive:
@@ -244,7 +249,7 @@ def _packing(head: bytes) -> str:
 
 @contextlib.contextmanager
 def _unpacked(path: Path) -> Iterator[Path]:
-    """The archive itself, or a temporary file with what it has packed."""
+    """Yield the archive's path, decompressing it to a temporary file if necessary."""
     with path.open("rb") as file:
         program = _packing(file.read(8))
     if not program:
@@ -263,5 +268,5 @@ def _unpacked(path: Path) -> Iterator[Path]:
 
 
 def _temporary() -> str:
-    """Where there is room for images: `/tmp` may be memory."""
+    """Return a temporary directory large enough for images. `/tmp` may be in memory."""
     return os.environ.get("TMPDIR") or "/var/tmp"

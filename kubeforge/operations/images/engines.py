@@ -1,4 +1,4 @@
-"""Images of this computer's podman or docker, as archives."""
+"""Exports images from the admin host's podman or Docker."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ASK = {"podman": ("podman", "image", "exists"), "docker": ("docker", "image", "
 
 @contextlib.contextmanager
 def saved(reference: str) -> Iterator[Path]:
-    """Have the image of the first engine that knows it in a temporary archive.
+    """Yield a temporary archive of the image, from the first engine that has it.
 
     Raises: errors.BundleError.
     """

@@ -16,11 +16,11 @@ INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
 _BLOCK = tarfile.BLOCKSIZE
 
 Descriptor = Mapping[str, Any]
-"""As the specification has it: `digest`, `size`, `mediaType`, perhaps `platform` and `annotations`."""
+"""An OCI descriptor: `digest`, `size`, `mediaType`, and optionally `platform` and `annotations`."""
 
 
 def named(descriptor: Descriptor, name: str) -> Descriptor:
-    """Return what an index says of an image under `name`."""
+    """Return the index entry that gives an image this name."""
     tag = "" if "@" in name else name.rpartition(":")[2]
     annotations = {NAME: name} | ({REF_NAME: tag} if tag else {})
     kept = {key: value for key, value in descriptor.items() if key != "annotations"}
@@ -41,7 +41,7 @@ def blob(digest: str, size: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def entry(name: str, size: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a file's header, its content and what fills the last block."""
+    """Yield a file's tar header, content and padding."""
     info = tarfile.TarInfo(name)
     info.size, info.mode = size, 0o644
     yield info.tobuf(tarfile.GNU_FORMAT)

@@ -1,4 +1,4 @@
-"""The nodes' images as a table: one row for each name, whoever has it."""
+"""Summarizes the images on all nodes, with one row for each image name."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kubeforge.operations.images import nodes
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """`containers` are all that were made of it and are there, on every node that has it."""
+    """An image across all nodes. `containers` counts the existing containers that use it."""
 
     name: str
     size: int
@@ -21,7 +21,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Total(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node's images take together, and those of them that no container uses."""
+    """A node's image count, their total size and the size of unused images."""
 
     images: int
     size: int
@@ -29,7 +29,7 @@ class Total(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def rows(looked: Mapping[str, nodes.Contents]) -> tuple[Row, ...]:
-    """Digests are left out where the same image has a tag too."""
+    """Return the rows, omitting digest references to images that also have a tag."""
     found: dict[str, dict[str, nodes.Held]] = {}
     for machine, contents in looked.items():
         tagged = {held.digest for name, held in contents.images.items() if "@" not in name}

@@ -1,4 +1,4 @@
-"""What a node's containerd has, and files in and out of it, by its own `ctr` over SSH."""
+"""Lists, imports and exports a node's images with `ctr` over SSH."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kubeforge.state import local as states
 CTR = "ctr --namespace k8s.io"
 PINNED = "io.cri-containerd.pinned"
 PATIENCE = 900.0
-"""Seconds for which a node may say nothing: it unpacks what it was sent."""
+"""Seconds that a node may be silent while it unpacks images."""
 Result = TypeVar("Result")
 _CUT = "--- kubeforge ---"
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
@@ -43,7 +43,10 @@ class Held(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Contents(msgspec.Struct, frozen=True, kw_only=True):
-    """`used` has the digest of each container's image; `pins`: does its containerd know pinned images?"""
+    """The images and blobs in a node's containerd.
+
+    `used` has the image digest of each container. `pins` is whether containerd supports pinned images.
+    """
 
     architecture: str
     pins: bool
@@ -85,7 +88,10 @@ def _size(number: str, unit: str) -> int:
 
 
 def look(client: paramiko.SSHClient, machine: model.Machine) -> Contents:
-    """Raises: ssh.Unreachable."""
+    """Return the contents of a node's containerd.
+
+    Raises: ssh.Unreachable.
+    """
     return parse(b"".join(read(client, machine, _LOOK)).decode(errors="replace"))
 
 
@@ -96,7 +102,7 @@ def each(
     *,
     at_once: int = 32,
 ) -> dict[str, Result]:
-    """Do the same on all machines and return the results by name.
+    """Run `work` on all machines in parallel and return the results by name.
 
     Raises: errors.MachineError naming those where it failed, once the others are done.
     """
@@ -127,7 +133,7 @@ def read(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Ite
 
 
 def write(client: paramiko.SSHClient, machine: model.Machine, script: str, chunks: Iterable[bytes]) -> str:
-    """Give a script what it reads, as root, and return what it prints.
+    """Run a script as root with `chunks` as its input, and return its output.
 
     Raises: ssh.Unreachable.
     """
@@ -138,7 +144,7 @@ def write(client: paramiko.SSHClient, machine: model.Machine, script: str, chunk
                 channel.sendall(chunk)
             channel.shutdown_write()
         except OSError:
-            if not channel.exit_status_ready():  # it gave up, and says why
+            if not channel.exit_status_ready():  # a script that exited reports its own error
                 raise
 
     return b"".join(_run(client, machine, script, send)).decode(errors="replace")

@@ -1,5 +1,4 @@
-"""Images of archives into the nodes' containerd: only those that a node lacks, and of these only the layers
-that it has not got with others."""
+"""Loads images from archives into the nodes' containerd, sending only missing images and layers."""
 
 from __future__ import annotations
 
@@ -17,12 +16,12 @@ from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
 AT_ONCE = 8
-"""Machines that are sent images at the same time: they share the way out of this computer."""
+"""The number of parallel uploads, which share the admin host's bandwidth."""
 Source = tuple[archives.Archive, archives.Image]
 
 
 class Sent(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node got: names of images, and bytes. One that `ignores_pins` has too old a containerd."""
+    """The image names and bytes sent to a node. `ignores_pins` means its containerd is too old to pin."""
 
     machine: str
     images: tuple[str, ...] = ()
@@ -31,7 +30,7 @@ class Sent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Parcel(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node is sent: the archive's index, and its blobs with where they come from."""
+    """The upload for one node: an index, and each blob with its source archive."""
 
     names: tuple[str, ...] = ()
     index: tuple[layout.Descriptor, ...] = ()
@@ -43,7 +42,7 @@ class Parcel(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def unfit(sources: Sequence[Source], architectures: Mapping[str, str]) -> Iterator[str]:
-    """Yield a line for each image that has nothing for the architecture of some machines."""
+    """Yield an error for each image that lacks the architecture of some machines."""
     offered: dict[str, set[str]] = {}
     for _, image in sources:
         offered.setdefault(image.name, set()).update(image.variants)
@@ -60,7 +59,7 @@ def _several(machines: Sequence[str]) -> str:
 
 
 def parcel(sources: Sequence[Source], contents: nodes.Contents) -> Parcel:
-    """Decide what a node is sent; the last of several images with the same name counts."""
+    """Decide what to send to a node. If several images have the same name, the last wins."""
     own = contents.architecture
     chosen = {image.name: (archive, image) for archive, image in sources if own in image.variants}
     names: list[str] = []
@@ -80,7 +79,7 @@ def parcel(sources: Sequence[Source], contents: nodes.Contents) -> Parcel:
 
 
 def stream(sent: Parcel, tell: Callable[[int], None]) -> Iterator[bytes]:
-    """Yield the archive; `tell` hears how many bytes of blobs are done."""
+    """Yield the upload as an archive, calling `tell` with the number of blob bytes sent so far."""
     done = 0
 
     def told(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -104,10 +103,10 @@ def run(
     *,
     pin: bool = False,
 ) -> tuple[Sent, ...]:
-    """Bring the images to all machines.
+    """Send the images to all machines.
 
-    Raises: errors.BundleError before anything is sent when an image is for other architectures;
-    errors.MachineError naming the machines that did not get them, once the others have.
+    Raises: errors.BundleError, before any upload, if an image lacks an architecture; errors.MachineError
+    naming the machines that failed, after the others have finished.
     """
     looked = nodes.each(machines, state, nodes.look)
     if problems := tuple(unfit(sources, {name: one.architecture for name, one in looked.items()})):
@@ -125,7 +124,7 @@ def run(
         try:
             _import(client, machine, sent, progress)
         except ssh.Unreachable:
-            # Layers that it had may have gone meanwhile, with an image that was deleted.
+            # The node may have lost layers in the meantime, when an image was deleted.
             whole = parcel(sources, msgspec.structs.replace(contents, blobs=frozenset()))
             if whole.blobs == sent.blobs:
                 raise
@@ -151,7 +150,7 @@ def _import(client: paramiko.SSHClient, machine: model.Machine, sent: Parcel, pr
     def tell(done: int) -> None:
         nonlocal shown
         percent = done * 100 // max(sent.size, 1)
-        if percent // 10 != shown // 10:  # plain output has a line for each
+        if percent // 10 != shown // 10:  # plain output prints a line for each update
             shown = percent
             step = (
                 f"receiving {what}, {percent} % of {size(sent.size)}"
@@ -165,7 +164,10 @@ def _import(client: paramiko.SSHClient, machine: model.Machine, sent: Parcel, pr
 
 
 def _pin(client: paramiko.SSHClient, machine: model.Machine, names: Sequence[str]) -> None:
-    """Source: containerd's pkg/cri/labels: what the kubelet does not collect."""
+    """Pin images, so that the kubelet's garbage collection keeps them.
+
+    Source: containerd's pkg/cri/labels.
+    """
     script = "set -e\n" + "\n".join(
         f"{nodes.CTR} images label {shlex.quote(name)} {nodes.PINNED}=pinned" for name in dict.fromkeys(names)
     )
@@ -173,7 +175,7 @@ def _pin(client: paramiko.SSHClient, machine: model.Machine, names: Sequence[str
 
 
 def size(number: float) -> str:
-    """Return bytes as people read them."""
+    """Format a byte count with a binary unit."""
     for unit in ("B", "KiB", "MiB"):
         if number < 1000:
             return f"{number:.0f} {unit}" if number >= 10 or unit == "B" else f"{number:.1f} {unit}"

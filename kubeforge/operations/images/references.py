@@ -1,4 +1,4 @@
-"""Names of images in the full form that containerd keeps and the kubelet asks for.
+"""Normalizes image references to the fully qualified form that containerd and the kubelet use.
 
 Source: distribution/reference, normalize.go; containerd's `ParseDockerRef` for names with tag and digest.
 """
@@ -17,9 +17,9 @@ _NAME = re.compile(
 
 
 def full(name: str) -> str:
-    """Return `nginx` as `docker.io/library/nginx:latest`; of a tag and a digest the digest stays.
+    """Expand `nginx` to `docker.io/library/nginx:latest`. A digest takes precedence over a tag.
 
-    Raises: ValueError for what is no image's name.
+    Raises: ValueError for an invalid reference.
     """
     found = _NAME.fullmatch(name)
     if found is None:
@@ -35,6 +35,6 @@ def full(name: str) -> str:
 
 
 def by_digest(name: str, digest: str) -> str:
-    """Return a full name with the digest in the place of its tag."""
+    """Return a fully qualified name with the digest instead of its tag."""
     path, has_digest, _ = name.partition("@")
     return f"{path if has_digest else path.rpartition(':')[0]}@{digest}"

@@ -1,4 +1,4 @@
-"""Images of the cluster into one archive: each blob once, checked, from a node that has it."""
+"""Saves the nodes' images to one archive, downloading and verifying each blob once."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MAX_MANIFEST = 8 << 20
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """An image for one architecture, and the node that gives it."""
+    """An image for one architecture, and the node to download it from."""
 
     name: str
     digest: str
@@ -51,7 +51,7 @@ def of_pods(pods: Iterable[Object]) -> tuple[str, ...]:
 def choose(
     names: Sequence[str], looked: Mapping[str, nodes.Contents]
 ) -> tuple[tuple[Wanted, ...], tuple[str, ...]]:
-    """Return where each image comes from, for each architecture that has it, and those that no node has."""
+    """Return a source for each image and architecture, and the names that no node has."""
     found: dict[tuple[str, str], Wanted] = {}
     for machine, contents in looked.items():
         for name in names:
@@ -68,7 +68,7 @@ def choose(
 
 
 class Writer:
-    """The archive on its way; a blob that is in it is not fetched again."""
+    """Writes the archive, skipping blobs that it already contains."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -81,7 +81,7 @@ class Writer:
             self.size += len(chunk)
 
     def image(self, wanted: Wanted, fetch: Callable[[str], Iterator[bytes]]) -> layout.Descriptor:
-        """Fetch what there is of an image and return its descriptor."""
+        """Download an image for one architecture and return its descriptor."""
         top = self._manifest(wanted.digest, fetch)
         manifests = [top]
         if "manifests" in top:
@@ -126,7 +126,7 @@ def _bounded(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _checked(part: layout.Descriptor, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """What a node sends is what its name says, or nothing is kept."""
+    """Pass a blob through, and fail if its size or digest does not match the descriptor."""
     checksum, size = hashlib.sha256(), 0
     for chunk in chunks:
         checksum.update(chunk)
@@ -150,7 +150,7 @@ def run(
     state: states.ClusterState,
     progress: Callable[[str, str], None],
 ) -> int:
-    """Write the archive and return its size in bytes; a file that is there is replaced once all is fetched.
+    """Write the archive and return its size in bytes. An existing file is replaced only on success.
 
     Raises: errors.MachineError, errors.BundleError.
     """

@@ -1,4 +1,4 @@
-"""The stage: archives that the settings list, on every node that lacks what is in them."""
+"""The stage that loads the `images.archives` on every node that lacks their images."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from kubeforge.state import local as states
 
 
 def paths(inventory: model.Inventory) -> tuple[Path, ...]:
-    """Return where the archives are; the settings name them from the inventory's folder.
+    """Return the archives' paths, resolved from the inventory's directory.
 
-    Raises: errors.ConfigError for those that are not there.
+    Raises: errors.ConfigError if one is missing.
     """
     found = [inventory.path.parent / Path(one).expanduser() for one in inventory.settings.images.archives]
     if missing := [path for path in found if not path.is_file()]:
@@ -36,7 +36,10 @@ def _sources(inventory: model.Inventory) -> Iterator[list[push.Source]]:
 def run(
     inventory: model.Inventory, state: states.ClusterState, progress: push.Progress
 ) -> tuple[push.Sent, ...]:
-    """Raises: errors.ConfigError, errors.BundleError, errors.MachineError."""
+    """Send each node the images that it lacks.
+
+    Raises: errors.ConfigError, errors.BundleError, errors.MachineError.
+    """
     with _sources(inventory) as sources:
         return push.run(sources, inventory.cluster, state, progress)
 

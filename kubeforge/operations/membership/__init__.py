@@ -1,1 +1,1 @@
-"""Machines leave the cluster: because they left the inventory, changed their part in it, or died."""
+"""Removes machines that were dropped from the inventory, changed roles or failed."""

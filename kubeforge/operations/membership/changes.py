@@ -1,4 +1,4 @@
-"""Who has to leave, and whether the cluster can bear it; pure."""
+"""Decides which machines must be removed, and whether that is safe. No I/O."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ Members = Mapping[str, members.Member]
 
 
 class Departures(msgspec.Struct, frozen=True, kw_only=True):
-    """`gone` are no longer in the inventory; `changed` are, with another part or address: they leave and
-    join anew."""
+    """The machines to remove.
+
+    `gone` are no longer in the inventory. `changed` have new roles or a new address, so they are removed and
+    join again.
+    """
 
     gone: tuple[members.Member, ...] = ()
     changed: tuple[members.Member, ...] = ()
@@ -27,7 +30,7 @@ class Departures(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def departures(inventory: model.Inventory, present: Members) -> Departures:
-    """Compare the inventory with who is in the cluster. A cloud's provider knows its workers itself."""
+    """Compare the inventory with the members. In a cloud, the provider tracks the workers."""
     wanted = {machine.name: members.of(inventory, machine) for machine in inventory.machines}
     by_cloud = clouds.is_cloud(inventory.settings)
     gone, changed = [], []
@@ -43,10 +46,10 @@ def departures(inventory: model.Inventory, present: Members) -> Departures:
 def order(
     inventory: model.Inventory, present: Members
 ) -> tuple[tuple[members.Member, ...], tuple[members.Member, ...]]:
-    """Return who leaves before the machines that stay are changed, and who after.
+    """Return the machines to remove before converging, and those to remove afterwards.
 
-    etcd's members go before new ones come, as etcd advises. Workers go last where new nodes join in the same
-    run: their pods have a place to go to then.
+    etcd members are removed before new ones join, as etcd recommends. If nodes join in the same run, workers
+    are removed last, so that their pods can move there.
     """
     found = departures(inventory, present)
     new = any(machine.name not in present for machine in inventory.cluster)
@@ -57,7 +60,7 @@ def order(
 def _is_another(before: members.Member, after: members.Member, present: Members) -> bool:
     if set(before.roles) - set(after.roles):
         return True
-    # The only control-plane machine has all data: it takes its new address as it is.
+    # A sole control-plane machine holds all data, so it changes its address in place.
     only = [member for member in present.values() if "control_plane" in member.roles] == [before]
     return before.address != after.address and not only
 
@@ -76,7 +79,7 @@ def why(member: members.Member, inventory: model.Inventory) -> str:
 
 
 def problems(inventory: model.Inventory, present: Members) -> list[str]:
-    """Return why machines cannot leave as the inventory wants it, whatever state they are in."""
+    """Return why the inventory's removals are invalid, regardless of the machines' health."""
     found = departures(inventory, present)
     lines = []
     holders = {member.name for member in data_holders(present)}
@@ -122,13 +125,13 @@ def problems(inventory: model.Inventory, present: Members) -> list[str]:
 
 
 def data_holders(present: Members) -> tuple[members.Member, ...]:
-    """Members of etcd; where there are none, the machine with the embedded store."""
+    """Return the etcd members, or the machine with the embedded datastore if there are none."""
     etcd = tuple(member for member in present.values() if "etcd" in member.roles)
     return etcd or tuple(member for member in present.values() if "control_plane" in member.roles)
 
 
 class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
-    """A member as etcd knows it; `id` in hexadecimal, as its client wants it."""
+    """A member as etcd reports it. `id` is hexadecimal, as etcdctl expects."""
 
     id: str
     name: str
@@ -136,7 +139,7 @@ class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def quorum_problem(found: Sequence[EtcdMember], name: str) -> str:
-    """Return why the member cannot be taken out now, "" when it can."""
+    """Return why the member cannot be removed now, or an empty string if it can."""
     staying = [member for member in found if member.name != name]
     healthy = sum(member.healthy for member in found)
     if not staying:
@@ -151,14 +154,13 @@ def quorum_problem(found: Sequence[EtcdMember], name: str) -> str:
 
 
 def dead_first(leaving: Iterable[members.Member], found: Iterable[EtcdMember]) -> list[members.Member]:
-    """Return in which order members of etcd leave: those that do not answer count for the quorum, too, which
-    the others may need to go."""
+    """Order unhealthy etcd members first, because they raise the quorum that later removals need."""
     dead = {member.name for member in found if not member.healthy}
     return sorted(leaving, key=lambda one: one.name not in dead)
 
 
 def differences(inventory: model.Inventory, present: Members, nodes: Iterable[str]) -> Iterator[str]:
-    """Yield where the inventory and the cluster do not have the same machines, and what ends that."""
+    """Yield each difference between the inventory's and the cluster's machines, with its fix."""
     if clouds.is_cloud(inventory.settings):
         return
     for member in departures(inventory, present).all:

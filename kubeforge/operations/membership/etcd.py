@@ -1,4 +1,4 @@
-"""Takes a member out of etcd, asked on a machine that stays.
+"""Removes an etcd member by running etcdctl on a remaining machine.
 
 Source: https://etcd.io/docs/v3.5/op-guide/runtime-configuration/
 """
@@ -16,18 +16,21 @@ from kubeforge.ssh import client as ssh
 from kubeforge.state.remote import machines
 
 _TRIES = 3
-"""A request to remove a member while the others elect a leader, since that was it, gets no answer."""
+"""Removing the leader starts an election, during which the request may get no response."""
 _PKI = "/etc/kubernetes/pki/etcd"
 _CTL = (
     f"ETCDCTL_API=3 etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt "
     f"--cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"
 )
-# The exit code tells of unhealthy members only; which they are is in the output.
+# The exit code only shows that some member is unhealthy. The output shows which.
 _LOOK = f"{_CTL} member list -w json; {_CTL} endpoint health --cluster -w json 2>/dev/null || true"
 
 
 def members(client: paramiko.SSHClient, machine: model.Machine) -> list[changes.EtcdMember]:
-    """Raises: errors.VerifyError: the machine, or etcd there, does not answer."""
+    """List the etcd members and their health.
+
+    Raises: errors.VerifyError if the machine or its etcd is unavailable.
+    """
     try:
         listed, health, *_ = [*machines.as_root(client, machine, _LOOK).splitlines(), "[]"]
     except ssh.Unreachable as error:
@@ -49,9 +52,9 @@ def members(client: paramiko.SSHClient, machine: model.Machine) -> list[changes.
 
 
 def check(client: paramiko.SSHClient, machine: model.Machine, name: str) -> str:
-    """Return the id of the member `name`, "" when there is none any more.
+    """Return the ID of the member `name`, or an empty string if it is already gone.
 
-    Raises: errors.VerifyError when the cluster cannot bear to lose it.
+    Raises: errors.VerifyError if removing it is unsafe.
     """
     found = members(client, machine)
     leaving = next((member for member in found if member.name == name), None)
@@ -66,7 +69,7 @@ def check(client: paramiko.SSHClient, machine: model.Machine, name: str) -> str:
 
 
 def remove(client: paramiko.SSHClient, machine: model.Machine, name: str) -> None:
-    """Take the member `name` out; one that is not there is fine.
+    """Remove the member `name` if it exists.
 
     Raises: errors.VerifyError.
     """

@@ -1,6 +1,6 @@
-"""Takes machines out of the cluster: emptied, out of etcd, forgotten by the API, and as they were before.
+"""Removes machines: drains them, removes them from etcd and the API, and resets them.
 
-Interrupted, the same again goes on: a machine stays noted as a member until the last step.
+An interrupted removal can be repeated, because a machine stays recorded as a member until the last step.
 """
 
 from __future__ import annotations
@@ -30,8 +30,10 @@ Progress = Callable[[str, str], None]
 def find(
     inventory: model.Inventory, state: states.ClusterState, names: Sequence[str]
 ) -> tuple[members.Member, ...]:
-    """Return the machines `names`; those that the state does not know, as the inventory or the API has them:
-    they were dead when they left, and came back.
+    """Look up the members `names`.
+
+    The inventory and the API cover machines that the state does not know, such as one that was removed while
+    dead and came back.
 
     Raises: errors.ConfigError when one is not in the cluster.
     """
@@ -57,13 +59,12 @@ def leave(
     rejoining: Collection[str] = (),
     timeout: float = drain.DEADLINE,
 ) -> tuple[str, ...]:
-    """Take `leaving` out of the cluster, those of the control plane one after the other; return what the
-    operator must know.
+    """Remove machines, control-plane ones one at a time, and return notes for the administrator.
 
-    `inventory` says how machines are reached. By `force` pods are not waited for. Machines that KubeForge
-    made are deleted, but for those that are `rejoining`.
+    `inventory` says how to reach them. `force` does not wait for evictions. Machines that KubeForge created
+    are deleted, unless they are `rejoining`.
 
-    Raises: errors.VerifyError: etcd would lose its quorum, or pods do not leave within `timeout` seconds.
+    Raises: errors.VerifyError if etcd would lose quorum or pods are not evicted within `timeout` seconds.
     """
     holders = {member.name for member in changes.data_holders(members.read(state))}
     if holders and holders <= {member.name for member in leaving}:
@@ -106,9 +107,9 @@ def leave(
 def _voter(
     inventory: model.Inventory, state: states.ClusterState, leaving: Sequence[members.Member]
 ) -> Iterator[tuple[paramiko.SSHClient, model.Machine]]:
-    """Connect to a member of etcd that stays.
+    """Connect to a remaining etcd member.
 
-    Raises: errors.VerifyError when none answers.
+    Raises: errors.VerifyError if none responds.
     """
     present, names = members.read(state), {member.name for member in leaving}
     staying = [
@@ -140,9 +141,9 @@ def _wipe(
     *,
     force: bool,
 ) -> list[str]:
-    """Take off what KubeForge put on the machines; return which keep it, and why.
+    """Uninstall KubeForge from the machines, and return a note for each that was skipped.
 
-    Raises: errors.ConvergeError when a machine that answers cannot be cleaned, but for `force`.
+    Raises: errors.ConvergeError if a reachable machine cannot be reset, unless `force` is set.
     """
     own = identity.own(state)
     machines, notes = [], []
@@ -157,7 +158,7 @@ def _wipe(
             )
             continue
         if ownership.is_ours(fact, own):
-            # It knows best what it was, also when it comes back after it was given up.
+            # The machine's own record of its roles is still valid after the cluster has dropped it.
             groups = tuple(fact.identity.role.split(", ")) if fact.identity else member.groups
             machines.append(msgspec.structs.replace(machine, groups=groups))
     if not machines:

@@ -1,5 +1,7 @@
-"""What a support bundle contains. Each source yields file names with their text, and never raises for a part
-of the cluster that is unavailable: that is when a bundle is needed."""
+"""Collects the files of a support bundle, as names and text.
+
+An unavailable part of the cluster never raises an error, because that is when a bundle is needed.
+"""
 
 from __future__ import annotations
 
@@ -136,7 +138,7 @@ def _is_ready(pod: Object) -> bool:
 
 
 def _dump(objects: Sequence[Object], fields: Sequence[str]) -> str:
-    """Annotations are left out: kubectl copies whole objects into them."""
+    """Dump selected fields as YAML. Annotations are omitted, because kubectl copies objects into them."""
     shown = [
         {key: one["metadata"][key] for key in ("namespace", "name", "labels") if key in one["metadata"]}
         | {field: one[field] for field in fields if field in one}

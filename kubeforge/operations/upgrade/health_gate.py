@@ -1,4 +1,4 @@
-"""Whether a rollout goes on after a wave; pure."""
+"""Decides whether a rollout may continue after a wave. No I/O."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ import msgspec
 
 
 class Health(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster as its API tells: `silent` says why there is no answer, `not_ready` what ails which
-    node, `heartbeats` when each kubelet last reported its status."""
+    """The cluster's health according to its API.
+
+    `silent` says why the API did not respond, `not_ready` has the reason for each unready node, and
+    `heartbeats` has each kubelet's last status report.
+    """
 
     silent: str = ""
     not_ready: Mapping[str, str] = {}
@@ -19,10 +22,10 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
 def problem(
     touched: Collection[str], before: Health, now: Health, stale: Mapping[str, str] | None = None
 ) -> str:
-    """Return what forbids to go on once `touched` were changed, "" for nothing.
+    """Return why the rollout must stop after changing `touched`, or an empty string.
 
-    What was ill before the rollout began is no reason: it may be there to repair just that. `stale` has the
-    last heartbeats of kubelets before their restart.
+    Problems from before the rollout are ignored, because it may be their fix. `stale` has the kubelets' last
+    heartbeats before their restart.
     """
     if now.silent:
         return "" if before.silent else f"the API has become unavailable: {now.silent}"

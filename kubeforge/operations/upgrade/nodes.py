@@ -1,4 +1,4 @@
-"""Pods leave nodes that are about to be away; afterwards the nodes take pods again."""
+"""Drains nodes before a disruptive change, and uncordons them afterwards."""
 
 from __future__ import annotations
 
@@ -17,15 +17,14 @@ from kubeforge.stages.builtin_objects import stage as addons
 from kubeforge.state import local as states
 
 EMPTIED = "kubeforge.io/emptied"
-"""Annotates nodes from when on pods leave them until they take pods again: where a run fails in between, it
-tells the next one whom people have not cordoned themselves."""
+"""Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
 
 
 @contextlib.contextmanager
 def drained(
     inventory: model.Inventory, state: states.ClusterState, names: Collection[str], progress: drain.Progress
 ) -> Iterator[None]:
-    """Empty nodes, keeping disruption budgets. Where the change fails they stay without pods, until `reopen`.
+    """Drain nodes for the block, respecting PDBs. After a failure they stay cordoned until `reopen`.
 
     Raises: errors.VerifyError.
     """
@@ -38,7 +37,7 @@ def drained(
 
 
 def reopen(state: states.ClusterState) -> tuple[str, ...]:
-    """Have nodes take pods again that an earlier run has emptied before it failed; return which.
+    """Uncordon the nodes that a failed run drained, and return their names.
 
     Raises: errors.VerifyError.
     """
@@ -55,7 +54,10 @@ def reopen(state: states.ClusterState) -> tuple[str, ...]:
 
 
 async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
-    """Raises: rest.Unavailable, api_errors.StatusError."""
+    """Make nodes schedulable and remove our annotation.
+
+    Raises: rest.Unavailable, api_errors.StatusError.
+    """
     async with addons.client(state) as api:
         for name in names:
             change = {"metadata": {"annotations": {EMPTIED: None}}, "spec": {"unschedulable": None}}
@@ -63,7 +65,7 @@ async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
 
 
 async def _note(state: states.ClusterState, names: Collection[str]) -> list[str]:
-    """Return which of the nodes take pods, once it is noted that we shall change that."""
+    """Annotate those of the nodes that are schedulable, and return their names."""
     async with addons.client(state) as api:
         nodes = (await api.list(NODES)).items
         open_ones = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
@@ -75,7 +77,10 @@ async def _note(state: states.ClusterState, names: Collection[str]) -> list[str]
 
 @contextlib.contextmanager
 def _told() -> Iterator[None]:
-    """Raises: errors.VerifyError for what the API says."""
+    """Convert API errors to errors.VerifyError.
+
+    Raises: errors.VerifyError for what the API says.
+    """
     try:
         yield
     except rest.Unavailable as error:

@@ -1,4 +1,4 @@
-"""The distribution's updates, and reboots where these need one, for one wave of machines after another."""
+"""Installs OS updates and reboots where necessary, one wave of machines at a time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ systemd-detect-virt --quiet --container && exit 1
 command -v linux-version >/dev/null || exit 1
 [ "$(linux-version list | linux-version sort | tail -n 1)" != "$(uname -r)" ]
 """
-"""Succeeds where the distribution asks for it, or has a newer kernel than the one that runs."""
+"""Succeeds if the distribution requests a reboot or a newer kernel is installed."""
 
 
 def run(inventory: model.Inventory, state: states.ClusterState, progress: rollout.Progress) -> dict[str, int]:

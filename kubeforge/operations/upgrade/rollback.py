@@ -1,4 +1,4 @@
-"""The release before comes back, from what each machine has kept of it."""
+"""Rolls back to the previous release, from the copy that each machine keeps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PLAYBOOK = "playbooks/rollback.yml"
 
 
 class Rollback(msgspec.Struct, frozen=True, kw_only=True):
-    """`now` is what machines run, `to` what they have kept."""
+    """A planned rollback from the release `now` to the release `to`."""
 
     now: str
     to: str
@@ -27,9 +27,9 @@ class Rollback(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own) -> Rollback:
-    """Return what a rollback does; machines that are back already are left out.
+    """Plan a rollback, skipping machines that have already been rolled back.
 
-    Raises: errors.StateError when there is no way back.
+    Raises: errors.StateError if no rollback is possible.
     """
     releases = upgrade.releases(found, own)
     former = {name: fact.former for name, fact in found.items() if fact.former}
@@ -54,7 +54,7 @@ def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: iden
 def run(
     inventory: model.Inventory, state: states.ClusterState, back: Rollback, progress: rollout.Progress
 ) -> None:
-    """Go back, one wave after another; the next run goes on with the machines that are left.
+    """Roll back one wave at a time. After a failure, the next run continues with the rest.
 
     Raises: errors.ConvergeError, errors.VerifyError.
     """
@@ -67,7 +67,7 @@ def run(
     def change(wave: Wave) -> None:
         play(wave.machines[0], *upgrade.limit(wave))
 
-    # Whatever forbids it is told before anything is changed.
+    # Report blockers before anything is changed.
     play("check", "--check", "--limit", "control_plane")
     rollout.run(state, back.waves, change, progress, f"the rollback to {back.to}")
-    nodes.reopen(state)  # which the upgrade may have emptied before it failed
+    nodes.reopen(state)  # a failed upgrade may have left nodes drained

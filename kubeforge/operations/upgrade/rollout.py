@@ -1,4 +1,4 @@
-"""Changes one wave of machines after another and stops where they do not come back."""
+"""Changes machines one wave at a time, and stops at a wave that does not recover."""
 
 from __future__ import annotations
 
@@ -33,11 +33,12 @@ def run(
     revert: Change | None = None,
     restarts_kubelet: Collection[str] = (),
 ) -> None:
-    """Call `change` for one wave after another, and `revert` for a wave that fails. `what` names the whole
-    operation in errors. Nodes in `restarts_kubelet` must report again: a silent node stays Ready for a while.
+    """Call `change` for each wave in turn, and `revert` for a wave that fails.
 
-    Raises: errors.ConvergeError, errors.VerifyError: a machine is not as before; the hint tells how far it
-    came.
+    `what` names the operation in errors. Nodes in `restarts_kubelet` must report again, because a silent node
+    stays Ready for a while.
+
+    Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
     before = health(state)
     for number, wave in enumerate(waves):
@@ -67,7 +68,7 @@ def _reverted(revert: Change, wave: Wave, cause: errors.KubeforgeError) -> str:
 
 
 def _stopped(what: str, done: Sequence[str], left: Sequence[str]) -> str:
-    """How far it came, and that the others go on."""
+    """Describe which machines a stopped rollout has changed and which it has not."""
     parts = (f"done: {', '.join(done)}" if done else "", f"untouched: {', '.join(left)}" if left else "")
     return f"{what} stopped here ({'; '.join(filter(None, parts)) or 'no other machine is affected'})"
 
@@ -75,7 +76,7 @@ def _stopped(what: str, done: Sequence[str], left: Sequence[str]) -> str:
 def _wait(
     state: states.ClusterState, wave: Wave, before: health_gate.Health, stale: Mapping[str, str]
 ) -> None:
-    """Wait until the wave's machines do what they did before.
+    """Wait until the wave's machines are as healthy as before.
 
     Raises: errors.VerifyError.
     """
@@ -87,7 +88,7 @@ def _wait(
 
 
 def health(state: states.ClusterState) -> health_gate.Health:
-    """Ask the API how the nodes are."""
+    """Read the nodes' health from the API."""
     return asyncio.run(_health(state))
 
 

@@ -1,5 +1,4 @@
-"""Another release for a cluster that works: its data is saved, then one wave of machines follows the
-other."""
+"""Upgrades a running cluster to this release: a backup, then one wave of machines at a time."""
 
 from __future__ import annotations
 
@@ -24,11 +23,11 @@ from kubeforge.state import identity
 from kubeforge.state import local as states
 
 FIRST = "0.1.0"
-"""The release whose machines do not tell which they run."""
+"""The release assumed for machines that do not record theirs."""
 
 
 class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
-    """`releases` has what each machine runs that is in the cluster, `to` what all shall run."""
+    """A planned upgrade. `releases` has each member's current release, and `to` is the target."""
 
     releases: Mapping[str, str]
     to: str
@@ -36,20 +35,19 @@ class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def origins(self) -> str:
-        """The releases that machines leave."""
+        """The releases being upgraded from."""
         return ", ".join(sorted({old for old in self.releases.values() if old != self.to}))
 
     def complete(self, inventory: model.Inventory) -> bool:
-        """Are all machines of the inventory in it?"""
+        """Return whether the upgrade covers every machine in the inventory."""
         waves = {name for wave in self.waves for name in wave.machines}
         return waves == {machine.name for machine in inventory.machines}
 
 
 def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own) -> Upgrade | None:
-    """Return what is to be upgraded.
+    """Plan the upgrade, or return None if all machines already run this release.
 
-    It is nothing where all machines run this release, and where no order would help: no API server runs, or
-    the only one's data moves to another store.
+    It is also None if rolling would not help: no API server runs, or the only one is changing its datastore.
     """
     running, to = releases(found, own), release.name()
     changed = [name for name, old in running.items() if old != to]
@@ -66,7 +64,7 @@ def releases(found: Mapping[str, facts.Facts], own: identity.Own) -> dict[str, s
 
 
 def _release(fact: facts.Facts, own: identity.Own) -> str:
-    """Nothing for a machine that no release was ever whole on."""
+    """Return a machine's release, or an empty string if no installation was ever completed."""
     if not ownership.is_ours(fact, own):
         return ""
     return fact.identity.release if fact.identity else FIRST
@@ -84,7 +82,7 @@ def run(
     reporter: progress.Reporter,
     now: datetime.datetime,
 ) -> dict[str, int]:
-    """Bring the new release to the machines that run another one; those that are new join later.
+    """Upgrade the machines that run another release. New machines join later.
 
     Returns the number of changed steps for each machine.
 
@@ -96,7 +94,7 @@ def run(
     reporter.note(f"Upgrade from {upgrade.origins} to {upgrade.to}")
     reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now)}")
     try:
-        # Machines of the new release show themselves to the API as the new rules know them.
+        # Upgraded machines authenticate with identities that need the new RBAC rules.
         addons.apply(present, state, reporter.step)
     except errors.VerifyError as error:
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")
@@ -131,7 +129,7 @@ def limit(wave: Wave) -> tuple[str, str]:
 def save(
     inventory: model.Inventory, state: states.ClusterState, step: rollout.Progress, now: datetime.datetime
 ) -> Path:
-    """Save the datastore's data in the state folder, in the place of what the upgrade before had saved."""
+    """Save a backup in the state directory, replacing the one from the previous upgrade."""
     folder = states.make_dir(state.backups)
     target = folder / f"before-upgrade-{now:%Y%m%d-%H%M%S}.db"
     datastore.save(inventory, state, target, step)

@@ -1,7 +1,8 @@
-"""In which order machines are changed that must not all be away at once; pure.
+"""Orders machines into waves, so that they are not all unavailable at once. No I/O.
 
-Load balancers, members of etcd and control-plane machines go one at a time, then the other nodes in
-batches. On the way back the order is reversed: so nodes are never newer than the API servers.
+Load balancers, etcd members and control-plane machines go one at a time, then the other nodes in batches. A
+rollback reverses the order, so that nodes are never newer than the API servers.
+
 Source: Kubernetes' version skew policy.
 """
 
@@ -23,21 +24,21 @@ TITLES = {
 
 
 class Wave(msgspec.Struct, frozen=True):
-    """Machines that are changed together; `kind` is the group for whose sake they stand where they do."""
+    """Machines that are changed together. `kind` is the group that determines their position."""
 
     kind: str
     machines: tuple[str, ...]
 
 
 def kind_of(machine: model.Machine) -> str:
-    """The control plane's part counts for a machine that has several."""
+    """Return the group that decides a machine's wave. The control plane takes precedence."""
     return next(
         kind for kind in ("control_plane", "etcd", "load_balancer", "workers") if kind in machine.groups
     )
 
 
 def size(batch: int | str, nodes: int) -> int:
-    """How many machines `batch`, a number or a percentage, is of so many; at least one."""
+    """Convert `batch`, a number or a percentage of `nodes`, to a count of at least one."""
     if isinstance(batch, int):
         return max(1, batch)
     return max(1, nodes * int(batch.rstrip("%")) // 100)
@@ -62,7 +63,7 @@ def _batches(names: Sequence[str], count: int) -> list[Sequence[str]]:
 
 
 def lines(waves: Sequence[Wave], restarts: Mapping[str, Sequence[str]] | None = None) -> list[str]:
-    """Tell the waves, for people, with what `restarts` on which machine."""
+    """Describe each wave in one line, with the units that restart."""
     told = []
     for number, wave in enumerate(waves, 1):
         what = dict.fromkeys(one for name in wave.machines for one in (restarts or {}).get(name, ()))

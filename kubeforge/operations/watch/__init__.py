@@ -1,5 +1,5 @@
-"""A cluster that keeps itself: what `kubeforge watch` sees, decides and has `up` carry out.
+"""Continuous reconciliation for `kubeforge watch`.
 
-`health` and `pools` decide (pure), `autoscaler` asks the process that decides as the scheduler does, `looks`
-is what is seen, `loop` puts it together. Whatever is done is done by the stages of `kubeforge.stages.pipeline`.
+`observations` reads the cluster, `health`, `pools` and `autoscaler` decide, and `loop` ties them together.
+The stages of `kubeforge.stages.pipeline` make the changes.
 """

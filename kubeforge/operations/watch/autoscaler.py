@@ -1,6 +1,6 @@
-"""The process that decides as the scheduler does: `control_plane.services.cluster_autoscaler`, asked line by line.
+"""Runs `control_plane.services.cluster_autoscaler` and queries it, one line for each request.
 
-It is one of its own because the scheduler's table is not for the operator's side to load.
+It is a subprocess because the admin package must not import the scheduler.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _END_SECONDS = 5.0
 
 
 class Autoscaler:
-    """Starts when it is asked first, and anew after it has failed or its kubeconfig has changed."""
+    """The autoscaler process. It starts on first use, and restarts after a failure or kubeconfig change."""
 
     def __init__(self, kubeconfig: Path) -> None:
         self._kubeconfig = kubeconfig
@@ -37,7 +37,10 @@ class Autoscaler:
         self.close()
 
     def ask(self, request: messages.Request) -> messages.Answer:
-        """Raises: errors.VerifyError when there is no answer."""
+        """Send a request and return the scaling decision.
+
+        Raises: errors.VerifyError if the process does not respond.
+        """
         version = self._kubeconfig.stat().st_mtime_ns
         if self._process is None or version != self._version:
             self._end()
@@ -62,7 +65,7 @@ class Autoscaler:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._log,
-            start_new_session=True,  # Ctrl-C is for whoever asks
+            start_new_session=True,  # the parent handles Ctrl-C
         )
 
     def _last_word(self) -> str:
@@ -71,7 +74,7 @@ class Autoscaler:
         return lines[-1] if lines else f"timed out after {ANSWER_SECONDS:.0f} s"
 
     def _end(self) -> None:
-        """It ends with its input."""
+        """Stop the process by closing its input."""
         process, self._process = self._process, None
         if process is None:
             return

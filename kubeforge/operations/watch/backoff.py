@@ -1,12 +1,14 @@
-"""What failed is tried again with growing pauses, and what has been said is not said again; pure."""
+"""Exponential backoff for failed actions, and suppression of repeated messages. No I/O."""
 
 from __future__ import annotations
 
 FIRST, LONGEST = 30.0, 1800.0
-"""Seconds."""
+"""The initial and maximum delay, in seconds."""
 
 
 class Patience:
+    """Tracks failures by key and decides when each action may be retried."""
+
     def __init__(self) -> None:
         self._failures: dict[str, tuple[int, float]] = {}
 
@@ -17,14 +19,14 @@ class Patience:
         return self._failures.get(key, (0, 0.0))[0] > 0
 
     def failed(self, key: str, now: float, *, grows: bool = True) -> float:
-        """Return the seconds until the next try."""
+        """Record a failure and return the seconds until the next attempt."""
         count = self._failures.get(key, (0, now))[0]
         pause = min(FIRST * 2**count, LONGEST) if grows else FIRST
         self._failures[key] = (max(1, count + grows), now + pause)
         return pause
 
     def hold(self, key: str, until: float) -> None:
-        """Another thing that failed with it waits as long."""
+        """Delay a related action without counting a failure for it."""
         self._failures[key] = (self._failures.get(key, (0, until))[0], until)
 
     def done(self, key: str) -> None:
@@ -32,7 +34,7 @@ class Patience:
 
 
 class Told:
-    """`news` is true for what was not the last thing said about its subject."""
+    """Suppresses a message that repeats the last one about the same subject."""
 
     def __init__(self) -> None:
         self._last: dict[str, str] = {}

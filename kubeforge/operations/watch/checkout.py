@@ -1,4 +1,4 @@
-"""An inventory in a git checkout that follows another one is pulled."""
+"""Pulls the git checkout that holds the inventory."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ SECONDS = 60.0
 
 
 def follows(path: Path) -> bool:
-    """Whether the inventory lies in a checkout whose branch has one to pull from. One with this program in it
-    is not followed: that would be another release."""
+    """Return whether the inventory is tracked on a git branch that has an upstream.
+
+    A checkout that contains KubeForge itself is excluded, because pulling it would change the release.
+    """
     folder = path.resolve().parent
     program = str(Path(kubeforge.__file__).resolve())
     try:
@@ -29,7 +31,10 @@ def follows(path: Path) -> bool:
 
 
 def pull(path: Path) -> None:
-    """Raises: errors.ConfigError with git's last word."""
+    """Fast-forward the checkout.
+
+    Raises: errors.ConfigError with git's message.
+    """
     folder = path.resolve().parent
     try:
         done = _git(folder, "pull", "--ff-only", "--quiet")

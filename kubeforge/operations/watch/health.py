@@ -1,4 +1,4 @@
-"""Which machines have died, and whether something may be done about it; pure."""
+"""Decides which machines have failed, and whether it is safe to repair them. No I/O."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ import msgspec
 
 
 class Seen(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine as it is found. `exists` and `runs` are what its provider says, `ready` what its node does;
-    None: nobody knows."""
+    """A machine's observed state.
+
+    `exists` and `runs` come from its provider, and `ready` from its Node. None means unknown.
+    """
 
     name: str
     control_plane: bool = False
@@ -23,8 +25,11 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """`stopped` machines are off or gone, `silent` ones run and do not work. `problem`: why nothing may be
-    done, to any machine."""
+    """The machines that need repair.
+
+    `stopped` ones are off or gone, and `silent` ones run but are unhealthy. `problem` says why no machine may
+    be repaired.
+    """
 
     stopped: tuple[str, ...] = ()
     silent: tuple[str, ...] = ()
@@ -32,7 +37,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def since(seen: Sequence[Seen], before: Mapping[str, float], now: float) -> dict[str, float]:
-    """Return from when on machines are down."""
+    """Return the time at which each unhealthy machine was first seen down."""
     return {one.name: before.get(one.name, now) for one in seen if one.down}
 
 
@@ -57,7 +62,7 @@ def judge(seen: Sequence[Seen], down_since: Mapping[str, float], now: float, aft
 
 
 def _lost(seen: Sequence[Seen]) -> str:
-    """New machines in the place of most that had the data would be another, empty cluster."""
+    """Report the loss of half or more of the control plane. Replacing it would create an empty cluster."""
     control_plane = [one for one in seen if one.control_plane]
     lost = [one.name for one in control_plane if not one.exists]
     if 2 * len(lost) < len(control_plane) or not lost:
@@ -69,7 +74,7 @@ def _lost(seen: Sequence[Seen]) -> str:
 
 
 def replaceable(seen: Sequence[Seen], name: str) -> str:
-    """Return why a silent machine must not be replaced by a new one; empty when it may be."""
+    """Return why an unhealthy machine must not be replaced, or an empty string if it may be."""
     control_plane = [one for one in seen if one.control_plane]
     if not any(one.name == name for one in control_plane):
         return ""

@@ -1,7 +1,7 @@
-"""Looks at the cluster again and again; the first thing that has to be done is said, then done.
+"""The reconciliation loop: observes the cluster, then logs and performs the first necessary action.
 
-Whatever is done is an `up`, after a note about pools or without a machine that died. Between looks nothing is
-held: other operators work as ever.
+Every action is an `up`, possibly after recording pool sizes or removing a failed machine. No lock is held
+between iterations, so administrators can work as usual.
 """
 
 from __future__ import annotations
@@ -34,12 +34,15 @@ Working = Callable[
     [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]
 ]
 PULL_SECONDS = 60.0
-"""Between two looks at what other people have written: the inventory in git, the state on the cluster."""
+"""Seconds between checks for others' changes to the inventory in git and to the remote state."""
 
 
 class Action(msgspec.Struct, frozen=True, kw_only=True):
-    """Something to do, as `text` says; `key` tells what fails together. `notes` are written first, and `dead`
-    machines taken out. `removed` nodes go by it, pools that are `grown` get machines."""
+    """A reconciliation step, described by `text`. Actions with the same `key` share a backoff.
+
+    The pool sizes in `notes` are recorded and `dead` machines are removed first. `removed` lists the nodes
+    that it scales away, and `grown` the pools that it scales up.
+    """
 
     key: str
     text: str
@@ -50,7 +53,11 @@ class Action(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Watch:
-    """`load` reads the inventory, `working` has the cluster for one run. With `report` nothing is done."""
+    """Reconciles one cluster.
+
+    `load` reads the inventory, and `working` locks the cluster for one run. With `report`, actions are only
+    logged.
+    """
 
     def __init__(
         self,
@@ -76,21 +83,21 @@ class Watch:
         self._grown: float | None = None
         self._failed: dict[str, str] = {}
         self._cordoned: tuple[str, ...] = ()
-        """Nodes that were to go, stay, and take no pods yet: the API was away."""
+        """Nodes from a failed scale-down that are still cordoned, because the API was unavailable."""
 
     def close(self) -> None:
         if self._autoscaler is not None:
             self._autoscaler.close()
 
     def run(self) -> None:
-        """Goes on until it is interrupted."""
+        """Reconcile until interrupted."""
         while True:
             self.turn()
             settings = self._inventory.settings.watch if self._inventory else WatchSettings()
             time.sleep(settings.scan_interval.total_seconds())
 
     def turn(self) -> None:
-        """One look, and what follows from it."""
+        """Run one iteration."""
         inventory = self._read()
         if inventory is None:
             return
@@ -112,7 +119,7 @@ class Watch:
 
     def _is_time(self, what: str, seconds: float) -> bool:
         now = self._clock()
-        # Whoever only looks wants to see it at once; others have just begun with an `up`.
+        # Report mode checks immediately. Otherwise the loop has just started with an `up`.
         if now < self._next.setdefault(what, now if self._report else now + seconds):
             return False
         self._next[what] = now + seconds
@@ -124,7 +131,7 @@ class Watch:
     # --- what there is to do
 
     def _read(self) -> model.Inventory | None:
-        """The inventory as it is now; the last one that could be read while it has faults."""
+        """Return the current inventory, or the last valid one while it has errors."""
         try:
             if (
                 self._inventory
@@ -143,9 +150,9 @@ class Watch:
         return self._inventory
 
     def _find(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
-        """The first thing that did not fail just now.
+        """Return the first necessary action that is not in backoff.
 
-        Raises: errors.KubeforgeError when something cannot be found out.
+        Raises: errors.KubeforgeError if the cluster cannot be observed.
         """
         if not members.read(state):
             return self._changed(inventory, state)
@@ -200,8 +207,11 @@ class Watch:
         seen: tuple[health.Seen, ...],
         silent: tuple[str, ...],
     ) -> Action | None:
-        """A machine that lets us in is set up again first, but after those that do not are replaced: an `up`
-        needs all that it has to do with."""
+        """Choose how to repair machines that run but are unhealthy.
+
+        A machine that accepts SSH is converged again before it is replaced. Unreachable ones are replaced
+        first, because `up` needs to reach all its machines.
+        """
         replaced, repaired = [], []
         for name in silent:
             if name not in self._repaired and observations.answers(inventory, state, name):
@@ -221,7 +231,7 @@ class Watch:
         return None
 
     def _aged(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
-        """Now and then: what ends soon, and what people have changed on machines."""
+        """Check periodically for expiring certificates and configuration drift."""
         interval = inventory.settings.watch.drift_interval.total_seconds()
         if not interval or not self._is_time("drift", interval):
             return None
@@ -283,7 +293,7 @@ class Watch:
         if self._report:
             self._tell(f"report {action.key}", f"dry run: {action.text}")
             return
-        # What failed has been told.
+        # A retried action has already been logged.
         again = self._patience.has_failed(action.key)
         if not again:
             self._say(action.text)
@@ -296,7 +306,7 @@ class Watch:
         except errors.KubeforgeError as error:
             now = self._clock()
             self._failed = dict.fromkeys(action.removed, error.message)
-            # Whoever works on the cluster is soon done.
+            # Another run's lock is released soon, so that delay does not grow.
             pause = self._patience.failed(action.key, now, grows=not isinstance(error, errors.StateError))
             for name in action.grown:
                 self._patience.hold(name, now + pause)
@@ -319,7 +329,7 @@ class Watch:
             wanted = self._load()
             if action.dead:
                 self._take_out(action.dead, wanted, context)
-            # A machine is not given up because an add-on has its own troubles.
+            # A failing add-on must not make a machine change count as failed.
             bears = action.notes is None and not action.dead
             stages = pipeline.STAGES if bears else pipeline.up_to("retire")
             replacement.run(context, wanted, self._load, stages)
@@ -344,8 +354,10 @@ class Watch:
         inventory: model.Inventory,
         context: pipeline.Context,
     ) -> None:
-        """Pools are as large as before, for other operators too; nodes that were to go take pods again. Those
-        that have gone are not made anew."""
+        """Restore and publish the previous pool sizes, and uncordon the nodes that were not removed.
+
+        Nodes that are already gone are not recreated.
+        """
         present = members.read(context.state)
         staying = tuple(name for name in action.removed if name in present)
         if action.removed and not staying:
@@ -361,7 +373,7 @@ class Watch:
 
 
 def _unreplaceable(inventory: model.Inventory, name: str) -> str:
-    """Why KubeForge cannot make another one; empty when it can."""
+    """Return why KubeForge cannot replace a machine, or an empty string if it can."""
     settings = inventory.settings
     machine = inventory.machine(name)
     if settings.provider == "none" or (machine and hybrid.is_own(machine)):
@@ -376,7 +388,7 @@ def _line(error: errors.KubeforgeError) -> str:
 
 
 def _digest(inventory: model.Inventory) -> str:
-    """Of all that `up` would bring; addresses of a cloud's machines come and go with them."""
+    """Hash everything that `up` would apply, except addresses, which change with cloud machines."""
     machines = [(one.name, one.groups, sorted(one.labels.items()), one.taints) for one in inventory.machines]
     files = sources.fingerprint(inventory)
     return hashlib.sha256(repr((inventory.settings, machines, files)).encode()).hexdigest()

@@ -1,4 +1,4 @@
-"""What `kubeforge watch` sees of the cluster; changes nothing."""
+"""Observes machines, nodes, drift and certificate expiry for `kubeforge watch`."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ from kubeforge.state.remote import machines
 
 _SECONDS = 10.0
 AUTHORITY = datetime.timedelta(days=180)
-"""People need time to replace an authority."""
+"""How early an expiring CA is reported, because rotating it takes planning."""
 _MARGIN = datetime.timedelta(days=2)
-"""Machines renew by themselves: what is due for longer has not been."""
+"""Machines renew their own certificates. One that is due for longer than this has failed to renew."""
 
 
 def works(settings: schema.ClusterSettings, node: meta.Object) -> bool:
-    """Whether nothing is wrong with a node that we could mend; pure."""
+    """Return whether a node is Ready, or only lacks a third-party network that we cannot fix."""
     found = verify.node_info(node)
     return found.ready or external_cni.lack_network(settings, {found.name: found.reason}, [found.name])
 
 
 def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, bool]:
-    """Return which nodes there are, and whether they work.
+    """Return whether each node is healthy, by name.
 
     Raises: errors.VerifyError when the API does not answer.
     """
@@ -64,7 +64,7 @@ def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[
 
 
 def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
-    """Let nodes take pods again that were to leave and stay; tell whether they do."""
+    """Uncordon the nodes of a failed scale-down, and return whether that succeeded."""
 
     async def change() -> None:
         async with asyncio.timeout(_SECONDS):
@@ -80,14 +80,15 @@ def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
 def machines_now(
     inventory: model.Inventory, state: states.ClusterState, nodes: dict[str, bool] | None
 ) -> tuple[health.Seen, ...]:
-    """Return the cluster's machines as their provider and the API see them; `nodes` None: it is away.
+    """Return each machine's state from its provider and `nodes`, which is None if the API is down.
 
     Raises: errors.ProvisionFailed.
     """
     provider = provisioning.provider(inventory, state)
     known: dict[str, bool | None] | None = None
     if clouds.is_cloud(inventory.settings):
-        # Its controller deletes the nodes of machines that are gone; the rest is known only when making them.
+        # The cloud controller deletes the Nodes of deleted machines. Only provisioning checks the other
+        # machines.
         if nodes is not None:
             others = (*inventory.load_balancer, *filter(hybrid.is_own, inventory.machines))
             known = dict.fromkeys((*(one.name for one in others), *nodes))
@@ -108,7 +109,7 @@ def machines_now(
 
 
 def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
-    """Whether a machine lets us in."""
+    """Return whether a machine accepts an SSH login."""
     machine = provisioning.reached(inventory, state).machine(name)
     if machine is None:
         return False
@@ -120,7 +121,7 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
 
 
 def unlike(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
-    """Return which machines the inventory has and the cluster has not, or the other way round."""
+    """Describe the machines that are only in the inventory or only in the cluster."""
     present = members.read(state)
     lines = [
         f"{one.name} {changes.why(one, inventory)}" for one in changes.departures(inventory, present).all
@@ -142,7 +143,7 @@ def drift(inventory: model.Inventory, state: states.ClusterState, now: datetime.
 def ending(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[list[str], list[str]]:
-    """Return which certificates have to be renewed, and which authorities end."""
+    """Return the certificates that need renewal, and the CAs that expire soon."""
     before = inventory.settings.pki.renew_before
     due = [one.path for one in certificate_files.held(state.root) if one.is_due(now, before)]
     reached = provisioning.reached(inventory, state)
@@ -155,7 +156,7 @@ def ending(
 def overdue(
     found: Iterable[expiry.Ending], now: datetime.datetime, renew_before: datetime.timedelta
 ) -> tuple[list[str], list[str]]:
-    """Return what machines should have renewed by now, and authorities that end; pure."""
+    """Return the certificates that machines failed to renew, and the CAs that expire soon."""
     late = now + renew_before - min(_MARGIN, renew_before / 4)
     every = sorted(found)
     due = [one.what for one in every if not one.authority and not one.renewed and one.when < late]
@@ -172,5 +173,5 @@ def _endings(machine: model.Machine, state: states.ClusterState) -> Iterator[exp
         with ssh.connect(machine, state.known_hosts) as client:
             lines = machines.as_root(client, machine, expiry.SCRIPT).splitlines()
     except ssh.Unreachable:
-        return iter(())  # whether it works is another question
+        return iter(())  # the health check handles unreachable machines
     return expiry.read(machine.name, lines)

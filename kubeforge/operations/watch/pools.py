@@ -1,5 +1,4 @@
-"""The cluster's pools as the autoscaler is asked about them, and its answer as a note for `up`; pure but for
-the state that is read."""
+"""Describes the pools to the autoscaler, and turns its decisions into pool sizes for `up`."""
 
 from __future__ import annotations
 
@@ -32,7 +31,7 @@ def nodes(inventory: model.Inventory, pool: str) -> tuple[str, ...]:
 def described(
     inventory: model.Inventory, state: states.ClusterState, paused: Sequence[str]
 ) -> tuple[messages.Pool, ...]:
-    """`paused`: pools for which making a machine failed just now."""
+    """Describe the scalable pools. `paused` names those whose last scale-up failed."""
     largest = _largest(inventory, state)
     found = []
     for pool in scaling(inventory):
@@ -57,7 +56,7 @@ def described(
 
 
 def _largest(inventory: model.Inventory, state: states.ClusterState) -> list[messages.Machine]:
-    """The machines of all pools, were each as large as it may be."""
+    """Return the machines that the pools would have at their maximum size."""
     settings = inventory.settings
     notes = {
         pool.name: pool_sizes.Scaled(asked=pool.count, count=pool.max or 0) for pool in scaling(inventory)
@@ -81,7 +80,7 @@ def _machine(name: str, labels: Mapping[str, str], taints: Sequence[Mapping[str,
 
 
 def _cloud_labels(settings: schema.ClusterSettings, machine: layout.Planned) -> dict[str, str]:
-    """Those that the node will have of its own, and those that the cloud gives it."""
+    """Return the labels that a new node will have, including those that the cloud adds."""
     region = settings.cloud.region
     zone = layout.zones(settings.provider, settings.cloud)[machine.zone]
     return {
@@ -128,8 +127,10 @@ def notes(
     removed: Sequence[str] = (),
     replaced: Sequence[str] = (),
 ) -> dict[str, pool_sizes.Scaled]:
-    """Return the notes by which pools have other `sizes`, and are without machines that are `removed`, or
-    `replaced` by new ones. Those that have gone, and are no longer `present`, may come again."""
+    """Return the pool size records for new `sizes`, excluding `removed` and `replaced` machines.
+
+    An excluded name can be used again once its machine is no longer `present`.
+    """
     found = dict(before)
     for pool in pool_sizes.pools(inventory.settings):
         have = nodes(inventory, pool.name)

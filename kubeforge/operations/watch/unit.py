@@ -1,4 +1,4 @@
-"""The systemd unit of `kubeforge watch`. What people write stays text in it."""
+"""Writes the systemd unit of `kubeforge watch`, with user input escaped."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ WantedBy=multi-user.target
 
 
 def quoted(text: str, *, variables: bool = True) -> str:
-    """One word as systemd reads it, whatever stands in it; `variables`: where it would put in `$NAME`.
+    """Quote text as one systemd word. `variables` is whether systemd expands `$NAME` there.
 
     Raises: errors.ConfigError for a line break, which no unit can hold.
     Source: systemd.syntax(7), systemd.service(5).
@@ -52,7 +52,7 @@ def write(name: str, command: Sequence[str], environment: Mapping[str, str], fol
     lines = (
         f"Environment={quoted(f'{key}={value}', variables=False)}\n" for key, value in environment.items()
     )
-    # By env, as systemd does not take every path for a program's.
+    # Use env, because systemd restricts the characters in an executable's path.
     words = ["/usr/bin/env", *(quoted(word) for word in command)]
     text = _UNIT.format(name=name, command=" ".join(words), environment="".join(lines))
     try:

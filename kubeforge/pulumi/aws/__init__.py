@@ -1,4 +1,4 @@
-"""What Pulumi makes in AWS: `cluster` is the component, `stack` what `kubeforge up` makes it by."""
+"""AWS support: `cluster` is the Pulumi component, and `stack` adapts it for `kubeforge up`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """Programs of the first releases may take the component from here."""
+    """Keep the component's import path from earlier releases working."""
     if name != "AwsCluster":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from kubeforge.pulumi.aws import cluster

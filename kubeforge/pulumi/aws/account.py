@@ -1,5 +1,6 @@
-"""What only the account itself can tell, asked through Pulumi's provider with its credentials: zones, quotas,
-and resources that a run was making when it was cut off. Runs as part of the engine's program.
+"""Queries the AWS account for zones, quotas and the resources of an interrupted run.
+
+It runs inside the Pulumi program, with the provider's credentials.
 """
 
 from __future__ import annotations
@@ -14,16 +15,16 @@ import pulumi_aws as aws
 
 from kubeforge.config import cloud, layout
 
-#: Bears the stack's own mark; a cluster's name can be there twice.
+#: The tag that identifies a stack, because cluster names need not be unique.
 MARK = "kubeforge.io/stack"
-#: Quotas of vCPUs that run at a time, on demand and spot, for the families of `_STANDARD`.
+#: The on-demand and spot vCPU quotas of the `_STANDARD` instance families.
 QUOTAS = {False: "L-1216C47A", True: "L-34B43A08"}
 _STANDARD = re.compile(r"[acdhimrtz]\d")
 _NOT_THERE = re.compile(r"no matching|couldn't find|NoSuchEntity|(?i:not ?found)|no results|returned 0")
 
 
 def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> tuple[str, ...]:
-    """Up to three zones that offer every machine's size; which letters there are differs between accounts.
+    """Return up to three zones that offer every instance type. Zone names differ between accounts.
 
     Raises: ValueError: there is none.
     """
@@ -44,7 +45,10 @@ def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> 
 
 
 def check_quotas(region: str, machines: Sequence[layout.Planned]) -> None:
-    """Raises: ValueError: the account may not run so many vCPUs, however few run now."""
+    """Raise ValueError if these machines alone exceed the account's vCPU quota.
+
+    Raises: ValueError: the account may not run so many vCPUs, however few run now.
+    """
     needed: Counter[bool] = Counter()
     cpus = {size: _cpus(size) for size in {one.size for one in machines if _STANDARD.match(one.size)}}
     for one in machines:
@@ -53,7 +57,7 @@ def check_quotas(region: str, machines: Sequence[layout.Planned]) -> None:
         try:
             allowed = aws.servicequotas.get_service_quota(service_code="ec2", quota_code=QUOTAS[spot]).value
         except Exception as error:
-            # Not everybody may read quotas; the cloud itself refuses then what is too much.
+            # Not every user may read quotas. AWS still enforces them when it creates the machines.
             pulumi.log.info(f"the quota of vCPUs is not known: {error}")
             continue
         if number > allowed:
@@ -77,8 +81,8 @@ def _association(inputs: Mapping[str, Any]) -> list[str]:
     return [f"{inputs['subnetId']}/{table}"] if table == inputs["routeTableId"] else []
 
 
-#: By kind: identifiers, as for an import, of what was made with such inputs. Kinds that are not here are made
-#: again without harm.
+#: For each resource type, finds the import IDs of resources created with given inputs. Other types are safe
+#: to create again.
 _SEARCHES: dict[str, Callable[[Mapping[str, Any]], Sequence[str]]] = {
     "Vpc": lambda inputs: aws.ec2.get_vpcs(tags=inputs["tags"]).ids,
     "Subnet": lambda inputs: aws.ec2.get_subnets(tags=inputs["tags"]).ids,
@@ -109,13 +113,13 @@ _SEARCHES: dict[str, Callable[[Mapping[str, Any]], Sequence[str]]] = {
 
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
-    """The identifier of a resource that was asked for with these inputs; empty when it is not there."""
+    """Return the ID of the resource created with these inputs, or an empty string."""
     search = _SEARCHES.get(kind.rpartition(":")[2])
     if search is None or ("tags" in inputs and MARK not in inputs["tags"]):
         return ""
     try:
         found = search(inputs)
-    except Exception as error:  # Pulumi has no narrower one for what a provider says
+    except Exception as error:  # Pulumi has no specific exception for provider errors
         if _NOT_THERE.search(str(error)):
             return ""
         raise

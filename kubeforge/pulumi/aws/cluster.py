@@ -4,10 +4,9 @@
     cluster = kubeforge.AwsCluster("prod", settings=CloudSettings(region="eu-central-1"), ssh_public_key=key)
     pulumi.export("cluster", cluster.outputs)
 
-One VPC over the zones, public and private subnets, a NAT gateway in each zone, unless there is a network of
-one's own; machines with encrypted disks,
-the metadata service by token only, and a role that may do what their cloud-controller-manager needs; the API
-behind a network load balancer that asks /readyz.
+Unless an existing network is given, it creates a VPC with public and private subnets and a NAT gateway in
+each zone. Machines have encrypted disks and require IMDSv2. The control plane has an IAM role for the
+cloud-controller-manager. The API is behind a network load balancer that checks /readyz.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ DEBIAN_OWNER = "136693071363"
 SSH_USER = "admin"
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
-#: Every machine is reached through the bastion at once: the usual ten logins in the making are too few.
+#: All machines are reached through the bastion at once, which exceeds sshd's default of ten pending logins.
 BASTION_USER_DATA = """\
 #cloud-config
 write_files:
@@ -40,9 +39,9 @@ runcmd:
 
 
 class AwsCluster(pulumi.ComponentResource):
-    """The resources of one cluster; `outputs` is a `CloudOutputs` as a plain mapping.
+    """The resources of one cluster. `outputs` is a `CloudOutputs` as a plain mapping.
 
-    `name` is the cluster's; it prefixes all names and is the value's part of the controllers' tag.
+    The cluster's `name` prefixes all resource names and is part of the tag that controllers look for.
     """
 
     outputs: pulumi.Output[Mapping[str, Any]]
@@ -56,10 +55,12 @@ class AwsCluster(pulumi.ComponentResource):
         machines: Sequence[layout.Planned] = (),
         backup_target: str = "",
     ) -> None:
-        """`machines`: instead of those that the settings plan. `backup_target`: an `s3://bucket/prefix`
-        that the control plane's role may use.
+        """Declare the resources.
 
-        Raises ValueError: the settings cannot be (a network too small, a zone that is not there).
+        `machines` overrides those that the settings plan. `backup_target` is an `s3://bucket/prefix` that the
+        control plane's role may use.
+
+        Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         super().__init__("kubeforge:aws:Cluster", name, None, opts)
         self.name = name
@@ -96,8 +97,10 @@ class AwsCluster(pulumi.ComponentResource):
         return pulumi.ResourceOptions(parent=self, **more)
 
     def _outside(self, **more: Any) -> pulumi.ResourceOptions:
-        """For what has a public address: AWS refuses it before the internet gateway is there, and does not
-        let the gateway go before it."""
+        """Return the options for a resource with a public address.
+
+        AWS requires the internet gateway to be created before such a resource and deleted after it.
+        """
         return self._below(depends_on=[self._internet] if self._internet else None, **more)
 
     def _named(self, name: str, **more: str) -> dict[str, str]:
@@ -160,7 +163,7 @@ class AwsCluster(pulumi.ComponentResource):
         aws.ec2.RouteTableAssociation(name, subnet_id=subnet.id, route_table_id=table.id, opts=self._below())
 
     def _nat_gateway(self, zone: str, outside: aws.ec2.Subnet, inside: aws.ec2.Subnet) -> None:
-        """Each zone has its own: one that fails takes no other with it."""
+        """Create a NAT gateway for one zone, so that a zone's failure does not affect the others."""
         name = f"{self.name}-nat-{zone}"
         address = aws.ec2.Eip(name, domain="vpc", tags=self._named(f"nat-{zone}"), opts=self._outside())
         self._nat_addresses.append(address)
@@ -183,13 +186,14 @@ class AwsCluster(pulumi.ComponentResource):
     # -- who may reach what
 
     def _security_groups(self) -> dict[str, aws.ec2.SecurityGroup]:
-        """One for each role, one for all nodes, which the cloud controller opens node ports in."""
+        """Create a group for each role, and one for all nodes where the cloud controller opens node ports."""
         groups: dict[str, aws.ec2.SecurityGroup] = {
             role: aws.ec2.SecurityGroup(
                 f"{self.name}-{role}",
                 vpc_id=self._vpc,
                 description=f"{role} of {self.name}",
-                # Only the nodes' group bears the cluster's tag: the cloud controller looks for exactly one.
+                # Only the nodes' group has the cluster's tag, because the cloud controller expects exactly
+                # one.
                 tags={**self._settings.tags, "Name": f"{self.name}-{role}"},
                 opts=self._below(),
             )
@@ -200,7 +204,7 @@ class AwsCluster(pulumi.ComponentResource):
             vpc_id=self._vpc,
             description=f"node ports of {self.name}",
             tags=self._named("nodes"),
-            # Its rules are the cloud controller's.
+            # The cloud controller manages its rules.
             opts=self._below(ignore_changes=["ingress"]),
         )
         return groups
@@ -230,7 +234,7 @@ class AwsCluster(pulumi.ComponentResource):
                 )
 
     def _sources(self, peer: firewall.Peer) -> list[tuple[str, dict[str, Any]]]:
-        """Suffixes of names and where traffic comes from."""
+        """Return a rule name suffix and the source arguments for each source of a peer."""
         networks: list[Any] = firewall.networks(self._settings, peer)
         if peer == "nodes_outside":
             own = [machine.public_ip for machine in self.nodes.values()]
@@ -256,7 +260,7 @@ class AwsCluster(pulumi.ComponentResource):
         return aws.iam.InstanceProfile(name, role=role.name, tags=self._tags, opts=self._below())
 
     def _role_for_sessions(self) -> aws.iam.InstanceProfile:
-        """Of machines that need no other right than to let people in."""
+        """Create the instance profile for machines that need only Session Manager access."""
         name = f"{self.name}-machines"
         role = aws.iam.Role(name, assume_role_policy=tables.MAY_ASSUME, tags=self._tags, opts=self._below())
         self._may_have_sessions(name, role)
@@ -310,7 +314,7 @@ class AwsCluster(pulumi.ComponentResource):
             iam_instance_profile=profile.name if profile else None,
             instance_market_options=spot if one.spot else None,
             user_data=user_data,
-            # Pods' packets bear other addresses than the machine's when the cloud routes them.
+            # With cloud routes, pod traffic has addresses other than the machine's.
             source_dest_check=False if one.node else None,
             metadata_options=aws.ec2.InstanceMetadataOptionsArgs(
                 http_endpoint="enabled", http_tokens="required", http_put_response_hop_limit=1
@@ -322,14 +326,14 @@ class AwsCluster(pulumi.ComponentResource):
             tags={**self._tags, "Name": one.name}
             if one.node
             else {**self._settings.tags, "Name": f"{self.name}-{one.name}"},
-            # A newer image is no reason to replace a machine that runs; nor is a public address that AWS took
-            # away while it was stopped.
+            # Do not replace a machine because of a newer image, or because AWS released its public address
+            # while it was stopped.
             opts=(self._outside if public else self._below)(
                 ignore_changes=["ami", "associatePublicIpAddress"]
             ),
         )
         if not one.spot:
-            # Whoever stopped it, the next run starts it again.
+            # The next run starts a machine that was stopped.
             aws.ec2transitgateway.InstanceState(
                 f"{self.name}-{one.name}", instance_id=made.id, state="running", opts=self._below()
             )
@@ -353,7 +357,7 @@ class AwsCluster(pulumi.ComponentResource):
             protocol="TCP",
             target_type="instance",
             vpc_id=self._vpc,
-            # A machine that calls its own cluster's address must not meet its own source address.
+            # Preserving client IPs breaks connections from a machine to itself through the load balancer.
             preserve_client_ip="false",
             deregistration_delay=30,
             health_check=aws.lb.TargetGroupHealthCheckArgs(

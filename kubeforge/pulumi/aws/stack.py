@@ -1,4 +1,4 @@
-"""What is AWS's own about a stack: the program, the engine's configuration, the check of the credentials."""
+"""The AWS-specific parts of a stack: program, Pulumi configuration and credential check."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kubeforge.config import cloud, layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "aws:ec2/instance:Instance"
-#: Whether a machine runs; starts those that were stopped.
+#: The resource type that starts stopped machines.
 POWER = "aws:ec2transitgateway/instanceState:InstanceState"
 #: Any of these gives credentials without a file.
 _VARIABLES = (
@@ -37,13 +37,13 @@ def build(
     machines: Sequence[layout.Planned],
     backup_target: str = "",
 ) -> Any:
-    """Make the component; runs as the engine's program."""
+    """Create the component. This runs as the Pulumi program."""
     from kubeforge.pulumi.aws import account
     from kubeforge.pulumi.aws import cluster as component
 
     account.check_quotas(settings.region, machines)
     zones = account.zones(settings, machines)
-    # The key is the cluster's own, as the mark has to be.
+    # The SSH key is unique to the cluster, so its hash identifies the stack.
     mark = {account.MARK: hashlib.sha256(ssh_public_key.encode()).hexdigest()[:16]}
     settings = msgspec.structs.replace(settings, zones=zones, tags={**settings.tags, **mark})
     placed = [msgspec.structs.replace(one, zone=one.zone % len(zones)) for one in machines]
@@ -53,15 +53,14 @@ def build(
 
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
-    """The identifier of a resource that a run was making when it was cut off, empty when it is not there;
-    runs as the engine's program."""
+    """Return the ID of a resource from an interrupted run, if it exists. Runs in the Pulumi program."""
     from kubeforge.pulumi.aws import account
 
     return account.find(kind, inputs)
 
 
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
-    """Refuse to begin where no source of credentials is set; whether they fit, only AWS can tell.
+    """Check that some source of credentials is set. Only AWS can tell whether they are valid.
 
     Raises: credentials.Missing.
     """

@@ -1,4 +1,4 @@
-"""What `AwsCluster` writes into AWS' identities: rights and tags. Pure."""
+"""IAM policies, tags and names for `AwsCluster`. No I/O."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CONTROL_PLANE_ACTIONS = (
     "elasticloadbalancing:DescribeTargetGroups",
     "elasticloadbalancing:DescribeTargetHealth",
 )
-#: The same, but only on what bears the cluster's tag.
+#: Actions allowed only on resources with the cluster's tag.
 CONTROL_PLANE_TAGGED_ACTIONS = (
     "ec2:AttachVolume",
     "ec2:AuthorizeSecurityGroupIngress",
@@ -50,7 +50,7 @@ CONTROL_PLANE_TAGGED_ACTIONS = (
     "elasticloadbalancing:ModifyTargetGroupAttributes",
     "elasticloadbalancing:RegisterTargets",
 )
-#: Things that are made with the cluster's tag on them.
+#: Actions that create resources, which must get the cluster's tag.
 CONTROL_PLANE_CREATE_ACTIONS = (
     "ec2:CreateVolume",
     "elasticloadbalancing:AddTags",
@@ -64,7 +64,7 @@ def cluster_tag(name: str) -> str:
 
 
 def balancer_name(name: str) -> str:
-    """Of the API's load balancer and its target group; AWS refuses those that begin with `internal-`."""
+    """Return the name of the API's load balancer and target group. AWS forbids the prefix `internal-`."""
     return f"api-{name}" if f"{name}-".startswith("internal-") else f"{name}-api"
 
 
@@ -86,7 +86,7 @@ def control_plane_policy(name: str, backup_target: str = "") -> str:
             "Condition": {"StringEquals": {f"aws:RequestTag/{tag}": "owned"}},
         },
         {
-            # The tags that a volume is made with.
+            # Allows tagging a volume at creation.
             "Effect": "Allow",
             "Action": ["ec2:CreateTags"],
             "Resource": "arn:*:ec2:*:*:volume/*",
@@ -129,8 +129,8 @@ MAY_ASSUME = json.dumps(
     sort_keys=True,
 )
 
-#: What the agent of Systems Manager needs for sessions, and no more.
-#: Source: docs.aws.amazon.com/systems-manager "Create a custom IAM role for Session Manager".
+#: The minimum that the SSM Agent needs for sessions. Source: docs.aws.amazon.com/systems-manager "Create a
+#: custom IAM role for Session Manager".
 SESSIONS_POLICY = json.dumps(
     {
         "Version": "2012-10-17",
@@ -160,7 +160,7 @@ runcmd:
 
 
 def agent_user_data(region: str, architecture: str) -> str:
-    """Has the first boot install the agent, which Debian's images lack.
+    """Return user data that installs the SSM Agent, which Debian's images lack.
 
     Source: docs.aws.amazon.com/systems-manager "Manually installing SSM Agent on Debian Server instances".
     """

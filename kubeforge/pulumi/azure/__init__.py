@@ -1,4 +1,4 @@
-"""What Pulumi makes in Azure: `cluster` is the component, `stack` what `kubeforge up` makes it by."""
+"""Azure support: `cluster` is the Pulumi component, and `stack` adapts it for `kubeforge up`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """Programs of the first releases may take the component from here."""
+    """Keep the component's import path from earlier releases working."""
     if name != "AzureCluster":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from kubeforge.pulumi.azure import cluster

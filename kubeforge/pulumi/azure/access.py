@@ -1,4 +1,4 @@
-"""Who may reach which port in a cluster in Azure, and what its control plane may do there."""
+"""Network security rules and the control plane's permissions in Azure."""
 
 from __future__ import annotations
 
@@ -32,9 +32,11 @@ class Access:
         }
 
     def open_ports(self, nodes: Sequence[azure.network.PublicIPAddress]) -> azure.network.SecurityRule:
-        """One rule after the other: Azure changes one of a group at a time. Rules to the balancer are of the
-        machines behind it, which see the caller's own address. `nodes`: their own addresses, if any. Returns
-        the last."""
+        """Create the security rules and return the last. `nodes` has the nodes' public addresses, if any.
+
+        The rules are chained, because Azure updates one rule of a group at a time. Rules for the load
+        balancer apply to the machines behind it, which see the client's address.
+        """
         before = self._rule(
             "others-of-the-network",
             None,
@@ -51,7 +53,7 @@ class Access:
             before,
             access="Allow",
             priority=tables.PROBES_PRIORITY,
-            # They come from 168.63.129.16, which belongs to VirtualNetwork too.
+            # Health probes come from 168.63.129.16, which is also part of VirtualNetwork.
             description="Load balancers of Services ask nodes how they are",
             protocol="*",
             destination_port_range="*",
@@ -60,7 +62,7 @@ class Access:
         )
         for rule in firewall.rules(self._site.settings):
             if rule.source == "nodes_outside" and not (self._network.nat_addresses or nodes):
-                continue  # by which address machines go out, only the network's owner knows
+                continue  # an existing network's egress addresses are unknown
             before = self._rule(
                 rule.name,
                 before,
@@ -95,7 +97,7 @@ class Access:
 
     def _source(self, peer: firewall.Peer, nodes: Sequence[azure.network.PublicIPAddress]) -> dict[str, Any]:
         if peer == "balancer":
-            # Only its health checks come from itself.
+            # Only health probes originate from the load balancer.
             return {"source_address_prefix": "AzureLoadBalancer"}
         if networks := firewall.networks(self._site.settings, peer):
             return tables.sources(networks)
@@ -122,13 +124,14 @@ def give_rights(
     *,
     after: pulumi.Resource,
 ) -> None:
-    """What the control plane may do in its resource group, and with a network that is in another.
+    """Grant the control plane permissions in its resource group and on an existing network.
 
-    Elsewhere in Azure a role is known a moment after it was made, so what takes long is awaited: `after`."""
+    A new role takes a moment to propagate in Azure, so its assignment waits for the slow resource `after`.
+    """
     group, existing = site.group.id, site.settings.existing.given
     _role(site, identity, "control-plane", group, group, tables.CONTROL_PLANE_ACTIONS, after)
     if existing:
-        # A role of one's own can be had in a resource group, and then be given for a part of it.
+        # A custom role is defined in a resource group, and can be assigned for a resource in it.
         place = pulumi.Output.from_input(existing.partition("/providers/")[0])
         scope = pulumi.Output.from_input(existing)
         _role(site, identity, "network", place, scope, tables.NETWORK_ACTIONS, after)
@@ -143,8 +146,8 @@ def _role(
     actions: Sequence[str],
     after: pulumi.Resource,
 ) -> None:
-    """A role of its own in the resource group `place`, given for `scope`."""
-    # Names have to be the only ones in a tenant, as the identifier of the cluster's group is.
+    """Define a custom role in the resource group `place`, and assign it for `scope`."""
+    # Role names must be unique in the tenant, so they derive from the resource group's ID.
     own = site.group.id if what == "control-plane" else pulumi.Output.concat(site.group.id, "/", what)
     role = azure.authorization.RoleDefinition(
         f"{site.name}-{what}",

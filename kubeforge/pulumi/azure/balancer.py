@@ -1,4 +1,4 @@
-"""The load balancer of the API in Azure, and its name."""
+"""The API's load balancer and DNS record in Azure."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from kubeforge.config.providers import azure as known
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.azure.site import Site
 
-#: The cloud controller's own balancer is called as the cluster, whose name has no underscore.
+#: The cloud controller names its load balancer after the cluster, whose name cannot contain an underscore.
 _API_BALANCER = "kubernetes_api"
 
 
 def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Output[str]]:
-    """The API's address, and the identifier of the pool of machines that answer for it."""
+    """Create the load balancer, and return its address and the ID of its backend pool."""
     address = site.address("api", site.zones)
     itself = pulumi.Output.concat(
         site.group.id, f"/providers/Microsoft.Network/loadBalancers/{_API_BALANCER}"
@@ -54,7 +54,7 @@ def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Outp
                 frontend_ip_configuration=part("frontendIPConfigurations"),
                 backend_address_pool=part("backendAddressPools"),
                 probe=part("probes"),
-                # Watches are quiet for a while, and must learn of their end.
+                # Watches can be idle for a long time, and need a reset when they are dropped.
                 idle_timeout_in_minutes=30,
                 enable_tcp_reset=True,
                 disable_outbound_snat=True,
@@ -68,7 +68,7 @@ def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Outp
 
 
 def record(site: Site, addresses: Sequence[pulumi.Input[str]]) -> None:
-    """The API's name, in a zone that is somebody else's."""
+    """Create the API's DNS record in an existing zone."""
     dns = site.settings.dns
     group, domain = known.dns_zone(dns.zone)
     azure.dns.RecordSet(

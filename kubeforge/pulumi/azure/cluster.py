@@ -5,15 +5,14 @@
     cluster = kubeforge.AzureCluster("prod", settings=settings, ssh_public_key=key)
     pulumi.export("cluster", cluster.outputs)
 
-A resource group of its own holds everything, so that names in it are short. Subnets
-span a region's zones here; still each zone has its own, because a NAT gateway is of one zone. Machines belong
-to an application security group by their role, and one network security group for all subnets says which of
-them may reach which: the cloud-controller-manager adds its rules there, at priorities from 500 on.
+A dedicated resource group holds everything, so resource names can be short. Subnets are regional, but each
+zone gets its own because NAT gateways are zonal. Machines join an application security group for their role,
+and one network security group holds the rules for all subnets. The cloud-controller-manager adds its rules
+there, from priority 500.
 
-Disks are encrypted by Azure, which has no setting for it; encryption at the host is a feature that a
-subscription must be registered for first, so it is not asked for. The metadata service has no setting either:
-it answers only requests that bear its header. Only control-plane machines have an identity, so others have no
-token to give away.
+Azure always encrypts disks. Encryption at host is not requested, because a subscription must register for it
+first. The metadata service always requires its header. Only control-plane machines have an identity, so the
+others have no token to leak.
 """
 
 from __future__ import annotations
@@ -35,12 +34,12 @@ _DATED = re.compile(r"^azure-native:\w+/v\d{8}")
 
 
 def cluster_tag(name: str) -> str:
-    """As the controllers' tag elsewhere; Azure takes no slash in it."""
+    """Return the cluster's tag. Unlike other clouds, Azure allows no slash in it."""
     return f"kubernetes.io_cluster.{name}"
 
 
 def check(settings: cloud.CloudSettings) -> None:
-    """Raises ValueError: a network too small, tags that Azure does not take, an image that is none."""
+    """Raise ValueError for an invalid or too small network, or for invalid tags or images."""
     if settings.existing.given:
         known.network(settings.existing.given)
     else:
@@ -52,8 +51,10 @@ def check(settings: cloud.CloudSettings) -> None:
 
 
 def _without_dated_aliases(args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult:
-    """The SDK gives a resource an alias for each dated version of Azure's API, up to a hundred. No stack of
-    ours has such types, and working them out is most of the program's time."""
+    """Drop the SDK's aliases for dated Azure API versions, up to a hundred for each resource.
+
+    Our stacks never use those types, and resolving them takes most of the program's time.
+    """
     args.opts.aliases = [
         alias for alias in args.opts.aliases or () if not _DATED.search(str(getattr(alias, "type_", "")))
     ]
@@ -61,11 +62,10 @@ def _without_dated_aliases(args: pulumi.ResourceTransformationArgs) -> pulumi.Re
 
 
 class AzureCluster(pulumi.ComponentResource):
-    """The resources of one cluster; `outputs` is a `CloudOutputs` as a plain mapping.
+    """The resources of one cluster. `outputs` is a `CloudOutputs` as a plain mapping.
 
-    `name` is the cluster's; the resource group is `kubeforge-<name>-<six digits>`. An empty
-    `settings.subscription` is the provider's own; for another than the stack is configured for, a provider is
-    made unless `opts` brings it.
+    The resource group is `kubeforge-<name>-<six hex digits>`. `settings.subscription` defaults to the
+    provider's. If it differs from the stack's, a provider is created unless `opts` has one.
     """
 
     outputs: pulumi.Output[Mapping[str, Any]]
@@ -78,9 +78,9 @@ class AzureCluster(pulumi.ComponentResource):
         opts: pulumi.ResourceOptions | None = None,
         machines: Sequence[layout.Planned] = (),
     ) -> None:
-        """`machines`: instead of those that the settings plan.
+        """Declare the resources. `machines` overrides those that the settings plan.
 
-        Raises ValueError: the settings cannot be (a network too small, a zone that is not there).
+        Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         check(settings)
         planned = tuple(machines) or layout.machines("azure", settings)

@@ -1,5 +1,7 @@
-"""The network of a cluster in Azure: subnets with a way out for each zone, or a network that is there and
-stays as it is. Its subnets have no rules of ours then: machines bring them along."""
+"""A cluster's network in Azure: new subnets with egress for each zone, or an existing network.
+
+An existing network is not changed, so the security rules are attached to the machines instead.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +14,8 @@ from kubeforge.pulumi.azure.site import Site
 
 
 class Network:
+    """Creates or references the virtual network, and selects each machine's subnet."""
+
     def __init__(self, site: Site) -> None:
         self._site = site
         self.nat_addresses: list[azure.network.PublicIPAddress] = []
@@ -19,7 +23,7 @@ class Network:
             self._site.name,
             network_security_group_name="nodes",
             tags=self._site.tags,
-            # Rules are resources of their own, here and of the cloud controller.
+            # Rules are managed separately, by this program and by the cloud controller.
             opts=self._site.below(ignore_changes=["securityRules"]),
             **self._site.place,
         )
@@ -37,7 +41,7 @@ class Network:
             self._site.name,
             route_table_name="nodes",
             tags=self._site.tags,
-            # Routes to pods are the cloud controller's.
+            # The cloud controller manages the pod routes.
             opts=self._site.below(ignore_changes=["routes"]),
             **self._site.place,
         )
@@ -51,7 +55,7 @@ class Network:
             self._site.name,
             virtual_network_name="network",
             address_space=azure.network.AddressSpaceArgs(address_prefixes=[str(self._site.settings.network)]),
-            # Within the network, because Azure refuses to change two subnets of one network at the same time.
+            # Subnets are declared inline, because Azure rejects concurrent changes to subnets of one network.
             subnets=subnets,
             tags=self._site.tags,
             opts=self._site.below(),
@@ -70,12 +74,12 @@ class Network:
             network_security_group=azure.network.NetworkSecurityGroupArgs(id=self.security_group.id),
             route_table=azure.network.RouteTableArgs(id=self.route_table.id) if self.route_table else None,
             nat_gateway=azure.network.SubResourceArgs(id=nat_gateway.id) if nat_gateway is not None else None,
-            # Out by an address of one's own or by the NAT gateway, never by one that Azure picks.
+            # Egress uses a public address or the NAT gateway, never an address that Azure picks.
             default_outbound_access=False,
         )
 
     def subnet(self, zone: int, *, public: bool) -> str:
-        """The name of the one for machines in a zone that have a public address, or have none."""
+        """Return the name of a zone's public or private subnet."""
         existing = self._site.settings.existing
         if not existing.given:
             return f"{'public' if public else 'private'}-{self._site.zones[zone]}"
@@ -86,7 +90,7 @@ class Network:
         return pulumi.Output.concat(self.id, "/subnets/", self.subnet(zone, public=public))
 
     def _nat_gateway(self, zone: str) -> azure.network.NatGateway:
-        """Each zone has its own: one that fails takes no other with it."""
+        """Create a NAT gateway for one zone, so that a zone's failure does not affect the others."""
         address = self._site.address(f"nat-{zone}", [zone])
         self.nat_addresses.append(address)
         return azure.network.NatGateway(

@@ -1,6 +1,4 @@
-"""Starts machines in Azure that somebody has stopped, which Pulumi's provider leaves as they are. Runs as
-part of the engine's program.
-"""
+"""Starts stopped Azure machines from the Pulumi program, because the provider does not."""
 
 from __future__ import annotations
 
@@ -18,15 +16,15 @@ MANAGER = "https://management.azure.com"
 _VERSION = "2024-07-01"
 _STOPPED = ("PowerState/deallocated", "PowerState/stopped")
 _SECONDS = 60.0
-"""That the resource manager may take for one answer."""
+"""The timeout of one Resource Manager request."""
 PAUSE = 2.0
-"""Seconds between questions whether a machine has started."""
+"""Seconds between polls of a start operation."""
 
 
 def start_stopped(
     group: azure.resources.ResourceGroup, machines: Iterable[azure.compute.VirtualMachine]
 ) -> list[pulumi.Output[str]]:
-    """The machines' identifiers, once they run. Fails where Azure has no room for one any more."""
+    """Return the machines' IDs once they run. This fails if Azure has no capacity for one."""
     token = azure.authorization.get_client_token_output().token
     running: list[pulumi.Output[str]] = []
     for machine in machines:
@@ -43,7 +41,10 @@ def _is_stopped(machine: azure.compute.GetVirtualMachineResult) -> bool:
 
 
 async def _start_one(identity: str, stopped: bool, token: str) -> str:
-    """Source: azure-mgmt-compute's `virtual_machines.begin_start`."""
+    """Start a machine if it is stopped, and wait for the operation.
+
+    Source: azure-mgmt-compute's `virtual_machines.begin_start`.
+    """
     if not stopped:
         return identity
     path = f"{MANAGER}{identity}/start?api-version={_VERSION}"

@@ -29,7 +29,7 @@ class Size(NamedTuple):
 
 
 def check(subscription: str, region: str, machines: Sequence[layout.Planned]) -> None:
-    """Raises ValueError: the machines exceed a quota, even if nothing else runs in the region."""
+    """Raise ValueError if these machines alone exceed a quota in the region."""
     token = azure.authorization.get_client_token().token
     compute = f"{power.MANAGER}/subscriptions/{subscription}/providers/Microsoft.Compute"
     location = urllib.parse.quote(region, safe="")

@@ -1,4 +1,4 @@
-"""What all resources of one cluster in Azure share: its names, tags, resource group and place."""
+"""The context that all resources of an Azure cluster share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kubeforge.config import cloud, layout
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
-    """`below` makes the options of a resource that belongs to the component."""
+    """A cluster's name, zones, tags and resource group. `below` builds a child resource's options."""
 
     name: str
     settings: cloud.CloudSettings
@@ -32,7 +32,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
         return self.settings.access.mode != "public"
 
     def is_public(self, one: layout.Planned) -> bool:
-        """Whether a machine has an address of its own for everybody."""
+        """Return whether a machine gets a public address."""
         return self.settings.access.is_public(node=one.node)
 
     def address(self, name: str, zones: Iterable[str]) -> azure.network.PublicIPAddress:

@@ -1,4 +1,4 @@
-"""What is Azure's own about a stack: the program, the engine's configuration, the credentials."""
+"""The Azure-specific parts of a stack: program, Pulumi configuration and credential check."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from kubeforge.config import cloud, layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "azure-native:compute:VirtualMachine"
-#: Deleted, it would take the disks of volumes along that shall stay.
+#: Deleting this resource would also delete the disks of retained volumes.
 HOLDS_DISKS = "azure-native:resources:ResourceGroup"
-#: Where resources lie in their group, by kinds.
+#: The path of each resource type within its resource group.
 _PLACES = {
     "compute:VirtualMachine": "Microsoft.Compute/virtualMachines/{vmName}",
     "managedidentity:UserAssignedIdentity": "Microsoft.ManagedIdentity/userAssignedIdentities/{resourceName}",
@@ -34,7 +34,7 @@ _PLACES = {
     "authorization:RoleAssignment": "Microsoft.Authorization/roleAssignments/{roleAssignmentName}",
     "authorization:RoleDefinition": "Microsoft.Authorization/roleDefinitions/{roleDefinitionId}",
 }
-#: Any of these names a source of credentials; the others of its kind are for the engine to judge.
+#: Any of these selects a source of credentials. Pulumi checks the related variables.
 _VARIABLES = ("ARM_CLIENT_ID", "ARM_USE_MSI", "ARM_USE_OIDC", "AZURE_CLIENT_ID")
 
 
@@ -48,7 +48,7 @@ def configuration(settings: cloud.CloudSettings) -> dict[str, str]:
 def build(
     cluster: str, settings: cloud.CloudSettings, ssh_public_key: str, machines: Sequence[layout.Planned]
 ) -> Any:
-    """Make the component; runs as the engine's program."""
+    """Create the component. This runs as the Pulumi program."""
     import pulumi
 
     from kubeforge.pulumi.azure import cluster as component
@@ -62,9 +62,9 @@ def build(
 
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
-    """Return the identifier that a resource has if it was made; the engine finds out whether it was.
+    """Return the ID that a resource would have. Pulumi then checks whether it exists.
 
-    Runs as part of the engine's program.
+    This runs inside the Pulumi program.
     """
     place = _PLACES.get(kind.removeprefix("azure-native:"))
     if place is None:
@@ -86,7 +86,7 @@ def _subscription() -> str:
 
 
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
-    """Refuse to begin where no source of credentials is set; whether they fit, only Azure can tell.
+    """Check that some source of credentials is set. Only Azure can tell whether they are valid.
 
     Raises: credentials.Missing.
     """

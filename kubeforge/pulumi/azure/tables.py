@@ -1,4 +1,4 @@
-"""What `AzureCluster` writes into Azure's resources, without the SDK: rights, priorities, names. Pure."""
+"""Permissions, rule priorities and names for `AzureCluster`, without the SDK. No I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CONTROL_PLANE_ACTIONS = tuple(
         "Compute/disks": "delete read write",
         "Compute/locations/DiskOperations": "read",
         "Compute/locations/operations": "read",
-        # A disk is attached by a change of its machine, which names the machine's network interfaces too.
+        # Attaching a disk updates the machine, which also references its network interfaces.
         "Compute/virtualMachines": "instanceView/read read write",
         "Network/loadBalancers": "delete read write",
         "Network/loadBalancers/backendAddressPools": "delete join/action read write",
@@ -34,17 +34,17 @@ CONTROL_PLANE_ACTIONS = tuple(
     for action in actions.split()
 )
 
-#: What it does with a network that is in another group.
+#: The actions that it needs on a network in another resource group.
 NETWORK_ACTIONS = tuple(
     one for one in CONTROL_PLANE_ACTIONS if one.startswith("Microsoft.Network/virtualNetworks/")
 )
 
-#: Of our rules: the cloud controller takes its own from 500 on, and what is left is closed by the last.
+#: Our rules start here. The cloud controller's start at 500, and a final rule denies everything else.
 _FIRST_PRIORITY = 100
 _FIRST_PEERS = 8
 PROBES_PRIORITY = 499
 LAST_PRIORITY = 4096
-#: Ports of the table, in the order of their priorities: what is new goes to the end, eight there may be.
+#: The firewall table's ports in priority order. Append new ones; at most eight fit.
 _PORTS = (
     ("tcp", firewall.SSH),
     ("tcp", firewall.API),
@@ -65,11 +65,11 @@ _METRICS = tuple(
 
 
 def priority(rule: firewall.Rule) -> int:
-    """From 100 to 477, the same for a rule whatever others there are: no change makes two of them meet."""
+    """Return a rule's priority, from 100 to 477. It is independent of other rules, so none collide."""
     if (key := (rule.first, rule.to, rule.source)) in _METRICS:
         return _METRICS_PRIORITY + _METRICS.index(key)
     roles, peers = typing.get_args(firewall.Role), typing.get_args(firewall.Peer)
-    # Peers that came later stand behind all others, or the priorities of clusters that run would change.
+    # Newer peers come after all others, so that the priorities in existing clusters do not change.
     if rule.source in peers[:_FIRST_PEERS]:
         pair = roles.index(rule.to) * _FIRST_PEERS + peers.index(rule.source)
     else:
@@ -78,7 +78,7 @@ def priority(rule: firewall.Rule) -> int:
 
 
 def provider_id(machine: str) -> str:
-    """Of a virtual machine's identifier: Azure gives the resource group in any case, nodes in the lower one.
+    """Convert a VM's ID to a provider ID, with the resource group in lower case as Nodes have it.
 
     Source: sigs.k8s.io/cloud-provider-azure pkg/provider/azure_wrap.go (ConvertResourceGroupNameToLower).
     """
@@ -86,8 +86,10 @@ def provider_id(machine: str) -> str:
 
 
 def group_name(cluster: str, ssh_key: str) -> str:
-    """Of the cluster's resource group. It stays with the disks that outlive the cluster, so the next cluster
-    of the name, which has another key, takes another."""
+    """Return the name of the cluster's resource group.
+
+    The group can outlive the cluster with its retained disks, so the name includes a hash of the SSH key.
+    """
     return f"kubeforge-{cluster}-{hashlib.sha256(ssh_key.strip().encode()).hexdigest()[:6]}"
 
 
@@ -96,24 +98,23 @@ def ports(rule: firewall.Rule) -> str:
 
 
 def sources(networks: list[Any]) -> dict[str, Any]:
-    """Azure takes everybody only as the one network of a rule."""
+    """Return a rule's source arguments. Azure accepts "any address" only as a single prefix."""
     if len(networks) == 1:
         return {"source_address_prefix": networks[0]}
     return {"source_address_prefixes": networks}
 
 
 def subscription(group: str) -> str:
-    """Of a resource group's identifier, /subscriptions/<subscription>/resourceGroups/<name>."""
+    """Return the subscription in /subscriptions/<subscription>/resourceGroups/<name>."""
     return group.split("/")[2]
 
 
 def role_name(group: str) -> str:
-    """Unique within a tenant, as Azure wants names of roles; of a resource group's identifier, with a word
-    behind it or without."""
+    """Return a role name that is unique in the tenant, from a resource group ID with optional suffix."""
     name = "/".join(group.split("/")[4:])
     return f"Cloud controller manager of {name} in {subscription(group)}"
 
 
 def uuid_of(name: str) -> str:
-    """The same one for the same name."""
+    """Return a deterministic UUID for a name."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, name))

@@ -17,9 +17,9 @@ from kubeforge.pulumi.azure.site import Site
 
 SSH_USER = "kubeforge"
 _SKUS = {"x86_64": "gen2", "aarch64": "arm64"}
-#: The first Arm series, alone of what runs today, cannot check what boots.
+#: The first Arm series is the only current one without Trusted Launch.
 _WITHOUT_TRUSTED_LAUNCH = re.compile(r"Standard_[A-Z]\d+p\w*_v5", re.IGNORECASE)
-#: At any price up to the ordinary one.
+#: Pay up to the on-demand price.
 _SPOT: dict[str, Any] = {
     "priority": "Spot",
     "eviction_policy": "Delete",
@@ -37,7 +37,7 @@ _BASTION_DATA = base64.b64encode(bastion.BOOT_SCRIPT.encode()).decode()
 
 
 def image_reference(image: str, architecture: str, release: int = 12) -> azure.compute.ImageReferenceArgs:
-    """One's own, or Debian's. Raises ValueError."""
+    """Return the reference to a custom image, or to Debian's. Raises: ValueError."""
     if image:
         return azure.compute.ImageReferenceArgs(**known.image(image))
     return azure.compute.ImageReferenceArgs(
@@ -58,8 +58,11 @@ def interface(
     pools: Sequence[pulumi.Output[str]],
     rules: azure.network.NetworkSecurityGroup | None,
 ) -> azure.network.NetworkInterface:
-    """`roles` are its security groups beside those of the existing network, `pools` those of load balancers
-    that it answers for; `rules` are for subnets that have none of ours."""
+    """Create a machine's network interface.
+
+    `roles` are its application security groups besides the existing network's, and `pools` its load balancer
+    backend pools. `rules` is for subnets without our network security group.
+    """
     others = [
         azure.network.ApplicationSecurityGroupArgs(id=group)
         for group in site.settings.existing.security_groups
@@ -81,9 +84,9 @@ def interface(
             )
         ],
         network_security_group=azure.network.NetworkSecurityGroupArgs(id=rules.id) if rules else None,
-        # Pods' packets bear other addresses than the machine's when the cloud routes them.
+        # With cloud routes, pod traffic has addresses other than the machine's.
         enable_ip_forwarding=one.node,
-        # Other sizes may not have it, and would be refused.
+        # Other sizes may not support it, and Azure would reject them.
         enable_accelerated_networking=one.node and one.size == known.CLOUD.sizes[one.architecture],
         tags=site.tags,
         opts=site.below(delete_before_replace=True),
@@ -98,7 +101,7 @@ def machine(
     identity: azure.managedidentity.UserAssignedIdentity,
     ssh_key: str,
 ) -> azure.compute.VirtualMachine:
-    """`identity` is the control plane's; other machines get none."""
+    """Create a VM. Only control-plane machines get `identity`."""
     control_plane = one.group == "control_plane"
     # Bastion and HAProxy machines of earlier releases have an explicit disk size, which they keep.
     ignored = [*_IGNORED] if one.node else [*_IGNORED, "storageProfile.osDisk.diskSizeGB"]
@@ -158,7 +161,7 @@ def machine(
 
 
 def _security(one: layout.Planned) -> azure.compute.SecurityProfileArgs | None:
-    """Of images of one's own nobody knows whether they are signed."""
+    """Return the Trusted Launch profile if it is supported. Custom images may be unsigned."""
     if one.image or _WITHOUT_TRUSTED_LAUNCH.fullmatch(one.size):
         return None
     return azure.compute.SecurityProfileArgs(

@@ -5,13 +5,12 @@
     cluster = kubeforge.GcpCluster("prod", settings=settings, ssh_public_key=key)
     pulumi.export("cluster", cluster.outputs)
 
-Subnets span a region's zones here, so there is one public and one private subnet, and Cloud NAT serves all
-zones; machines are spread over the zones. All disks are encrypted by Google, which has no setting for it.
-Only control-plane machines have an identity, which may do what their cloud-controller-manager needs; others
-have no token that a pod could ask for.
+Subnets are regional, so one public subnet, one private subnet and one Cloud NAT serve the machines in all
+zones. Google always encrypts disks. Only control-plane machines have a service account, for the
+cloud-controller-manager, so pods on other nodes cannot obtain a token.
 
-The API's load balancer hands packets on unchanged: firewall rules see the caller's own address, and a
-control-plane machine that calls the balanced address reaches itself.
+The API has a passthrough load balancer: firewall rules see the client's address, and a control-plane machine
+that connects to the load balancer reaches itself.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ SSH_USER = "kubeforge"
 #: Where probes of passthrough balancers come from.
 #: Source: cloud.google.com/load-balancing/docs/health-check-concepts.
 HEALTH_CHECKS = ("35.191.0.0/16", "209.85.152.0/22", "209.85.204.0/22")
-#: Where Google's proxy for people comes from. Source: cloud.google.com/iap/docs/using-tcp-forwarding.
+#: The source range of Identity-Aware Proxy. Source: cloud.google.com/iap/docs/using-tcp-forwarding.
 IAP = "35.235.240.0/20"
 INTERNAL_HEALTH_CHECKS = ("35.191.0.0/16", "130.211.0.0/22")
 _IMAGES = {"x86_64": "debian-{}", "aarch64": "debian-{}-arm64"}
@@ -46,9 +45,9 @@ _IGNORED = (
 
 
 class GcpCluster(pulumi.ComponentResource):
-    """The resources of one cluster; `outputs` is a `CloudOutputs` as a plain mapping.
+    """The resources of one cluster. `outputs` is a `CloudOutputs` as a plain mapping.
 
-    `name` is the cluster's; it prefixes all names. An empty `settings.project` is the provider's own.
+    The cluster's `name` prefixes all resource names. `settings.project` defaults to the provider's.
     """
 
     outputs: pulumi.Output[Mapping[str, Any]]
@@ -61,9 +60,9 @@ class GcpCluster(pulumi.ComponentResource):
         opts: pulumi.ResourceOptions | None = None,
         machines: Sequence[layout.Planned] = (),
     ) -> None:
-        """`machines`: instead of those that the settings plan.
+        """Declare the resources. `machines` overrides those that the settings plan.
 
-        Raises ValueError: the settings cannot be (a network too small, a zone that is not there).
+        Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         tables.check(name, settings)
         self._zones = layout.zones("gcp", settings)
@@ -81,7 +80,7 @@ class GcpCluster(pulumi.ComponentResource):
                 f"{name}-{service}",
                 service=f"{service}.googleapis.com",
                 project=self._project,
-                # Others in the project use them too.
+                # Other resources in the project may use these APIs.
                 disable_on_destroy=False,
                 opts=self._below(depends_on=self._services[:1]),
             )
@@ -110,7 +109,7 @@ class GcpCluster(pulumi.ComponentResource):
         self.register_outputs({"cluster": self.outputs})
 
     def _below(self, **more: Any) -> pulumi.ResourceOptions:
-        """A new project has nothing before its services are enabled."""
+        """Return a child resource's options. It waits for the APIs, which a new project has disabled."""
         return pulumi.ResourceOptions(parent=self, **{"depends_on": list(self._services), **more})
 
     def _address(self, name: str) -> gcp.compute.Address:
@@ -128,11 +127,11 @@ class GcpCluster(pulumi.ComponentResource):
     # -- who may reach what
 
     def _open_ports(self) -> None:
-        """Rules to the balancer are rules of the machines behind it, for packets to its address."""
+        """Create the firewall rules. Load balancer rules apply to its backends, by destination address."""
         for rule in firewall.rules(self._settings):
             to_balancer, source = rule.to == "balancer", self._source(rule.source)
             if source == {"source_ranges": []}:
-                continue  # which would be everybody
+                continue  # an empty source would allow everyone
             name = tables.shortened(f"{self.name}-{rule.name}")
             gcp.compute.Firewall(
                 f"{self.name}-{rule.name}",
@@ -158,7 +157,7 @@ class GcpCluster(pulumi.ComponentResource):
         if peer == "balancer":
             return {"source_ranges": list(INTERNAL_HEALTH_CHECKS if self._private else HEALTH_CHECKS)}
         if peer == "nodes_outside":
-            # In a network of one's own only its owner knows by which address private machines go out.
+            # The egress addresses of private machines in an existing network are unknown.
             outside = [address.address for address in self._network.nat_addresses]
             if self._settings.access.mode == "public":
                 outside = [_public_address(machine) for machine in self.nodes.values()]
@@ -180,14 +179,14 @@ class GcpCluster(pulumi.ComponentResource):
             title=f"Cloud controller manager of {self.name}",
             permissions=list(tables.CONTROL_PLANE_PERMISSIONS),
             project=self._project,
-            # Roles of older clusters have none of an account in theirs.
+            # The role IDs of older clusters lack the account's number.
             opts=self._below(ignore_changes=["roleId"]),
         )
         member = pulumi.Output.concat("serviceAccount:", account.email)
         gcp.projects.IAMMember(
             name, project=account.project, role=role.name, member=member, opts=self._below()
         )
-        # Who attaches a disk to a machine acts as the machine's account: this one, or none on workers.
+        # Attaching a disk requires acting as the machine's service account. Workers have none.
         gcp.serviceaccount.IAMMember(
             name,
             service_account_id=account.name,
@@ -202,7 +201,7 @@ class GcpCluster(pulumi.ComponentResource):
     def _rights_in_host_project(
         self, account: gcp.serviceaccount.Account, member: pulumi.Output[str]
     ) -> None:
-        """Where a Shared VPC is, firewall rules of Services are too."""
+        """Grant permissions in a Shared VPC's host project, which holds the Services' firewall rules."""
         name = f"{self.name}-network"
         role = gcp.projects.IAMCustomRole(
             name,
@@ -252,15 +251,15 @@ class GcpCluster(pulumi.ComponentResource):
                     access_configs=[self._outside(one.name)] if public else [],
                 )
             ],
-            # Pods' packets bear other addresses than the machine's when the cloud routes them.
+            # With cloud routes, pod traffic has addresses other than the machine's.
             can_ip_forward=one.node,
             tags=[*tags, tables.network_tag(self.name, "node")] if one.node else tags,
             labels=self._labels if one.node else self._settings.tags,
             metadata={
                 "ssh-keys": self._ssh_key,
-                # Keys of the whole project open machines to people whom this cluster does not know.
+                # Project-wide keys would give access to users outside this cluster.
                 "block-project-ssh-keys": "TRUE",
-                # With OS Login the cluster's own key would not count, and people need roles in the project.
+                # OS Login would ignore the cluster's key and require project roles.
                 "enable-oslogin": "FALSE",
                 "serial-port-enable": "FALSE",
                 # Unlike `metadata_startup_script`, this key changes without replacing the machine.
@@ -271,7 +270,7 @@ class GcpCluster(pulumi.ComponentResource):
             )
             if one.group == "control_plane"
             else None,
-            # Arm series do not all have it; a series without it refuses the machine.
+            # Some Arm series do not support Shielded VM and would reject the machine.
             shielded_instance_config=gcp.compute.InstanceShieldedInstanceConfigArgs(
                 enable_secure_boot=True, enable_vtpm=True, enable_integrity_monitoring=True
             )
@@ -287,7 +286,7 @@ class GcpCluster(pulumi.ComponentResource):
         )
 
     def _outside(self, name: str) -> gcp.compute.InstanceNetworkInterfaceAccessConfigArgs:
-        """The bastion and HAProxy keep their addresses when they are stopped."""
+        """Return a machine's public access config. The bastion and HAProxy have static addresses."""
         own = self.addresses.get(name)
         return gcp.compute.InstanceNetworkInterfaceAccessConfigArgs(nat_ip=own.address if own else None)
 
@@ -295,7 +294,7 @@ class GcpCluster(pulumi.ComponentResource):
         name, region = f"{self.name}-api", self._settings.region
         scheme, inside = "EXTERNAL", {}
         if self._private:
-            # People come from networks that are connected, in any region.
+            # Clients can be in connected networks in any region.
             inside = {
                 "network": self._network.id,
                 "subnetwork": self._network.inner,

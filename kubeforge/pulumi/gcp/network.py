@@ -1,5 +1,4 @@
-"""The network of a cluster in Google Cloud: a new one with a way out, or one that is there and stays as it
-is."""
+"""A cluster's network in Google Cloud: a new one with Cloud NAT, or an existing one left unchanged."""
 
 from __future__ import annotations
 
@@ -11,14 +10,16 @@ import pulumi_gcp as gcp
 from kubeforge.config import cloud, layout
 from kubeforge.config.providers import gcp as known
 
-#: Machines that share one address on the way out: each has 64 ports or more, of 64512.
+#: Machines per NAT address. Each gets at least 64 of its 64512 ports.
 _MACHINES_PER_ADDRESS = 500
 
 
 class Network:
-    """Machines with a public address are in the subnetwork `outer`, others in `inner`, both given by their
-    identifiers. Firewall rules belong into `project`, which is another one for a Shared VPC. `nat_addresses`
-    are those that private machines are seen by, as far as they are ours."""
+    """Creates or references the VPC network and its subnets.
+
+    `outer` is the ID of the public subnet, and `inner` of the private one. Firewall rules go in `project`,
+    which is the host project for a Shared VPC. `nat_addresses` are the egress addresses that we created.
+    """
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class Network:
         )
         self.id, self.name = network.id, network.name
         public, private = self._settings.network.subnets(prefixlen_diff=1)
-        # Refuses what is too small, in the same words on every cloud.
+        # Reject a network that is too small, with the same message as in other clouds.
         layout.subnets(self._settings.network, 1, public=True)
         found = self._subnet("public", str(public))
         self.outer = self.inner = found.id
@@ -86,7 +87,7 @@ class Network:
         )
 
     def _nat_gateway(self, inside: gcp.compute.Subnetwork, machines: int) -> None:
-        """By addresses of our own: the firewall of the API lets them in."""
+        """Create Cloud NAT with static addresses, so that the API's firewall rules can allow them."""
         count = 1 + machines // _MACHINES_PER_ADDRESS
         self.nat_addresses = [self._address(f"nat-{number + 1}") for number in range(count)]
         router = gcp.compute.Router(

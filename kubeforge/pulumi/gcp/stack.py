@@ -1,4 +1,4 @@
-"""What is Google Cloud's own about a stack: the program, the engine's configuration, the credentials."""
+"""The GCP-specific parts of a stack: program, Pulumi configuration and credential check."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kubeforge.config import cloud, layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "gcp:compute/instance:Instance"
-#: Where resources lie in a project, by kinds; what is asked for twice without harm is missing.
+#: The path of each resource type within a project. Types that are safe to create again are omitted.
 _PLACES = {
     "compute/address:Address": "regions/{region}/addresses/{name}",
     "compute/firewall:Firewall": "global/firewalls/{name}",
@@ -42,16 +42,16 @@ def configuration(settings: cloud.CloudSettings) -> dict[str, str]:
 def build(
     cluster: str, settings: cloud.CloudSettings, ssh_public_key: str, machines: Sequence[layout.Planned]
 ) -> Any:
-    """Make the component; runs as the engine's program."""
+    """Create the component. This runs as the Pulumi program."""
     from kubeforge.pulumi.gcp import cluster as component
 
     return component.GcpCluster(cluster, settings, ssh_public_key, machines=machines)
 
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
-    """Return the identifier that a resource has if it was made; the engine finds out whether it was.
+    """Return the ID that a resource would have. Pulumi then checks whether it exists.
 
-    Runs as part of the engine's program.
+    This runs inside the Pulumi program.
     """
     place = _PLACES.get(kind.removeprefix("gcp:"))
     if place is None:
@@ -64,7 +64,7 @@ def find(kind: str, inputs: Mapping[str, Any]) -> str:
 
 
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
-    """Refuse to begin where no source of credentials is set; whether they fit, only Google can tell.
+    """Check that some source of credentials is set. Only Google can tell whether they are valid.
 
     Raises: credentials.Missing.
     """

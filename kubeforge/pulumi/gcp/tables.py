@@ -1,4 +1,4 @@
-"""What `GcpCluster` writes into Google Cloud's resources: rights, labels and names. Pure."""
+"""Permissions, labels and names for `GcpCluster`. No I/O."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from kubeforge.config.providers import gcp as known
 #: The longest name of a machine is `<cluster>-<pool of 16>-1000`, of 63 characters at most; a label's key is
 #: `kubernetes-io-cluster-<cluster>`.
 _LONGEST_NAME = 41
-#: What the cloud-controller-manager does: routes of pods, and load balancers of Services with their rules;
-#: and what the CSI driver's controller does with disks.
+#: Permissions for the cloud-controller-manager (pod routes, load balancers, firewall rules) and the CSI
+#: controller (disks).
 _MAY = {
     "addresses": "create createInternal delete deleteInternal get list use useInternal",
     "diskTypes": "get list",
@@ -34,14 +34,14 @@ _MAY = {
 CONTROL_PLANE_PERMISSIONS = tuple(
     f"compute.{collection}.{verb}" for collection, verbs in _MAY.items() for verb in verbs.split()
 )
-#: Of them, what belongs to a network: in the host project of a Shared VPC they count there.
+#: The network permissions, which a Shared VPC needs in its host project.
 NETWORK_PERMISSIONS = tuple(
     one
     for one in CONTROL_PLANE_PERMISSIONS
     if one.split(".")[1] in ("firewalls", "globalOperations", "networks", "subnetworks")
 )
 SCOPE = "https://www.googleapis.com/auth/compute"
-#: Of Google's services, what a new project lacks. The first is asked about the others.
+#: APIs that a new project must enable. The first is needed to manage the others.
 SERVICES = ("cloudresourcemanager", "compute", "iam")
 
 
@@ -50,13 +50,15 @@ def cluster_label(name: str) -> str:
 
 
 def network_tag(name: str, role: str) -> str:
-    """What firewall rules know machines by; all nodes bear that of role `node` besides."""
+    """Return the tag by which firewall rules select a role. All nodes also have the `node` tag."""
     return f"{name}-{role.replace('_', '-')}"
 
 
 def role_id(name: str, account: str) -> str:
-    """Of the control plane's role. A deleted one keeps its identifier for weeks, so each cluster of a name
-    has its own: `account` is the unique number of its service account.
+    """Return the ID of the control plane's custom role.
+
+    A deleted role's ID stays reserved for weeks, so it includes `account`, the service account's unique
+    number.
 
     Source: cloud.google.com/iam/docs/creating-custom-roles#deleting-custom-role.
     """
@@ -64,14 +66,14 @@ def role_id(name: str, account: str) -> str:
 
 
 def shortened(name: str, limit: int = 63) -> str:
-    """The name, or its beginning and a digest of all of it, when it is longer than Google takes."""
+    """Return the name, truncated and suffixed with a hash if it exceeds Google's limit."""
     if len(name) <= limit:
         return name
     return f"{name[: limit - 9].rstrip('-')}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
 def check(name: str, settings: cloud.CloudSettings) -> None:
-    """Raises ValueError: names that Google does not take."""
+    """Raise ValueError for names that Google Cloud would reject."""
     if len(name) > _LONGEST_NAME or not name[:1].isalpha():
         raise ValueError(
             f"cluster name {name}: in Google Cloud the name must begin with a letter and have at "

@@ -1,2 +1,1 @@
-"""What the settings list under `addons`: read, applied in order, waited for, and removed once it left the
-list."""
+"""Installs the configured `addons` in order, waits for them, and prunes those no longer listed."""

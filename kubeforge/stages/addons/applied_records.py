@@ -1,7 +1,7 @@
-"""What has been applied, noted in the cluster, so that any operator's computer can go on.
+"""Records applied add-ons in the cluster, so that any admin host can continue from there.
 
-Each add-on has a Secret of kube-system for it, because of the checksum of a chart's values: a short password
-could be guessed by it.
+Each record is a Secret in kube-system, because a short password could be guessed from the checksum of a
+chart's values.
 """
 
 from __future__ import annotations
@@ -22,10 +22,12 @@ _PREFIX = "kubeforge-addon-"
 
 
 class Note(msgspec.Struct, frozen=True, kw_only=True):
-    """`place` is the add-on's number in the list, `objects` are those that it may have made. A chart has its
-    release in `namespace`, last touched at `revision`. `unfinished`: a run was at work, and has not come to
-    its end; else the add-on with that `digest` was applied. `jobs` are checksums of those that remove
-    themselves when done."""
+    """The record of an applied add-on.
+
+    `place` is its position in the list, and `objects` are those it may have created. A chart's release is in
+    `namespace`, last changed at `revision`. `unfinished` marks an interrupted run; otherwise `digest`
+    identifies what was applied. `jobs` has the checksums of Jobs that delete themselves.
+    """
 
     name: str
     source: str
@@ -39,12 +41,12 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
     jobs: dict[str, str] = {}
 
     def settles(self, digest: str) -> bool:
-        """Whether an add-on with that digest was applied to its end."""
+        """Return whether the add-on with this digest was applied completely."""
         return not self.unfinished and self.digest == digest
 
 
 async def read(api: rest.Client) -> dict[str, Note]:
-    """Return the notes by their add-ons' names, in the order of the list."""
+    """Return the records by add-on name, in list order."""
     found = (await api.list(SECRETS, NAMESPACE, field_selector=f"type={_TYPE}")).items
     notes = [msgspec.json.decode(base64.b64decode(one["data"]["note"]), type=Note) for one in found]
     return {note.name: note for note in sorted(notes, key=lambda note: note.place)}

@@ -1,7 +1,7 @@
-"""Puts one object into the API by server-side apply.
+"""Applies one object with server-side apply.
 
-What people changed by hand is brought back. What a controller wrote into an object stays: an autoscaler's
-number of replicas, a webhook's certificate. Who that was, the API says when fields are in conflict.
+Manual changes are reverted, but fields that a controller set are kept, such as an autoscaler's replica count
+or a webhook's certificate. The field manager in a conflict distinguishes the two.
 
 Source: kubernetes.io/docs/reference/using-api/server-side-apply.
 """
@@ -30,12 +30,12 @@ _PEOPLE = re.compile(
     r'^conflict with "(kubectl|kubeforge|helm|before-first-apply|k9s|lens|headlamp|dashboard)', re.IGNORECASE
 )
 _SOON = (429, 502, 503, 504)
-"""Answers that may be other ones once more is there, such as an aggregated server."""
+"""Status codes that may clear once more is running, such as an aggregated API server."""
 _AT_ONCE = (404, 409, 500)
-"""Answers that are other ones in a moment or never: a namespace was just made, or nobody makes it."""
+"""Status codes that clear in a moment or never, as for a new or missing namespace."""
 _PASSING = ("being terminated", "failed calling webhook")
 _UNFIT = re.compile(r"^failed to create typed patch object \(.*?\): (?:(\.\S+): )?(.*)$", re.DOTALL)
-"""An answer with 500 to an object that is not as its kind has it."""
+"""The 500 response to an object that does not match its schema."""
 MOMENT = 10.0
 _TOGETHER = 8
 T = TypeVar("T")
@@ -43,7 +43,7 @@ R = TypeVar("R")
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """What was, or would be, done with an object; `diff` are the lines that would differ."""
+    """An actual or planned change to an object, with its diff."""
 
     action: str
     key: objects.Key
@@ -51,7 +51,10 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
-    """The results in order; some items at a time. Raises: the first error."""
+    """Run `work` on the items with limited concurrency. Return ordered results, or raise the first error.
+
+    Raises: the first error.
+    """
     slots = asyncio.Semaphore(_TOGETHER)
 
     async def one(item: T) -> R:
@@ -83,8 +86,10 @@ async def apply(
     settled: bool = False,
     dry_run: bool = False,
 ) -> Change | None:
-    """Make the object what it should be; None when it was. `settled`: this very object was applied before, so
-    that one look tells: large definitions cost the API a third of a second each.
+    """Apply an object and return the change, or None if it was up to date.
+
+    `settled` means that this content was applied before, so a GET can confirm it. Applying a large CRD takes
+    the API a third of a second.
 
     Raises: api_errors.StatusError, rest.Unavailable.
     """
@@ -125,7 +130,7 @@ async def _patch(
 
 
 def _patience(error: Exception) -> float:
-    """Seconds for which it may still go well."""
+    """Return for how many seconds an error is worth retrying."""
     if isinstance(error, api_errors.StatusError):
         if _UNFIT.match(error.message):
             return 0
@@ -136,7 +141,7 @@ def _patience(error: Exception) -> float:
 
 
 async def persist(work: Callable[[], Awaitable[T]], deadline: float, tell: Callable[[str], None]) -> T:
-    """Return what `work` returns, tried until `deadline` (monotonic seconds) while its errors may pass.
+    """Retry `work` on transient errors until `deadline` (monotonic seconds), and return its result.
 
     Raises: its last error.
     """

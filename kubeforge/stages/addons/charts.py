@@ -1,5 +1,4 @@
-"""Drives helm: releases are Helm's own, so that `helm list`, hooks, `helm rollback` and `helm test` work as
-people know them."""
+"""Runs Helm, so that `helm list`, hooks, `helm rollback` and `helm test` work as usual."""
 
 from __future__ import annotations
 
@@ -17,17 +16,16 @@ from kubeforge import child_processes, errors
 from kubeforge.stages.addons import releases, sources
 
 _ENDING = 20.0
-"""Seconds that helm has to note that it was interrupted."""
+"""Seconds that an interrupted Helm gets to record the interruption."""
 _OURS = ("HELM_KUBE", "HELM_NAMESPACE", "HELM_DRIVER", "HELM_DEBUG")
 
 
 class HelmError(Exception):
-    """Helm has said no; the message is its last word."""
+    """Helm failed. The message is from its error output."""
 
 
 class Helm:
-    """Helm with a cluster's kubeconfig, and otherwise as the operator has set it up: with known repositories
-    and logins."""
+    """Runs Helm with the cluster's kubeconfig and the user's repositories and credentials."""
 
     def __init__(self, kubeconfig: Path) -> None:
         self._environment = {
@@ -45,9 +43,9 @@ class Helm:
         await self._upgrade(addon, namespace, [seconds, *wait, *await self._force()])
 
     async def preview(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
-        """What the chart would be rendered to. Raises: HelmError."""
+        """Return the objects that the chart would render. Raises: HelmError."""
         if new:
-            # The API may lack definitions that come with the chart, which an upgrade's rehearsal needs.
+            # An upgrade's dry run needs the chart's CRDs, which may not be installed yet.
             version = f"--kube-version={KUBERNETES_VERSION}"
             arguments = ["template", addon.name, *_chart(addon, namespace), "--include-crds", "--no-hooks"]
             return releases.parse((await self._run([*arguments, version], addon.values)).decode())
@@ -56,7 +54,7 @@ class Helm:
         return releases.parse(str(msgspec.json.decode(output)["manifest"]))
 
     async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
-        """Raises: HelmError."""
+        """Uninstall a release and wait for its deletion. Raises: HelmError."""
         await self._run(
             ["uninstall", name, f"--namespace={namespace}", "--wait", f"--timeout={seconds:.0f}s"]
         )
@@ -66,7 +64,7 @@ class Helm:
         return await self._run(arguments, addon.values)
 
     async def _force(self) -> list[str]:
-        """Helm 4 stops where somebody else has changed a field, Helm 3 never did."""
+        """Return the flags that make Helm 4 overwrite conflicting fields, as Helm 3 does."""
         return ["--server-side=true", "--force-conflicts"] if await self._at_least(4, 0) else []
 
     async def _at_least(self, major: int, minor: int) -> bool:
@@ -84,7 +82,7 @@ class Helm:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             env=self._environment,
-            start_new_session=True,  # Ctrl-C is for us, who end it once
+            start_new_session=True,  # we handle Ctrl-C, so Helm is signalled only once
         )
         try:
             with child_processes.attached(process.pid):
@@ -116,7 +114,7 @@ def _chart(addon: sources.Addon, namespace: str) -> list[str]:
         *([f"--repo={chart.repository}"] if chart.repository else []),
         *([f"--version={chart.version}"] if chart.version else []),
         *(f"--values={file}" for file in addon.value_files),
-        "--values=-",  # never in a file, nor among the arguments that every user of this computer sees
+        "--values=-",  # keep values out of files and the process list
     ]
 
 

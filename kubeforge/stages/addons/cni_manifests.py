@@ -1,6 +1,6 @@
-"""Tells a network plug-in's own manifests what the settings say: pod network, tunnels or routes, MTU; pure.
+"""Sets the pod CIDR, encapsulation and MTU in a CNI plugin's manifests. No I/O.
 
-Charts are told by their values, see `kubeforge.config.network_plugins`.
+Charts get them as values; see `kubeforge.config.network_plugins`.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from control_plane.api.meta import Object
 from kubeforge.config import schema
 
 _VXLAN = 50
-"""Bytes that flannel takes off the MTU which it is told."""
+"""Bytes that flannel subtracts from its configured MTU."""
 
 
 def tell(name: str, objects: Sequence[Object], settings: schema.ClusterSettings) -> list[Object]:
-    """Return the manifests of the add-on `name`, told if it is the cluster's network; others as they are.
+    """Return an add-on's manifests, with the network settings if it is the cluster's CNI plugin.
 
-    Raises: ValueError when they have no place for it.
+    Raises: ValueError if the object to configure is missing.
     """
     if name != settings.network.plugin or name not in _TELL:
         return list(objects)
@@ -59,7 +59,7 @@ def _flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
 def _calico(obj: Object, settings: schema.ClusterSettings) -> bool:
     tunnel = settings.network.mode == "vxlan"
     if obj.get("kind") == "ConfigMap" and "veth_mtu" in (obj.get("data") or {}):
-        obj["data"]["veth_mtu"] = str(settings.network.mtu)  # 0: found out
+        obj["data"]["veth_mtu"] = str(settings.network.mtu)  # 0 means autodetect
         if tunnel:
             obj["data"]["calico_backend"] = "vxlan"
     if obj.get("kind") != "DaemonSet":
@@ -70,7 +70,7 @@ def _calico(obj: Object, settings: schema.ClusterSettings) -> bool:
         "CALICO_IPV4POOL_VXLAN": "Always" if tunnel else "Never",
     }
     if tunnel:
-        wanted["FELIX_VXLANPORT"] = "8472"  # which is open between machines
+        wanted["FELIX_VXLANPORT"] = "8472"  # the port that the firewall allows
     pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
     for container in pod.get("containers") or ():
         if container.get("name") == "calico-node":
@@ -78,7 +78,7 @@ def _calico(obj: Object, settings: schema.ClusterSettings) -> bool:
             container["env"] = kept + [{"name": key, "value": value} for key, value in wanted.items()]
             for probe in ("livenessProbe", "readinessProbe") if tunnel else ():
                 command = ((container.get(probe) or {}).get("exec") or {}).get("command") or []
-                # Without BGP there is no BIRD to ask for.
+                # Without BGP there is no BIRD to probe.
                 command[:] = [word for word in command if not word.startswith("-bird")]
             return True
     return False
@@ -88,4 +88,4 @@ _TELL = {
     "flannel": ("ConfigMap with net-conf.json", _flannel),
     "calico": ("DaemonSet with the container calico-node", _calico),
 }
-"""Plug-in → what is told, and what does it to one object, saying whether that was it."""
+"""For each plugin, the object to configure and a function that edits it and reports a match."""

@@ -1,5 +1,4 @@
-"""Applies the manifests of one add-on: what others need first, then the rest, and last what only then is
-served."""
+"""Applies an add-on's manifests: prerequisites, then the rest, then kinds that its operators add."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ Tell = Callable[[str], None]
 
 
 class Part(msgspec.Struct, frozen=True):
-    """An object with where it belongs and where it was read."""
+    """An object with its API resource and its source manifest."""
 
     resource: GroupVersionResource
     object: Object
@@ -33,7 +32,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Deployment:
-    """One add-on on its way into the cluster. `changes` is what was done."""
+    """Applies one add-on and collects the `changes`."""
 
     def __init__(
         self,
@@ -55,7 +54,7 @@ class Deployment:
         self._jobs: dict[str, str] = {}
 
     async def run(self) -> applied_records.Note:
-        """Apply everything and wait for it; return what there is to note then.
+        """Apply all objects, wait for them, and return the new record.
 
         Raises: errors.VerifyError naming the object and the reason.
         """
@@ -105,11 +104,11 @@ class Deployment:
             raise self._failure(manifest, error) from error
 
     async def _apply_all(self, parts: list[Part]) -> list[Part]:
-        """Those of one rank together."""
+        """Apply objects, concurrently within each rank."""
         self.made += [part.key for part in parts]
         known = {*self.note.objects}
         if not known.issuperset(self.made) or not (self._settled or self.note.unfinished):
-            # Before they are there: whatever becomes of this run, the next one knows of them.
+            # Record the objects before creating them, so that the next run knows them after a crash.
             self.note = msgspec.structs.replace(
                 self.note,
                 objects=tuple(dict.fromkeys((*self.note.objects, *self.made))),
@@ -136,7 +135,7 @@ class Deployment:
             self._tell(f"{change.action} {change.key}")
 
     async def _is_done(self, part: Part) -> bool:
-        """Jobs may delete themselves once they are done: they are not run again until they change."""
+        """Return whether this is an unchanged Job that has run and deleted itself, and must not run again."""
         if not removes_itself(part.object):
             return False
         name, now = str(part.key), objects.digest(part.object)
@@ -163,14 +162,17 @@ class Deployment:
 
 
 async def resolve(served: kinds.Kinds, addon: sources.Addon, manifest: documents.Manifest) -> Part:
-    """Raises: kinds.UnknownKind."""
+    """Look up a manifest's resource, and add its namespace and add-on label.
+
+    Raises: kinds.UnknownKind.
+    """
     resource = await served.of(manifest.object)
     made = objects.complete(manifest.object, resource, addon.settings.namespace)
     return Part(resource, objects.labelled(made, addon.name), manifest)
 
 
 def _may_come(obj: Object) -> bool:
-    """Groups without a dot are Kubernetes' own: there will be no other kinds."""
+    """Return whether a CRD could add this kind. Groups without a dot are built in."""
     return "." in str(obj["apiVersion"]).rpartition("/")[0]
 
 

@@ -1,7 +1,6 @@
-"""Fetches manifests over https and keeps them by their checksum, so that another run asks nobody.
+"""Downloads manifests over HTTPS and caches them by checksum.
 
-Certificates, proxies and redirects are the computer's usual business; no login is ever sent, and no redirect
-leads away from https.
+The host's CA and proxy settings apply. No credentials are sent, and redirects must stay on HTTPS.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from kubeforge.config import addons
 from kubeforge.stages.bundle import cache
 
 LIMIT = 64 * 2**20
-"""Bytes; the definitions of large operators have three million."""
+"""The maximum size in bytes. The CRDs of large operators are about 3 MB."""
 _SECONDS = 60.0
 
 
 class _OnlyTls(urllib.request.HTTPRedirectHandler):
-    """Ten redirects at most, as the class above has it."""
+    """Follows only HTTPS redirects, up to the base class's limit of ten."""
 
     def redirect_request(self, req: Any, fp: Any, code: int, msg: str, headers: Any, newurl: str) -> Any:
         if not newurl.startswith("https://"):
@@ -34,9 +33,9 @@ class _OnlyTls(urllib.request.HTTPRedirectHandler):
 
 
 def fetch(wanted: addons.Download, root: Path | None = None) -> bytes:
-    """Return what is behind the URL.
+    """Return the URL's content.
 
-    Raises: errors.ConfigError when it cannot be had, or is not what the checksum says.
+    Raises: errors.ConfigError if the download fails or the checksum does not match.
     """
     store = cache.Cache(root or cache.default_root())
 

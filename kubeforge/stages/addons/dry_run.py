@@ -1,4 +1,4 @@
-"""What `up` would do with add-ons, asked of the API by rehearsals (dry runs), which change nothing."""
+"""Finds what `up` would change in add-ons, using server-side dry runs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from kubeforge.stages.addons import (
 
 
 def is_another(addon: sources.Addon, note: applied_records.Note) -> bool:
-    """Whether what was there has to go first: Helm takes over no objects, and a release cannot move."""
+    """Return whether to uninstall first, because Helm neither adopts objects nor moves a release."""
     if bool(addon.chart) != bool(note.chart):
         return True
     return bool(addon.chart) and note.namespace != addon.settings.namespace
@@ -39,7 +39,7 @@ async def of_release(
     note: applied_records.Note,
     found: Sequence[releases.Release],
 ) -> str:
-    """Why helm has to install or upgrade; empty when the release is as it was left."""
+    """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
     if not found:
         return "the release is new"
     now = releases.deployed(found)
@@ -63,8 +63,11 @@ async def rehearse(
     *,
     settled: bool = False,
 ) -> list[applying.Change]:
-    """What applying a release's objects would change. What the API does not let itself be asked counts as
-    unchanged: some webhooks refuse dry runs, and Helm is less strict than server-side apply."""
+    """Return what applying a release's objects would change.
+
+    An object whose dry run is rejected counts as unchanged, because some webhooks reject dry runs and Helm is
+    less strict than server-side apply.
+    """
 
     async def one(obj: Object) -> applying.Change | None:
         try:
@@ -75,7 +78,7 @@ async def rehearse(
         try:
             change = await applying.apply(api, resource, part, settled=settled, dry_run=True)
         except api_errors.StatusError as error:
-            missing = api_errors.is_not_found(error)  # its namespace
+            missing = api_errors.is_not_found(error)  # its namespace does not exist
             return applying.Change(action="create", key=objects.key(part)) if missing else None
         gone = change is not None and change.action == "create" and deploying.removes_itself(obj)
         return None if gone else change
@@ -84,7 +87,7 @@ async def rehearse(
 
 
 async def watched(served: kinds.Kinds, release: releases.Release, namespace: str) -> list[waiting.Watched]:
-    """The objects of a release that have a health."""
+    """Return the release's objects that have a readiness check."""
     found = []
     for obj in release.manifests:
         if health.is_watched(obj):
@@ -145,7 +148,7 @@ async def _manifests(
         except api_errors.StatusError as error:
             if api_errors.is_not_found(error):
                 return part.key, applying.Change(action="create", key=part.key)
-            if "does not support dry run" in error.message:  # a webhook: nobody can tell then
+            if "does not support dry run" in error.message:  # a webhook prevents the comparison
                 return part.key, None
             told = f"! {applying.told(error)}"
             return part.key, applying.Change(action="cannot be compared:", key=part.key, diff=told)
@@ -190,7 +193,7 @@ async def _removal(
         key = objects.Key("helm.sh", "Release", namespace, note.name)
         found.append(applying.Change(action="uninstall", key=key))
         for obj in history[0].manifests:
-            with contextlib.suppress(kinds.UnknownKind):  # its definition is gone, and it with that
+            with contextlib.suppress(kinds.UnknownKind):  # deleted along with its CRD
                 going.append(objects.key(objects.complete(obj, await served.of(obj), namespace)))
     gone = [key for key in note.objects if key not in kept]
     return found + [_removed(one) for one in await pruning.find(api, served, gone, going)]

@@ -1,4 +1,4 @@
-"""Whether objects do what they are for, by their status; pure.
+"""Computes an object's readiness from its status. No I/O.
 
 Source: sigs.k8s.io/cli-utils pkg/kstatus (the rules for workloads), which Flux and Helm 4 wait by.
 """
@@ -16,7 +16,7 @@ _WAITING = ("ContainerCreating", "PodInitializing")
 
 
 class Health(msgspec.Struct, frozen=True):
-    """`failed`: it will not become ready by itself. `reason`: what is missing."""
+    """An object's readiness. `reason` says what is missing, and `failed` that it will not recover."""
 
     ready: bool
     reason: str = ""
@@ -27,7 +27,7 @@ READY = Health(True)
 
 
 def of(obj: Object) -> Health:
-    """Objects of other kinds are ready once they are there."""
+    """Return an object's readiness. Kinds without a check are ready as soon as they exist."""
     check = _CHECKS.get((str(obj["apiVersion"]).partition("/")[0], obj["kind"]))
     if check is None:
         return READY
@@ -130,7 +130,7 @@ _OBSERVED = (_deployment, _stateful_set, _daemon_set)
 
 
 def of_pod(pod: Object) -> str:
-    """Why a pod is not ready, in its own words; empty when it says nothing."""
+    """Return why a pod is not ready, or an empty string if its status gives no reason."""
     status = pod.get("status") or {}
     scheduled = _condition(status, "PodScheduled")
     if scheduled.get("status") == "False":
@@ -150,6 +150,6 @@ def of_pod(pod: Object) -> str:
 
 
 def worst(pods: Iterable[Object]) -> tuple[str, str]:
-    """The pod that says most clearly why it is not ready, and what it says."""
+    """Return the name and reason of the first pod whose status explains why it is not ready."""
     told = [(str(pod["metadata"]["name"]), of_pod(pod)) for pod in pods]
     return next((one for one in told if one[1]), ("", ""))

@@ -1,4 +1,4 @@
-"""Asks the API what it serves: where the objects of a kind are, and what there is in a namespace."""
+"""API discovery for add-ons: maps kinds to resources and lists the namespaced ones."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class UnknownKind(Exception):
 
 
 class Kinds:
-    """Remembers what it was told; `forget` when definitions were added."""
+    """A discovery cache. Call `forget` after adding CRDs."""
 
     def __init__(self, api: rest.Client) -> None:
         self._api = api
@@ -28,7 +28,7 @@ class Kinds:
         self._served.clear()
 
     async def of(self, obj: Object) -> GroupVersionResource:
-        """Raises: UnknownKind."""
+        """Return the resource for an object's kind. Raises: UnknownKind."""
         api_version, kind = str(obj["apiVersion"]), str(obj["kind"])
         served = await self._version(api_version)
         if kind not in served:
@@ -37,7 +37,7 @@ class Kinds:
         return served[kind]
 
     async def of_group(self, group: str, kind: str) -> GroupVersionResource | None:
-        """In the version that the group prefers; None: it is served no more."""
+        """Return a kind's resource in the group's preferred version, or None if it is not served."""
         if not group:
             return (await self._version("v1")).get(kind)
         try:
@@ -53,7 +53,7 @@ class Kinds:
         return None
 
     async def namespaced(self) -> list[GroupVersionResource]:
-        """Every kind whose objects lie in namespaces and can be listed, in one version each."""
+        """Return every listable namespaced resource, in its preferred version."""
         groups = (await self._get("/apis"))["groups"]
         versions = ["v1", *(group["preferredVersion"]["groupVersion"] for group in groups)]
         found = [one for version in versions for one in (await self._version(version)).values()]
@@ -66,7 +66,7 @@ class Kinds:
             try:
                 resources = (await self._get(prefix)).get("resources") or ()
             except api_errors.StatusError as error:
-                if error.code not in (404, 503):  # 503: an aggregated server that is away
+                if error.code not in (404, 503):  # 503: an aggregated API server is unavailable
                     raise
                 return {}
             self._served[api_version] = {

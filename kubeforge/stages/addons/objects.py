@@ -1,4 +1,4 @@
-"""Objects of add-ons as the API wants them, and how they are told to the operator; pure."""
+"""Prepares, orders and diffs the objects of add-ons. No I/O."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _FIRST = (
     "IngressClass",
     "GatewayClass",
 )
-"""What others need to be there; definitions are waited for."""
+"""Kinds that others depend on. CRDs are also waited for."""
 _THEN = (
     "ResourceQuota",
     "LimitRange",
@@ -58,7 +58,7 @@ _THEN = (
     "APIService",
 )
 _LAST = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
-"""Webhooks that nobody answers yet would refuse the rest."""
+"""Webhooks go last, because one without a running backend would reject the other objects."""
 _CUSTOM = len(_FIRST) + len(_THEN)
 _RANKS = {kind: rank for rank, kind in enumerate((*_FIRST, *_THEN))}
 _NEVER_SHOWN = ("managedFields", "resourceVersion", "generation", "uid", "creationTimestamp", "selfLink")
@@ -69,7 +69,7 @@ _DIFF_LINES = 60
 
 
 class Key(msgspec.Struct, frozen=True, order=True):
-    """Which object: the same one in all versions of its group."""
+    """Identifies an object independently of its API version."""
 
     group: str
     kind: str
@@ -77,41 +77,43 @@ class Key(msgspec.Struct, frozen=True, order=True):
     name: str
 
     def __str__(self) -> str:
-        """`Deployment shop/web`."""
+        """Format the key like `Deployment shop/web`."""
         return f"{self.kind} {f'{self.namespace}/' if self.namespace else ''}{self.name}"
 
 
 def key(obj: Object) -> Key:
-    """Of an object that `complete` has made."""
+    """Return the key of an object that `complete` has prepared."""
     metadata = obj["metadata"]
     group = str(obj["apiVersion"]).rpartition("/")[0]
     return Key(group, str(obj["kind"]), str(metadata.get("namespace") or ""), str(metadata["name"]))
 
 
 def rank(kind: str) -> int:
-    """The place of a kind in the order in which things are made: what others need comes first."""
+    """Return a kind's position in the apply order, with dependencies first."""
     return len(_RANKS) + 1 + _LAST.index(kind) if kind in _LAST else _RANKS.get(kind, _CUSTOM)
 
 
 def is_custom(kind: str) -> bool:
-    """Whether an operator may have to clean up behind objects of this kind."""
+    """Return whether this is a custom kind, whose deletion an operator may have to finalize."""
     return kind not in _RANKS and kind not in _LAST
 
 
 def is_first(kind: str) -> bool:
-    """Whether the rest waits until these are there."""
+    """Return whether objects of this kind must exist before the rest are applied."""
     return kind in _FIRST
 
 
 def labelled(obj: Object, addon: str) -> Object:
-    """People find an add-on's objects by it, and we tell those that somebody made anew."""
+    """Add the add-on's label, which users can select by and which a recreated object lacks."""
     metadata = obj["metadata"]
     return {**obj, "metadata": {**metadata, "labels": {**(metadata.get("labels") or {}), LABEL: addon}}}
 
 
 def complete(obj: Object, resource: GroupVersionResource, namespace: str) -> Object:
-    """The object in its namespace, without what only servers write, a Secret's texts encoded: fields of
-    `stringData` are nobody's, and would stay once they were left out."""
+    """Set an object's namespace, drop server-set fields, and move `stringData` to `data`.
+
+    Keys written through `stringData` have no field manager, so they would never be pruned.
+    """
     metadata = {name: value for name, value in obj["metadata"].items() if name not in _NEVER_SHOWN}
     metadata.pop("namespace", None)
     if resource.namespaced:
@@ -127,7 +129,7 @@ def complete(obj: Object, resource: GroupVersionResource, namespace: str) -> Obj
 
 
 def plain(obj: Object | None) -> Object:
-    """What a comparison is about: the object without what changes by itself."""
+    """Return an object without its status and server-set metadata, for comparison."""
     if obj is None:
         return {}
     metadata = {name: value for name, value in obj["metadata"].items() if name not in _NEVER_SHOWN}
@@ -135,7 +137,7 @@ def plain(obj: Object | None) -> Object:
 
 
 def difference(before: Object | None, after: Object | None) -> str:
-    """The lines that differ, without a word of a Secret."""
+    """Return a diff of two objects, with Secret values hidden."""
     old, new = (
         yaml.dump(_shown(obj, other, mark), Dumper=yaml.CSafeDumper, width=100).splitlines() if obj else []
         for obj, other, mark in ((before, after, "old"), (after, before, "new"))
@@ -149,7 +151,7 @@ def difference(before: Object | None, after: Object | None) -> str:
 def _shown(obj: Object, other: Object | None, mark: str) -> Object:
     shown = plain(obj)
     annotations = shown["metadata"].get("annotations") or {}
-    if _LAST_APPLIED in annotations:  # the whole object once more
+    if _LAST_APPLIED in annotations:  # it holds a copy of the whole object
         kept = {name: text for name, text in annotations.items() if name != _LAST_APPLIED}
         shown["metadata"] = {**shown["metadata"], "annotations": kept}
     if obj["kind"] == "Secret":
@@ -188,9 +190,9 @@ def _remove(value: Any, field: str) -> None:
 
 
 def _step(value: Any, field: str) -> tuple[Any, str]:
-    """Where in a value the path goes on, and the rest of it; None: nowhere."""
+    """Return the key or index of a path's first element, or None, and the rest of the path."""
     if isinstance(value, dict):
-        # Keys may hold dots: the longest one that fits is taken.
+        # Keys may contain dots, so the longest match wins.
         fitting = [name for name in value if re.match(rf"\.{re.escape(name)}(?=[.\[]|$)", field)]
         name = max(fitting, key=len, default=None)
         return name, field[len(name) + 1 :] if name is not None else ""

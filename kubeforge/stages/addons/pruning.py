@@ -1,7 +1,7 @@
-"""Takes objects out of the API that an add-on no longer has, in the reverse order of their making.
+"""Deletes the objects that an add-on no longer has, in reverse apply order.
 
-Only what KubeForge applied and nobody took over. Namespaces and definitions stay while they hold what is
-others'.
+Only objects that KubeForge applied and still owns are pruned. Namespaces and CRDs are kept while they hold
+other objects.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from control_plane.client import rest
 from kubeforge.stages.addons import applying, kinds, objects
 
 _GONE_SECONDS = 60.0
-"""How long finalizers may take; what is left then goes by itself."""
+"""How long to wait for finalizers. Deletion then continues in the background."""
 _POLL = 0.25
 _MADE_BY_ITSELF = {
     ("ServiceAccount", "default"),
     ("ConfigMap", "kube-root-ca.crt"),
 }
 _PASSING = ("Event", "Lease", "Endpoints", "EndpointSlice", "PodMetrics")
-"""What controllers write about others."""
+"""Kinds that controllers derive from other objects."""
 _SHOWN = 3
 
 
 class Removal(msgspec.Struct, frozen=True):
-    """An object that goes; with `why` it stays."""
+    """An object to prune. If `why` is set, it is kept for that reason."""
 
     key: objects.Key
     resource: GroupVersionResource
@@ -41,7 +41,7 @@ class Removal(msgspec.Struct, frozen=True):
 async def find(
     api: rest.Client, served: kinds.Kinds, keys: Iterable[objects.Key], going: Iterable[objects.Key] = ()
 ) -> list[Removal]:
-    """Tell what becomes of objects that were noted; `going` are further ones that leave with them."""
+    """Decide which recorded objects can be pruned. `going` lists others that are deleted with them."""
     ordered = sorted(keys, key=lambda key: -objects.rank(key.kind))
     leaving = {*ordered, *going}
     found = []
@@ -71,7 +71,7 @@ def _holding(others: list[objects.Key]) -> str:
 
 
 async def _in_namespace(api: rest.Client, served: kinds.Kinds, name: str) -> list[objects.Key]:
-    """What somebody has put there; what has an owner goes with that one."""
+    """Return the objects that users put in a namespace. Owned objects follow their owner."""
     return [
         key
         for resource in await served.namespaced()
@@ -90,7 +90,7 @@ async def _list(api: rest.Client, resource: GroupVersionResource, namespace: str
     try:
         found = (await api.list(resource, namespace)).items
     except api_errors.StatusError as error:
-        if error.code in (404, 405, 503):  # served no more, cannot be listed, its server is away
+        if error.code in (404, 405, 503):  # not served, not listable, or unavailable
             return []
         raise
     return [
@@ -103,14 +103,14 @@ async def _list(api: rest.Client, resource: GroupVersionResource, namespace: str
 
 
 def _is_left_by_helm(obj: Object) -> bool:
-    """The history of a release, and what its hooks made, which Helm leaves behind."""
+    """Return whether this is release history or a hook's object, which Helm leaves behind."""
     return obj.get("type") == "helm.sh/release.v1" or "helm.sh/hook" in annotations_of(obj)
 
 
 async def remove(
     api: rest.Client, removals: Iterable[Removal], tell: Callable[[str], None]
 ) -> list[applying.Change]:
-    """Delete them. Custom objects are gone before the rest goes: their operators clean up behind them."""
+    """Delete the objects. Custom resources go first, while their operators can still finalize them."""
     going = [one for one in removals if not one.why]
     custom = [one for one in going if objects.is_custom(one.key.kind)]
     rest_of = [one for one in going if one not in custom]
