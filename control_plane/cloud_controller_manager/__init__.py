@@ -1,1 +1,1 @@
-"""The cloud-controller-manager: what a cluster wants of the cloud, or bare metal, its machines are in."""
+"""cloud-controller-manager, which manages nodes, routes and load balancers in a cloud or on metal."""

@@ -1,4 +1,4 @@
-"""Start-up of cloud-controller-manager: the cloud, then the controllers that it has the parts for."""
+"""Starts the cloud provider and the controllers that it supports."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ Run = Callable[[], Awaitable[None]]
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``; the cloud is not contacted. Raises UsageError."""
+    """Checks the flags for ``--validate-only``, without contacting the cloud.
+
+    Raises: UsageError.
+    """
     options.options_of(values)
     options.selected(values)
 
@@ -55,7 +58,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
 
 
 def build(context: CloudContext, selection: tuple[str, ...]) -> dict[str, Run]:
-    """The controllers that are wanted and possible; the log says which are not, and why."""
+    """Builds the enabled controllers that can run, and logs why the others cannot."""
     cloud, settings = context.cloud, context.options
     runners: dict[str, Run] = {}
     problems: dict[str, str] = {}
@@ -83,7 +86,7 @@ def build(context: CloudContext, selection: tuple[str, ...]) -> dict[str, Run]:
 async def run_controllers(
     client: Client, cloud: Cloud, selection: tuple[str, ...], settings: Options
 ) -> None:
-    """Until cancelled."""
+    """Runs the selected controllers until cancelled."""
     clock = RealClock()
     recorder = EventRecorder(client, NAME, clock=clock)
     informers = SharedInformerFactory(client, clock)

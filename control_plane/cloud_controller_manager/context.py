@@ -1,4 +1,4 @@
-"""What every controller of the cloud-controller-manager is given."""
+"""The dependencies and options that all cloud controllers share."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from control_plane.lib.clock import Clock
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """Durations in seconds. Names follow the flags."""
+    """Controller options, named after the flags. Durations are in seconds."""
 
     cluster_name: str = "kubernetes"
     cluster_cidrs: tuple[str, ...] = ()
@@ -26,6 +26,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CloudContext(msgspec.Struct, frozen=True, kw_only=True):
+    """The API client, caches and cloud provider that are passed to each controller."""
+
     client: Client
     informers: SharedInformerFactory
     clock: Clock

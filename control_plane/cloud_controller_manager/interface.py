@@ -1,8 +1,8 @@
-"""What a cloud offers to the controllers; one module of ``providers`` implements it for each cloud.
+"""The cloud provider interface, which each package in ``providers`` implements.
 
-Providers know nothing of Kubernetes' API: they are given objects and answer with plain values; the
-controllers write. Calls may take seconds and never block the loop (blocking client libraries run in threads).
-A provider that lacks a part says so with None, and the controller of that part does not run.
+Providers take objects and return plain values; only the controllers use the Kubernetes API. Calls may take
+seconds, so blocking client libraries run in threads. A provider sets an unsupported interface to None, which
+disables its controller.
 
 Source: k8s.io/cloud-provider/cloud.go.
 """
@@ -20,8 +20,10 @@ AddressType = Literal["Hostname", "InternalIP", "ExternalIP", "InternalDNS", "Ex
 
 
 class CloudError(Exception):
-    """The cloud refused or could not be asked; the message is for an event. ``retry_after``: seconds that the
-    cloud asks to wait, 0 for the usual back-off."""
+    """A cloud request failed. The message is recorded in an Event.
+
+    ``retry_after`` is the delay in seconds that the cloud requested, or 0 for the default backoff.
+    """
 
     def __init__(self, message: str, *, retry_after: float = 0.0) -> None:
         super().__init__(message)
@@ -29,20 +31,22 @@ class CloudError(Exception):
 
 
 class Forbidden(CloudError):
-    """Rights are missing, or were given a moment ago: clouds take up to ten minutes to make them known."""
+    """Permissions are missing or have not propagated yet, which can take up to ten minutes."""
 
 
 class NoSuchMachine(CloudError):
-    """The cloud does not know the node's machine (any more)."""
+    """The node's instance does not exist in the cloud."""
 
 
 class Address(msgspec.Struct, frozen=True):
+    """An entry of a Node's ``status.addresses``."""
+
     type: AddressType
     address: str
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """What the cloud knows of a node's machine. ``provider_id``: ``<cloud>://...`` as upstream writes it."""
+    """The metadata of a node's instance. ``provider_id`` has upstream's format, ``<cloud>://...``."""
 
     provider_id: str
     addresses: tuple[Address, ...]
@@ -52,27 +56,36 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     labels: Mapping[str, str] = {}
 
 
-#: Clouds whose provider ids begin otherwise than they are called.
+#: The provider ID schemes that differ from the provider's name.
 _SCHEMES = {"gcp": "gce"}
 
 
 def is_foreign(node: Object, cloud: str) -> bool:
-    """Whether a node's provider id says that its machine is not the cloud's: it has nothing to do with it."""
+    """Whether a node's provider ID belongs to another provider, so that this one must ignore it."""
     scheme, separator, _ = str((node.get("spec") or {}).get("providerID") or "").partition("://")
     return bool(separator) and scheme != _SCHEMES.get(cloud, cloud)
 
 
 class Instances(Protocol):
-    """Machines behind nodes, found by spec.providerID, else by name."""
+    """Looks up the instances of nodes by spec.providerID, or else by name."""
 
     async def machine(self, node: Object) -> Machine:
-        """Raises NoSuchMachine, CloudError."""
+        """Returns the instance's metadata.
+
+        Raises: NoSuchMachine, CloudError.
+        """
 
     async def exists(self, node: Object) -> bool:
-        """False only when the cloud is sure. Raises CloudError."""
+        """Returns False only if the cloud confirms that the instance is gone.
+
+        Raises: CloudError.
+        """
 
     async def is_shut_down(self, node: Object) -> bool:
-        """Raises CloudError."""
+        """Whether the instance is stopped.
+
+        Raises: CloudError.
+        """
 
 
 class Ingress(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,32 +98,43 @@ class Ingress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LoadBalancers(Protocol):
-    """Load balancers of Services; each belongs to one Service, named after its UID (``a<uid>``, 32
-    characters)."""
+    """Manages one load balancer per Service, named ``a<uid>`` and cut to 32 characters."""
 
-    #: Values of spec.loadBalancerClass that are served besides an absent one; () serves absent ones only.
+    #: The values of spec.loadBalancerClass to serve, in addition to Services without a class.
     classes: tuple[str, ...]
 
     async def adopt(self, cluster: str, services: Sequence[Object]) -> None:
-        """Once, before all else: Services that may have a load balancer from before, for providers that know
-        of them from their status only."""
+        """Called once at startup, for providers that restore their state from the Services' status."""
 
     async def find(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
-        """None when there is none. Raises CloudError."""
+        """Returns the load balancer's addresses, or None if it does not exist.
+
+        Raises: CloudError.
+        """
 
     async def ensure(self, cluster: str, service: Object, nodes: Sequence[Object]) -> tuple[Ingress, ...]:
-        """Makes it and makes it right: ports, health checks, source ranges, session affinity, external
-        traffic policy, addresses. Raises CloudError."""
+        """Creates or updates the load balancer and returns its addresses.
+
+        This covers ports, health checks, source ranges, session affinity and the external traffic policy.
+
+        Raises: CloudError.
+        """
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        """Only the nodes have changed. Raises CloudError."""
+        """Updates only the load balancer's target nodes.
+
+        Raises: CloudError.
+        """
 
     async def delete(self, cluster: str, service: Object) -> None:
-        """Nothing there is success. Raises CloudError."""
+        """Deletes the load balancer if it exists.
+
+        Raises: CloudError.
+        """
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
-    """``blackhole``: it leads to a machine that is gone."""
+    """A route to a node's pod CIDR. ``blackhole`` means that its target instance is gone."""
 
     name: str
     node: str
@@ -122,7 +146,7 @@ class Routes(Protocol):
     """Routes to the nodes' pod networks in the cloud's own network."""
 
     async def list(self, cluster: str, nodes: Sequence[Object]) -> tuple[Route, ...]:
-        """Routes to machines, with the names of those that are ``nodes``."""
+        """Lists the routes to instances, with the node name for those among ``nodes``."""
 
     async def create(self, cluster: str, route: Route, node: Object) -> None: ...
 
@@ -130,7 +154,7 @@ class Routes(Protocol):
 
 
 class Cloud(Protocol):
-    """One provider, made from ``--cloud-config``."""
+    """A cloud provider, configured by ``--cloud-config``."""
 
     name: str
     instances: Instances | None
@@ -138,7 +162,9 @@ class Cloud(Protocol):
     routes: Routes | None
 
     async def start(self) -> None:
-        """Checks that the cloud can be reached with the credentials at hand. Raises CloudError; of these
-        Forbidden is no reason to end, as controllers ask again."""
+        """Checks connectivity and credentials.
+
+        Raises: CloudError. Forbidden is not fatal, because the controllers retry.
+        """
 
     async def close(self) -> None: ...

@@ -12,7 +12,7 @@ from control_plane.component_base.feature_gates import Gates
 from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, group, idle, refused
 
-#: By upstream's names, with the aliases of old.
+#: Upstream's controller names and their legacy aliases.
 CONTROLLERS = (
     "cloud-node-controller",
     "cloud-node-lifecycle-controller",
@@ -79,7 +79,7 @@ FLAG_SET = FlagSet(
 
 
 def selected(values: Values) -> tuple[str, ...]:
-    """Controllers to run. Raises UsageError for names that are none."""
+    """Returns the controllers to run. Raises: UsageError for an unknown name."""
     chosen: dict[str, bool] = {}
     everything = False
     for text in values.strings("controllers"):
@@ -96,7 +96,7 @@ def selected(values: Values) -> tuple[str, ...]:
 
 
 def options_of(values: Values) -> Options:
-    """Raises UsageError for values that no controller can work with."""
+    """Validates the flags and builds the controller options. Raises: UsageError."""
     leader_process.check(values)
     if not values.string("cloud-provider"):
         raise UsageError("--cloud-provider cannot be empty")

@@ -1,1 +1,1 @@
-"""The controllers of the cloud-controller-manager; each needs one part of what a cloud offers."""
+"""The cloud controllers. Each uses one interface of the cloud provider."""

@@ -1,5 +1,7 @@
-"""The cloud node controller: a node that joins gets its provider ID, addresses and labels from the cloud, and
-only then the taint goes that keeps pods away. Addresses and labels are kept true from then on.
+"""The cloud node controller, which initializes Nodes from the cloud provider.
+
+It sets the provider ID, addresses and labels, and then removes the uninitialized taint. Afterwards it keeps
+the addresses and labels up to date.
 
 Source: k8s.io/cloud-provider/controllers/node/node_controller.go.
 """
@@ -35,7 +37,7 @@ _LABELS = (
 
 
 def labels_for(machine: Machine) -> dict[str, str]:
-    """Labels that the node shall have."""
+    """Returns the Node labels that describe an instance."""
     labels = dict(machine.labels)
     for field, names in _LABELS:
         value = getattr(machine, field)
@@ -45,11 +47,11 @@ def labels_for(machine: Machine) -> dict[str, str]:
 
 
 def addresses_for(machine: Machine, node: Object) -> list[Object]:
-    """The addresses of status, in the cloud's order; the kubelet's ``--node-ip`` comes first of its type, and
-    its Hostname stays when the cloud names none.
+    """Returns ``status.addresses`` in the cloud's order.
 
-    Raises:
-        CloudError: the cloud does not know the address that the kubelet was told to have.
+    The kubelet's ``--node-ip`` is the first of its type, and its Hostname is kept if the cloud reports none.
+
+    Raises: CloudError if ``--node-ip`` is not one of the instance's addresses.
     """
     found = list(machine.addresses)
     if not any(address.type == "Hostname" for address in found):
@@ -76,7 +78,7 @@ def taints_of(node: Object) -> list[Object]:
 
 
 class NodeController:
-    """Keys are node names."""
+    """Reconciles each Node, by name, with its cloud instance."""
 
     def __init__(self, context: CloudContext, instances: Instances) -> None:
         self._client = context.client
@@ -112,7 +114,7 @@ class NodeController:
             machine = await self._instances.machine(node)
             addresses = addresses_for(machine, node)
         except NoSuchMachine as error:
-            # A joined node that is gone is the lifecycle controller's business.
+            # The lifecycle controller handles initialized nodes whose instance is gone.
             log.info("node %s: %s", name, error)
             return self._period if not _is_new(node) else 5.0
         except CloudError as error:
@@ -128,7 +130,7 @@ class NodeController:
     async def _write(self, node: Object, machine: Machine, addresses: list[Object]) -> None:
         name, new = meta.name_of(node), _is_new(node)
         if addresses != ((node.get("status") or {}).get("addresses") or []):
-            # Whole, as the list's merge key would keep addresses that are gone.
+            # Replace the list, because a merge would keep stale addresses.
             change = [{"op": "add", "path": "/status/addresses", "value": addresses}]
             await self._client.patch(
                 NODES, name, change, patch_type="application/json-patch+json", subresource="status"
@@ -139,7 +141,7 @@ class NodeController:
             return
         patch: Object = {"metadata": {"labels": labels}}
         if new or not (node.get("spec") or {}).get("providerID"):
-            # The taints are written as a whole: not over somebody else's change.
+            # This replaces all taints, so guard against concurrent changes.
             current = await self._client.get(NODES, name)
             patch["metadata"]["resourceVersion"] = meta.resource_version_of(current)
             taints = [taint for taint in taints_of(current) if taint.get("key") != UNINITIALIZED]

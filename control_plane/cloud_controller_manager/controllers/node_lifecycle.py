@@ -1,5 +1,4 @@
-"""The cloud node lifecycle controller: a node that is not ready and whose machine is gone is deleted; one
-whose machine is shut down is tainted.
+"""The cloud node lifecycle controller, which checks the instances of unready Nodes.
 
 Source: k8s.io/cloud-provider/controllers/nodelifecycle/node_lifecycle_controller.go.
 """
@@ -23,6 +22,8 @@ SHUTDOWN = {"key": "node.cloudprovider.kubernetes.io/shutdown", "effect": "NoSch
 
 
 class NodeLifecycleController:
+    """Deletes Nodes whose instance is gone, and taints those whose instance is shut down."""
+
     def __init__(self, context: CloudContext, instances: Instances) -> None:
         self._client = context.client
         self._cloud = context.cloud.name
@@ -39,7 +40,7 @@ class NodeLifecycleController:
             await self._clock.sleep(self._period)
 
     async def monitor(self) -> None:
-        """One look at every node."""
+        """Checks every Node once."""
         for node in self._nodes.lister.list():
             try:
                 await self._look_at(node)

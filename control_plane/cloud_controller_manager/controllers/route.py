@@ -1,5 +1,4 @@
-"""The route controller: the cloud's network gets a route to each node's pods, and the node's condition
-NetworkUnavailable says whether it has.
+"""The route controller, which creates a cloud route to each node's pod CIDRs.
 
 Source: k8s.io/cloud-provider/controllers/route/route_controller.go.
 """
@@ -26,7 +25,7 @@ def pod_networks(node: Object) -> list[str]:
 
 
 def is_ours(route: Route, *cluster_networks: str) -> bool:
-    """Whether a route leads to pods: others in the same table are nobody's business here."""
+    """Whether a route's destination is in the cluster CIDRs. Other routes are never changed."""
     inside = ipaddress.ip_network(route.destination)
     return any(
         inside.version == outside.version and inside.subnet_of(outside)  # type: ignore[arg-type]
@@ -35,6 +34,8 @@ def is_ours(route: Route, *cluster_networks: str) -> bool:
 
 
 class RouteController:
+    """Reconciles the cloud routes and sets each Node's NetworkUnavailable condition."""
+
     def __init__(self, context: CloudContext, routes: Routes) -> None:
         self._client = context.client
         self._routes = routes

@@ -1,5 +1,4 @@
-"""The service controller: Services of type LoadBalancer get a load balancer of the cloud, which follows the
-nodes, and goes before its Service does.
+"""The service controller, which manages the cloud load balancers of LoadBalancer Services.
 
 Source: k8s.io/cloud-provider/controllers/service/controller.go; KEP-3458 (which nodes).
 """
@@ -31,7 +30,7 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 _LEAVING = "ToBeDeletedByClusterAutoscaler"
 _UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
-#: Nodes come and go in bursts: load balancers are told of them together.
+#: Node changes come in bursts, so load balancer updates are batched.
 _SETTLE_SECONDS = 1.0
 
 
@@ -42,10 +41,9 @@ def wants_load_balancer(service: Object, classes: Sequence[str]) -> bool:
 
 
 def eligible(nodes: Sequence[Object], *, machines: bool = True) -> list[Object]:
-    """Nodes that take traffic of load balancers; whether they are ready is for health checks to find out.
+    """Returns the nodes to use as load balancer targets. Readiness is left to health checks.
 
-    Args:
-        machines: the cloud knows the nodes' machines, and a node without one cannot be a target yet.
+    With ``machines``, the provider has instances, and nodes without a provider ID are excluded.
     """
     return [
         node
@@ -79,7 +77,7 @@ def status_of(ingress: Sequence[Ingress]) -> Object:
     return {"ingress": entries} if entries else {}
 
 
-#: Fields whose changes are told, with the events' reasons, in upstream's order.
+#: The fields whose changes are recorded as Events, with their reasons, in upstream's order.
 _TOLD = (
     ("loadBalancerSourceRanges", "LoadBalancerSourceRanges"),
     ("loadBalancerIP", "LoadbalancerIP"),
@@ -90,7 +88,7 @@ _TOLD = (
 
 
 def change_of(old: Object, new: Object, classes: Sequence[str]) -> tuple[str, str] | None:
-    """Reason and text of the event for the first change that a load balancer follows."""
+    """Returns the Event reason and message for the first change that affects the load balancer."""
     before, after = old.get("spec") or {}, new.get("spec") or {}
     had, has = wants_load_balancer(old, classes), wants_load_balancer(new, classes)
     if had is not has:
@@ -110,20 +108,22 @@ def change_of(old: Object, new: Object, classes: Sequence[str]) -> tuple[str, st
 
 
 def _shown(value: object, field: str) -> str:
-    """As Go prints it."""
+    """Formats a field's value as Go prints it."""
     if field == "loadBalancerSourceRanges":
         return f"[{' '.join(value or ())}]"  # type: ignore[arg-type]
     return str(value or (0 if field == "healthCheckNodePort" else ""))
 
 
 class _Known(msgspec.Struct, frozen=True):
-    """What was last made for a Service: of its spec and annotations, and of the nodes."""
+    """The spec, annotations and nodes with which a load balancer was last synced."""
 
     service: bytes
     nodes: tuple[tuple[object, ...], ...]
 
 
 class ServiceController:
+    """Keeps load balancers in sync with Services and nodes, and deletes each before its Service."""
+
     def __init__(self, context: CloudContext, balancers: LoadBalancers) -> None:
         self._client = context.client
         self._balancers = balancers
@@ -189,7 +189,7 @@ class ServiceController:
             self._recorder.event(service, "Warning", "SyncLoadBalancerFailed", text)
             if error.retry_after:
                 return error.retry_after
-            raise TimeoutError(text) from error  # comes again with back-off
+            raise TimeoutError(text) from error  # This is retried with backoff.
         except StatusError as error:
             if not is_not_found(error):
                 raise

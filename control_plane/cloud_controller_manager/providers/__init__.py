@@ -1,5 +1,4 @@
-"""One folder for each cloud, whose module `cloud` is loaded when it is asked for, as each needs its client
-library."""
+"""The cloud providers. Each is imported on demand, because it needs its own client library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What Services ask of any cloud, read once, for the providers. Pure."""
+"""Parses the load balancer settings of a Service that are common to all clouds."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PROTOCOLS: Mapping[str, Protocol] = {"TCP": "TCP", "UDP": "UDP"}
 
 
 class Port(msgspec.Struct, frozen=True, kw_only=True):
-    """``node_port`` is 0 for a Service without node ports."""
+    """A Service port. ``node_port`` is 0 if none is allocated."""
 
     port: int
     protocol: Protocol
@@ -27,7 +27,7 @@ class Port(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def name_of(service: Object) -> str:
-    """Of the Service's load balancer and what belongs to it."""
+    """Returns the name of the Service's load balancer and related resources."""
     return ("a" + meta.uid_of(service).replace("-", ""))[:32]
 
 
@@ -36,7 +36,7 @@ def full_name(service: Object) -> str:
 
 
 def ports(service: Object, cloud: str) -> tuple[Port, ...]:
-    """Raises CloudError: none, or of another protocol than TCP and UDP."""
+    """Returns the ports. Raises: CloudError if there are none, or one is neither TCP nor UDP."""
     entries = (service.get("spec") or {}).get("ports") or ()
     if not entries:
         raise CloudError("requested load balancer with no ports")
@@ -50,13 +50,13 @@ def ports(service: Object, cloud: str) -> tuple[Port, ...]:
 
 
 def local_health_port(service: Object) -> int:
-    """The port at which nodes tell whether they have an endpoint; 0 when traffic may go to any node."""
+    """Returns healthCheckNodePort for externalTrafficPolicy Local, and 0 otherwise."""
     spec = service.get("spec") or {}
     return int(spec.get("healthCheckNodePort") or 0) if spec.get("externalTrafficPolicy") == "Local" else 0
 
 
 def is_sticky(service: Object) -> bool:
-    """Raises CloudError for an affinity that is unknown."""
+    """Whether the Service has ClientIP affinity. Raises: CloudError for an unknown value."""
     affinity = (service.get("spec") or {}).get("sessionAffinity") or "None"
     if affinity not in ("None", "ClientIP"):
         raise CloudError(f"unsupported load balancer affinity: {affinity}")
@@ -64,20 +64,18 @@ def is_sticky(service: Object) -> bool:
 
 
 def needs_ipv4(service: Object, cloud: str) -> None:
-    """Raises CloudError: the Service has no IPv4 family, which is all that is supported."""
+    """Rejects an IPv6-only Service. Raises: CloudError."""
     families = (service.get("spec") or {}).get("ipFamilies") or ["IPv4"]
     if "IPv4" not in families:
         raise CloudError(f"{cloud} load balancers with IPv6 addresses are not supported")
 
 
 def source_ranges(service: Object, *, also: str = "") -> tuple[str, ...]:
-    """Networks of clients, the field's before the annotations'; empty when everybody is meant.
+    """Returns the allowed client CIDRs, or none if all clients are allowed.
 
-    Args:
-        also: a cloud's own annotation for them.
+    The spec field overrides the annotations. ``also`` names a cloud-specific annotation.
 
-    Raises:
-        CloudError: one is not an IPv4 network.
+    Raises: CloudError if a value is not an IPv4 CIDR.
     """
     annotations = meta.annotations_of(service)
     texts = list((service.get("spec") or {}).get("loadBalancerSourceRanges") or ())
@@ -96,7 +94,10 @@ def listed(text: str) -> list[str]:
 
 
 def truth(annotations: Mapping[str, str], name: str) -> bool:
-    """Of an annotation, false when absent. Raises CloudError."""
+    """Parses a boolean annotation, which defaults to false.
+
+    Raises: CloudError.
+    """
     text = annotations.get(name, "false")
     if text not in ("true", "false"):
         raise CloudError(f"annotation {name}: {text!r} is neither true nor false")

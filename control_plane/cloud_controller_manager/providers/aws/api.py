@@ -1,4 +1,4 @@
-"""Calls of AWS' client library, off the loop, with its errors as ours."""
+"""Runs boto3 calls in threads and converts their errors to CloudError."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SLOW_DOWN = frozenset(
 )
 _RETRY_SECONDS = 15.0
 _FILTER_VALUES = 200
-"""EC2 refuses a filter with more."""
+"""EC2's limit on the values in one filter."""
 _TIMEOUT = 15
 
 
@@ -49,10 +49,10 @@ class _AssumedRole:
 
 
 class Api:
-    """``ec2`` and ``elbv2`` are boto3's clients; call their methods through ``call``."""
+    """Holds the boto3 clients ``ec2`` and ``elbv2``, whose methods must be run through ``call``."""
 
     def __init__(self, config: Config) -> None:
-        """Raises CloudError: no region or no credentials."""
+        """Creates the clients. Raises: CloudError if the region or credentials are missing."""
         self.config = config
         settings = botocore.config.Config(
             connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT, retries={"mode": "standard", "max_attempts": 3}
@@ -86,7 +86,10 @@ class Api:
         return boto3.session.Session(botocore_session=core, region_name=session.region_name)
 
     async def call(self, method: Callable[..., Any], **parameters: Any) -> Any:
-        """Raises NoSuchMachine, CloudError."""
+        """Runs a boto3 method in a thread.
+
+        Raises: NoSuchMachine, CloudError.
+        """
         try:
             return await asyncio.to_thread(method, **parameters)
         except botocore.exceptions.ClientError as error:
@@ -100,7 +103,10 @@ class Api:
             raise CloudError(str(error)) from error
 
     async def all(self, client: Any, method: str, key: str, **parameters: Any) -> list[Any]:
-        """What all pages of a listing call have under ``key``. Raises CloudError."""
+        """Returns the items under ``key`` from all pages of a list call.
+
+        Raises: CloudError.
+        """
 
         def read(**given: Any) -> list[Any]:
             return [item for page in client.get_paginator(method).paginate(**given) for item in page[key]]
@@ -115,7 +121,10 @@ class Api:
         return sorted(found, key=lambda instance: str(instance.get("LaunchTime", "")), reverse=True)
 
     async def instances_of(self, identities: Collection[str]) -> list[Any]:
-        """Those of these instances that AWS knows, however many there are. Raises CloudError."""
+        """Returns those of the instances that exist, querying in batches.
+
+        Raises: CloudError.
+        """
         ordered = sorted(identities)
         found: list[Any] = []
         for start in range(0, len(ordered), _FILTER_VALUES):
@@ -125,7 +134,7 @@ class Api:
 
 
 class Refused(CloudError):
-    """AWS answered with an error; ``code`` is its own."""
+    """An AWS error response, with its error ``code``."""
 
     def __init__(self, message: str, code: str, *, retry_after: float = 0.0) -> None:
         super().__init__(message, retry_after=retry_after)
@@ -133,7 +142,7 @@ class Refused(CloudError):
 
 
 def instance_id(node: Object) -> str:
-    """Of a provider ID ``aws:///<zone>/<instance>`` (or the bare instance); empty when there is none."""
+    """Extracts the instance ID from ``aws:///<zone>/<instance>`` or a bare ID. Returns "" without one."""
     text = str((node.get("spec") or {}).get("providerID") or "")
     if not text.startswith("aws://") and not text.startswith("i-"):
         return ""

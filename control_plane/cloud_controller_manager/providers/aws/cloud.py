@@ -1,4 +1,4 @@
-"""The provider as a whole."""
+"""Assembles the AWS cloud provider."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from control_plane.component_base.flags import UsageError
 
 
 class AwsCloud:
+    """Provides instances, load balancers and routes on AWS."""
+
     name = "aws"
 
     def __init__(self, api: Api) -> None:
@@ -21,7 +23,7 @@ class AwsCloud:
         self.routes: Routes | None = AwsRoutes(api)
 
     async def start(self) -> None:
-        """One cheap call tells whether region and credentials are right."""
+        """Checks the region and credentials with one cheap call."""
         await self._api.call(self._api.ec2.describe_availability_zones)
 
     async def close(self) -> None:
@@ -30,7 +32,10 @@ class AwsCloud:
 
 
 def make(config_file: str) -> AwsCloud:
-    """Raises UsageError."""
+    """Creates the provider from its configuration file.
+
+    Raises: UsageError.
+    """
     try:
         return AwsCloud(Api(config.load(config_file)))
     except CloudError as error:

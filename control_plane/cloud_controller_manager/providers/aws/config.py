@@ -1,4 +1,4 @@
-"""The cloud configuration: INI, as cloud-provider-aws reads it; what is not supported is refused by name.
+"""Parses cloud-provider-aws's INI configuration and rejects unsupported settings by name.
 
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1/config.
 """
@@ -22,14 +22,17 @@ _KEYS = {
     "kubernetesclusterid": "cluster_id",
     "kubernetesclustertag": "cluster_id",
 }
-#: Boto's names of the services that an override may be about.
+#: The boto3 names of the services whose endpoints can be overridden.
 _SERVICES = {"ec2": "ec2", "elasticloadbalancing": "elbv2", "sts": "sts"}
 _REGION = re.compile(r"^[a-z]{2}(-[a-z]+)+-\d+$")
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """``endpoints``: URL by boto's service name, instead of the cloud's own. ``tags`` are of load balancers:
-    in the file a JSON object under ``AdditionalTags``, which upstream does not know."""
+    """The AWS provider's settings.
+
+    ``endpoints`` has URL overrides by boto3 service name. ``tags`` are added to load balancers. They come
+    from ``AdditionalTags``, a JSON object that upstream does not have.
+    """
 
     zone: str = ""
     vpc: str = ""
@@ -47,7 +50,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load(path: str) -> Config:
-    """Raises UsageError."""
+    """Loads the configuration file, or returns the defaults without one.
+
+    Raises: UsageError.
+    """
     if not path:
         return Config()
     parser = configparser.ConfigParser(interpolation=None, strict=True)

@@ -1,4 +1,4 @@
-"""Nodes are EC2 instances: found by provider ID, else by private DNS name, else by their Name tag.
+"""Maps Nodes to EC2 instances.
 
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1 (instances.go, instances_v2.go).
 """
@@ -16,11 +16,16 @@ _ALIVE = ("pending", "running", "shutting-down", "stopping", "stopped")
 
 
 class AwsInstances:
+    """Finds instances by provider ID, private DNS name or Name tag, in that order."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
     async def _find(self, node: Object) -> Any:
-        """Raises NoSuchMachine, CloudError."""
+        """Returns the node's EC2 instance.
+
+        Raises: NoSuchMachine, CloudError.
+        """
         name = meta.name_of(node)
         known = instance_id(node)
         if known:

@@ -1,4 +1,4 @@
-"""What a Service asks for, read once: annotations and spec as a plain value. Pure.
+"""Parses a Service's spec and annotations into the desired AWS load balancer.
 
 Source: github.com/kubernetes/cloud-provider-aws docs/service_controller.md, pkg/providers/v1/aws.go.
 """
@@ -31,7 +31,7 @@ _KNOWN = (
     "healthcheck-path",
     "target-node-labels",
 )
-#: Annotations of upstream's own and of the AWS Load Balancer Controller that say what is done here anyway.
+#: Annotation values of upstream and the AWS Load Balancer Controller that match our fixed behaviour.
 _SAID_ANYWAY = {
     "type": ("nlb", "external"),
     "nlb-target-type": ("instance",),
@@ -44,7 +44,7 @@ _PROTOCOLS: dict[str, Protocol] = {"TCP": "TCP", "UDP": "UDP"}
 
 
 class HealthCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """``port`` is a number or ``traffic-port``; times in seconds."""
+    """A target group's health check. ``port`` is a number or ``traffic-port``; times are in seconds."""
 
     protocol: str
     port: str
@@ -56,13 +56,15 @@ class HealthCheck(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Listener(msgspec.Struct, frozen=True, kw_only=True):
+    """A load balancer port and the node port that it forwards to."""
+
     port: int
     protocol: Protocol
     node_port: int
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """``sources``: networks of clients. ``sticky``: a client stays at one node."""
+    """The desired load balancer. ``sources`` are the client CIDRs; ``sticky`` is client IP affinity."""
 
     name: str
     service: str
@@ -78,7 +80,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     node_labels: dict[str, str]
 
     def group_name(self, listener: Listener) -> str:
-        """Of a target group: at most 32 characters; another one for what cannot be changed."""
+        """Returns a target group name of at most 32 characters that changes with its immutable settings."""
         key = f"{self.name} {listener.port} {listener.protocol} {listener.node_port}"
         digest = hashlib.sha256(key.encode()).hexdigest()[:10]
         return group_prefix(self.service) + digest
@@ -96,7 +98,7 @@ def name_of(service: Object) -> str:
 
 
 def read(service: Object) -> Wanted:
-    """Raises CloudError: an annotation, or a field, that cannot be honoured."""
+    """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = {
         key.removeprefix(PREFIX): value
@@ -174,7 +176,7 @@ def _listeners(spec: Object) -> tuple[Listener, ...]:
 
 
 def _health(spec: Object, annotations: dict[str, str]) -> HealthCheck:
-    """Local traffic asks the node whether it has an endpoint; else the traffic's own port tells."""
+    """Builds the health check: healthCheckNodePort for the Local policy, otherwise the traffic port."""
     if spec.get("externalTrafficPolicy") == "Local":
         check = HealthCheck(
             protocol="HTTP",

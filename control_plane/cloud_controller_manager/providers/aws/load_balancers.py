@@ -1,7 +1,6 @@
-"""Network load balancers: one for each Service, a listener and a target group for each of its ports.
+"""Implements LoadBalancer Services with AWS Network Load Balancers.
 
-Upstream makes a Classic load balancer unless an annotation asks for a network one; AWS advises against those,
-and here a Service always gets a network load balancer.
+Upstream creates a Classic Load Balancer by default. AWS advises against those, so they are not supported.
 
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1 (aws_loadbalancer.go, aws.go).
 """
@@ -33,6 +32,8 @@ _IN_USE_SECONDS = 5.0
 
 
 class AwsLoadBalancers:
+    """Manages one load balancer per Service, with a listener and a target group per port."""
+
     classes: tuple[str, ...] = ()
 
     def __init__(self, api: Api) -> None:
@@ -45,7 +46,7 @@ class AwsLoadBalancers:
     # -- finding
 
     async def adopt(self, cluster: str, services: Sequence[Object]) -> None:
-        """The cloud itself knows what there is."""
+        """Does nothing, because all state is in AWS."""
 
     async def _balancer(self, name: str) -> Any | None:
         try:
@@ -208,7 +209,7 @@ class AwsLoadBalancers:
         return group
 
     async def _listen(self, balancer: Any, groups: dict[Listener, Any], tags: list[dict[str, str]]) -> None:
-        """The role of control-plane machines may change only what bears the cluster's tag."""
+        """Syncs the listeners and tags them, as the IAM role may only change tagged resources."""
         present = await self._api.all(
             self._api.elbv2,
             "describe_listeners",
@@ -217,7 +218,7 @@ class AwsLoadBalancers:
         )
         missing = dict(groups)
         if present:
-            # Those of older releases have none.
+            # Listeners from older releases have no tags.
             arns = [entry["ListenerArn"] for entry in present]
             await self._api.call(self._api.elbv2.add_tags, ResourceArns=arns, Tags=tags)
         for entry in present:
@@ -263,7 +264,7 @@ class AwsLoadBalancers:
         await self._rules.ensure(self._identity(cluster), asked, balancer)
 
     async def _set_targets(self, asked: Wanted, groups: dict[Listener, Any], nodes: Sequence[Object]) -> None:
-        """The nodes' instances that run; others would be refused."""
+        """Registers the nodes' running instances as targets. AWS would reject stopped ones."""
         known = {
             instance_id(node)
             for node in nodes

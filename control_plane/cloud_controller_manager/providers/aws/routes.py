@@ -15,11 +15,16 @@ from control_plane.cloud_controller_manager.providers.aws.api import Api, Refuse
 
 
 class AwsRoutes:
+    """Routes each pod CIDR to its node's EC2 instance."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
     async def _tables(self, cluster: str) -> list[Any]:
-        """The tables to keep: the configured one, else those with the cluster's tag. Raises CloudError."""
+        """Returns the configured route table, or else those with the cluster's tag.
+
+        Raises: CloudError.
+        """
         if self._api.config.route_table:
             filters = [{"Name": "route-table-id", "Values": [self._api.config.route_table]}]
         else:
@@ -50,7 +55,7 @@ class AwsRoutes:
         target = instance_id(node)
         if not target:
             raise CloudError(f"node {route.node} has no provider ID yet")
-        # Pods' packets do not bear the instance's address: EC2 must let them through.
+        # Pod packets do not have the instance's address, so disable the source/destination check.
         await self._api.call(
             self._api.ec2.modify_instance_attribute, InstanceId=target, SourceDestCheck={"Value": False}
         )

@@ -1,7 +1,7 @@
-"""Rules of the nodes' security group: who may reach the node ports behind a load balancer.
+"""Opens node ports to load balancer traffic in the nodes' security group.
 
-A network load balancer lets clients' addresses through, so the nodes themselves must admit them. Rules are
-recognised by their descriptions.
+A Network Load Balancer preserves client IPs, so the nodes must allow them. Our rules are identified by their
+descriptions.
 
 Source: github.com/kubernetes/cloud-provider-aws pkg/providers/v1/aws_loadbalancer.go
 (updateInstanceSecurityGroupsForNLB).
@@ -24,7 +24,7 @@ _QUOTA_EXCEEDED = "RulesPerSecurityGroupLimitExceeded"
 
 
 class Rule(msgspec.Struct, frozen=True, order=True):
-    """``protocol`` is tcp or udp; ``network`` may send to ``port``."""
+    """An ingress rule that allows tcp or udp from ``network`` to ``port``."""
 
     protocol: str
     port: int
@@ -69,6 +69,8 @@ def rules_for(asked: Wanted, subnets: list[str]) -> set[Rule]:
 
 
 class NodeRules:
+    """Adds and removes the security group rules of each load balancer."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 

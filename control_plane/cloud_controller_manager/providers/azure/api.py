@@ -1,8 +1,7 @@
-"""Calls of Azure's resource manager with Microsoft's client runtime, off the loop, its errors as ours.
+"""Runs Azure Resource Manager calls in threads and converts their errors to CloudError.
 
-Resources travel as the resource manager writes them. The management packages on top of this runtime
-(azure-mgmt-compute, azure-mgmt-network) would cost every control-plane machine 250 MiB of memory for their
-models of all of Azure; the tests check requests against those models.
+It uses Microsoft's core client library with plain JSON. azure-mgmt-compute and azure-mgmt-network would take
+250 MiB of memory on every control-plane machine, so only the tests use their models to check requests.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from azure.mgmt.core.polling.arm_polling import ARMPolling
 from control_plane.cloud_controller_manager.interface import CloudError
 from control_plane.cloud_controller_manager.providers.azure.config import Config
 
-#: Old enough to be in every one of Azure's clouds.
+#: These API versions are old enough to be available in all Azure clouds.
 NETWORK = "2024-05-01"
 COMPUTE = "2024-07-01"
-#: Network interfaces of scale sets' machines are served at this one only.
+#: Scale set network interfaces are available only in this API version.
 SCALE_SET_NETWORK = "2018-10-01"
-# Every request would be two lines; its errors are told by whoever asked.
+# These libraries log two lines per request. Callers report errors themselves.
 for _library in ("azure", "msal"):
     logging.getLogger(_library).setLevel(logging.CRITICAL)
 _TIMEOUT = 30
@@ -37,7 +36,7 @@ _RETRY_SECONDS = 15.0
 
 
 class Refused(CloudError):
-    """Azure answered with an error; ``status`` is HTTP's, ``code`` Azure's."""
+    """An Azure error response, with its HTTP ``status`` and Azure error ``code``."""
 
     def __init__(self, message: str, status: int, code: str, *, retry_after: float = 0.0) -> None:
         super().__init__(message, retry_after=retry_after)
@@ -46,7 +45,7 @@ class Refused(CloudError):
 
 
 class Api:
-    """Resources by identifier, ``/subscriptions/...``."""
+    """Reads and writes resources by their ID, ``/subscriptions/...``."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -95,7 +94,7 @@ class Api:
         if verb in ("PUT", "DELETE"):
             polling = ARMPolling(timeout=_POLL_SECONDS)
             poller = LROPoller(self._client, answer, lambda last: last.http_response, polling)
-            response = poller.result()  # None when there is nothing to tell
+            response = poller.result()  # None if the operation has no result.
         return response.json() if response is not None and response.text() else None
 
     async def _call(
@@ -106,11 +105,14 @@ class Api:
         body: Any = None,
         headers: dict[str, str] | None = None,
     ) -> Any:
-        """Raises Refused, CloudError."""
+        """Sends a request in a thread and waits for the operation to finish.
+
+        Raises: Refused, CloudError.
+        """
         try:
             return await asyncio.to_thread(self._send, verb, url, version, body, headers or {})
         except HttpResponseError as error:
-            if error.status_code is None:  # no token to ask with
+            if error.status_code is None:  # No access token could be obtained.
                 raise CloudError(f"the request to Azure failed: {_line(error.message)}") from error
             details = error.error
             code = str(getattr(details, "code", "") or "")
@@ -127,7 +129,10 @@ class Api:
             raise CloudError(f"the request to Azure failed: {_line(error)}") from error
 
     async def get(self, identity: str, version: str = NETWORK, *, expand: str = "") -> Any | None:
-        """None when there is no such resource. Raises CloudError."""
+        """Returns a resource, or None if it does not exist.
+
+        Raises: CloudError.
+        """
         try:
             return await self._call("GET", identity + (f"?$expand={expand}" if expand else ""), version)
         except Refused as error:
@@ -136,11 +141,17 @@ class Api:
             return None
 
     async def put(self, identity: str, body: Any, *, etag: str = "") -> Any:
-        """The resource once it is made. ``etag``: only over that version. Raises CloudError."""
+        """Creates or replaces a resource and returns it. ``etag`` makes the write conditional.
+
+        Raises: CloudError.
+        """
         return await self._call("PUT", identity, NETWORK, body, {"If-Match": etag} if etag else None)
 
     async def delete(self, identity: str) -> None:
-        """Nothing there is success. Raises CloudError."""
+        """Deletes a resource if it exists.
+
+        Raises: CloudError.
+        """
         try:
             await self._call("DELETE", identity, NETWORK)
         except Refused as error:
@@ -148,7 +159,10 @@ class Api:
                 raise
 
     async def all(self, identity: str, version: str, *, expand: str = "") -> list[Any]:
-        """What all pages of a listing have. Raises CloudError."""
+        """Returns the items from all pages of a list.
+
+        Raises: CloudError.
+        """
         url = identity + (f"?$expand={expand}" if expand else "")
         found: list[Any] = []
         while url:

@@ -1,4 +1,4 @@
-"""The provider as a whole."""
+"""Assembles the Azure cloud provider."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ from control_plane.cloud_controller_manager.providers.azure.routes import AzureR
 
 
 class AzureCloud:
+    """Provides instances and load balancers on Azure, and routes if a route table is configured."""
+
     name = "azure"
 
     def __init__(self, api: Api) -> None:
@@ -31,7 +33,7 @@ class AzureCloud:
         self.routes: Routes | None = AzureRoutes(api) if api.config.routeTableName else None
 
     async def start(self) -> None:
-        """One cheap call tells whether subscription, names and credentials are right."""
+        """Checks the subscription, resource names and credentials with one cheap call."""
         place = self._api.config.security_group
         try:
             found = await self._api.get(place)
@@ -45,7 +47,10 @@ class AzureCloud:
 
 
 def make(config_file: str) -> AzureCloud:
-    """Raises UsageError."""
+    """Creates the provider from azure.json.
+
+    Raises: UsageError.
+    """
     settings = config.load(config_file)
     try:
         return AzureCloud(Api(settings))

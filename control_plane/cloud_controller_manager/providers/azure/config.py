@@ -1,4 +1,4 @@
-"""The cloud configuration: azure.json, as upstream's provider reads it; the unsupported is refused by name.
+"""Parses upstream's azure.json and rejects unsupported settings by name.
 
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider/config, docs "Cluster config".
 """
@@ -11,7 +11,7 @@ from control_plane.component_base.flags import UsageError, read_file
 
 
 class Endpoints(msgspec.Struct, frozen=True):
-    """URLs of a cloud's resource manager and of where its tokens come from."""
+    """The URLs of a cloud's Resource Manager and token authority."""
 
     manager: str
     authority: str
@@ -31,7 +31,7 @@ _CLOUDS = {
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Names are the file's, which upstream writes in a mixture of styles."""
+    """The contents of azure.json. The fields keep upstream's inconsistent spelling."""
 
     cloud: str = "AzurePublicCloud"
     resourceManagerEndpoint: str = ""
@@ -66,7 +66,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def shared_probe(self) -> bool:
-        """Health of kube-proxy decides, not of each port."""
+        """Whether one probe of kube-proxy replaces the per-port probes."""
         return self.clusterServiceLoadBalancerHealthProbeMode.lower() == "shared"
 
     # -- identifiers of resources
@@ -81,7 +81,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return self.network("loadBalancers", name, self.loadBalancerResourceGroup)
 
     def balancer_name(self, cluster: str, *, internal: bool) -> str:
-        """There is one for each, which all Services share."""
+        """Returns the name of the public or internal load balancer, which Services share."""
         return (self.loadBalancerName or cluster) + ("-internal" if internal else "")
 
     def public_address(self, name: str) -> str:
@@ -101,7 +101,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 def load(path: str) -> Config:
-    """Raises UsageError."""
+    """Loads and validates azure.json.
+
+    Raises: UsageError.
+    """
     if not path:
         raise UsageError("--cloud-provider azure needs --cloud-config: azure.json")
     place = f"--cloud-config {path}"
@@ -115,7 +118,7 @@ def load(path: str) -> Config:
     return config
 
 
-#: Settings whose other values upstream knows: what is supported, in lower case.
+#: The supported values, in lower case, of settings for which upstream has more.
 _CHOICES = {
     "cloud": tuple(_CLOUDS),
     "vmType": ("", "standard", "vmss", "vmssflex"),

@@ -1,4 +1,4 @@
-"""Nodes are virtual machines, of their own or of scale sets: found by provider ID, else by name.
+"""Maps Nodes to Azure virtual machines.
 
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider (azure_standard.go, azure_vmss.go,
 azure_instances_v2.go).
@@ -23,24 +23,29 @@ _SHUT_DOWN = frozenset(("PowerState/stopped", "PowerState/deallocated", "PowerSt
 
 
 def identity_of(node: Object) -> str:
-    """Of the node's machine, out of ``azure://<identity>``; empty when there is none."""
+    """Returns the VM's resource ID from the provider ID, or an empty string."""
     match = _PROVIDER_ID.match(str((node.get("spec") or {}).get("providerID") or ""))
     return match[1] if match else ""
 
 
 def lower_group(identity: str) -> str:
-    """With the resource group in lower case, as upstream's provider IDs have it; Azure gives it in any."""
+    """Lower-cases the resource group, as upstream's provider IDs do. Azure returns it in any case."""
     return re.sub(
         r"(?<=/resourcegroups/)[^/]+", lambda found: found[0].lower(), identity, flags=re.IGNORECASE
     )
 
 
 class AzureInstances:
+    """Finds standalone and scale set VMs by provider ID, or else by name."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
     async def _find(self, node: Object) -> Any:
-        """Raises NoSuchMachine, CloudError."""
+        """Returns the node's VM with its instance view.
+
+        Raises: NoSuchMachine, CloudError.
+        """
         identity, name = identity_of(node), meta.name_of(node)
         if identity:
             found = await self._api.get(identity, COMPUTE, expand="instanceView")
@@ -80,7 +85,10 @@ class AzureInstances:
         )
 
     async def _addresses(self, machine: Any, name: str) -> list[Address]:
-        """Of the primary network interface. Raises CloudError."""
+        """Returns the addresses of the primary network interface.
+
+        Raises: CloudError.
+        """
         interfaces = machine["properties"]["networkProfile"]["networkInterfaces"]
         primary = next(
             (one for one in interfaces if (one.get("properties") or {}).get("primary")),

@@ -1,7 +1,7 @@
-"""What a Service asks of Azure, read once, and its parts of the shared load balancer. Pure.
+"""Parses a Service into its part of the shared Azure load balancer.
 
-Packets keep the frontend's address and port until they are at a node (upstream's default, floating IP), where
-kube-proxy takes them: rules of the security group are about those too.
+With floating IP, which is upstream's default, packets reach kube-proxy with the frontend's address and port.
+The security rules therefore match those.
 
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/consts, pkg/provider (azure_loadbalancer.go).
 """
@@ -37,9 +37,12 @@ _KNOWN = (_INTERNAL, _SUBNET, _IDLE, _ADDRESS, _LABEL, _PUBLIC, _RANGES, _TAGS, 
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """``sources``: networks and service tags of clients.
-    ``checks``: the probe of each port. ``public_name``: a public address that exists. ``disable_snat``: the
-    nodes' own connections do not leave through the load balancer. ``idle`` is in minutes."""
+    """The desired load balancer settings of a Service.
+
+    ``sources`` are client CIDRs and service tags, and ``checks`` has each port's probe. ``public_name`` names
+    an existing public IP. ``disable_snat`` disables outbound SNAT through the load balancer. ``idle`` is in
+    minutes.
+    """
 
     name: str
     service: str
@@ -63,12 +66,12 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return name == self.name or name.startswith(f"{self.name}-")
 
     def probes(self) -> dict[str, dict[str, Any]]:
-        """By name."""
+        """Returns the probe resources by name."""
         found = {f"{self.name}-{probe.name}": probe.settings for probe in self.checks}
         return {name: {"name": name, "properties": settings} for name, settings in found.items()}
 
     def rules(self, balancer: str, pool: str) -> list[dict[str, Any]]:
-        """``balancer`` and ``pool`` are identifiers."""
+        """Returns the load balancing rules. ``balancer`` and ``pool`` are resource IDs."""
         frontend = {"id": f"{balancer}/frontendIPConfigurations/{self.name}"}
         found = []
         for port, probe in zip(self.ports, self.checks, strict=True):
@@ -89,7 +92,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return found
 
     def security_rules(self, address: str) -> dict[str, dict[str, Any]]:
-        """By name, without their priorities: what clients may send to the frontend's address."""
+        """Returns the security rules for the frontend address by name, without priorities."""
         found: dict[str, dict[str, Any]] = {}
         for protocol in dict.fromkeys(port.protocol for port in self.ports):
             numbers = sorted(port.port for port in self.ports if port.protocol == protocol)
@@ -120,7 +123,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(service: Object, config: Config) -> Wanted:
-    """Raises CloudError: an annotation, or a field, that cannot be honoured."""
+    """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
     for name in sorted(annotations):
@@ -160,7 +163,7 @@ def read(service: Object, config: Config) -> Wanted:
         subnet=subnet,
         ports=ports,
         checks=checks,
-        # Azure's own rules would let the network in; the nodes' group may say otherwise before them.
+        # Azure's default rules allow the virtual network, but the nodes' group may override them.
         sources=sources or (("VirtualNetwork",) if internal else ("Internet",)),
         deny_others=service_options.truth(annotations, _DENY),
         sticky=service_options.is_sticky(service),
@@ -180,13 +183,11 @@ def _number(annotations: Mapping[str, str], name: str, default: int, low: int, h
 
 
 def priorities(taken: Mapping[str, int], names: list[str]) -> dict[str, int]:
-    """Of security rules: what allows comes before what denies, a rule that is there keeps its own.
+    """Assigns security rule priorities, with allow rules before deny rules.
 
-    Args:
-        taken: priorities by the names of all the group's rules.
+    ``taken`` has the priorities of the group's existing rules by name, which are kept.
 
-    Raises:
-        CloudError: there are not enough.
+    Raises: CloudError if no priority is free.
     """
     used = set(taken.values())
     found = {}

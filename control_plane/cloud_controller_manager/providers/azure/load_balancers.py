@@ -1,10 +1,8 @@
-"""Standard load balancers: one for the cluster's public Services and one for its internal ones. A Service has
-a frontend, rules and probes in one of them, rules of the nodes' security group, and a public address.
+"""Implements LoadBalancer Services with two shared Standard load balancers, public and internal.
 
-The pool of nodes is by addresses (upstream's ``nodeIP``), the same for machines of their own and of scale
-sets. What Services share is changed under a lock, and only over the version that was read.
-
-A Service's frontend and public address are deleted last: as long as one of them is there, something may be.
+The backend pool lists node IPs (upstream's ``nodeIP``), which works for both standalone and scale set VMs.
+Shared resources are updated under a lock and with their ETag. A Service's frontend and public IP are deleted
+last, because they indicate that cleanup is unfinished.
 
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider (azure_loadbalancer.go,
 azure_loadbalancer_backendpool.go, azure_loadbalancer_accesscontrol.go).
@@ -25,7 +23,7 @@ from control_plane.cloud_controller_manager.providers.azure.api import NETWORK, 
 from control_plane.cloud_controller_manager.providers.azure.load_balancer_spec import Wanted
 from control_plane.cloud_controller_manager.providers.azure.routes import internal_address
 
-#: Lists of a load balancer that Services have parts in.
+#: The load balancer properties in which each Service has entries.
 _PARTS = ("frontendIPConfigurations", "loadBalancingRules", "probes")
 _SERVICE_TAG = "k8s-azure-service"
 _CLUSTER_TAG = "k8s-azure-cluster-name"
@@ -33,6 +31,8 @@ _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 
 
 class AzureLoadBalancers:
+    """Manages each Service's frontend, rules, probes, security rules and public IP."""
+
     classes: tuple[str, ...] = ()
 
     def __init__(self, api: Api) -> None:
@@ -43,7 +43,7 @@ class AzureLoadBalancers:
     # -- finding
 
     async def adopt(self, cluster: str, services: Sequence[Object]) -> None:
-        """The cloud itself knows what there is."""
+        """Does nothing, because all state is in Azure."""
 
     def _balancer(self, cluster: str, *, internal: bool) -> str:
         return self._config.balancer(self._config.balancer_name(cluster, internal=internal))
@@ -72,7 +72,7 @@ class AzureLoadBalancers:
     async def ensure(self, cluster: str, service: Object, nodes: Sequence[Object]) -> tuple[Ingress, ...]:
         asked = load_balancer_spec.read(service, self._config)
         async with self._lock:
-            # It may have been the other kind before.
+            # The Service may have switched between internal and public.
             await self._withdraw(self._balancer(cluster, internal=not asked.internal), asked.name)
             public = "" if asked.internal else await self._public_address(cluster, asked)
             identity = self._balancer(cluster, internal=asked.internal)
@@ -88,7 +88,10 @@ class AzureLoadBalancers:
         return (Ingress(ip=address),)
 
     async def _public_address(self, cluster: str, asked: Wanted) -> str:
-        """Identifier of the one to use: ours, unless one that exists is asked for. Raises CloudError."""
+        """Returns the ID of the requested public IP, or else of one that we create.
+
+        Raises: CloudError.
+        """
         if asked.public_name:
             identity = self._config.public_address(asked.public_name)
             if await self._api.get(identity) is None:
@@ -120,7 +123,7 @@ class AzureLoadBalancers:
         return identity
 
     async def _place(self, cluster: str, identity: str, asked: Wanted, public: str) -> Any:
-        """The load balancer, with the Service's parts in it."""
+        """Writes the Service's entries to the load balancer and returns it."""
         present = await self._api.get(identity)
         balancer = present or {
             "location": self._config.location,
@@ -197,7 +200,7 @@ class AzureLoadBalancers:
         await self._api.put(identity, body, etag=present.get("etag", ""))
 
     async def _security_rules(self, name: str, rules: dict[str, dict[str, Any]]) -> None:
-        """The Service's rules of the nodes' group become ``rules``."""
+        """Replaces the Service's rules in the nodes' security group."""
         place = self._config.security_group
         group = await self._api.get(place)
         if group is None:
@@ -229,7 +232,7 @@ class AzureLoadBalancers:
             await self._api.delete(self._own_address(cluster, name))
 
     async def _withdraw(self, identity: str, name: str) -> None:
-        """A Service's parts leave a load balancer, which goes with its last frontend."""
+        """Removes a Service's entries, and deletes the load balancer if no frontend remains."""
         balancer = await self._api.get(identity)
         if balancer is None or _named(balancer["properties"], "frontendIPConfigurations", name) is None:
             return
@@ -251,8 +254,7 @@ def _named(properties: Any, kind: str, name: str) -> Any | None:
 
 
 def _agrees(present: Any, asked: Any) -> bool:
-    """Whether a resource has all that is asked for; it may have more. Lists have no order here, and Azure no
-    case in identifiers."""
+    """Whether a resource has all desired fields, ignoring list order and the case of IDs."""
     if isinstance(asked, dict):
         return isinstance(present, dict) and all(
             _agrees(present.get(key), value) for key, value in asked.items()

@@ -1,7 +1,7 @@
-"""How Azure's load balancers learn which nodes are well: annotations of a Service, read once. Pure.
+"""Builds Azure health probes from a Service's annotations.
 
-One difference from upstream: a port's appProtocol makes its probe HTTP only where a path is asked for. Of
-"/", which upstream takes otherwise, many servers know nothing, and all their nodes would be taken out.
+Unlike upstream, appProtocol selects an HTTP probe only if a path is set. Many servers do not serve upstream's
+default path "/", so all their nodes would be marked unhealthy.
 
 Source: github.com/kubernetes-sigs/cloud-provider-azure pkg/provider/azure_loadbalancer_healthprobe.go,
 pkg/consts/consts.go, helpers.go.
@@ -24,12 +24,15 @@ _ONE = re.compile(
 )
 _PROTOCOLS = {"tcp": "Tcp", "http": "Http", "https": "Https"}
 _KUBE_PROXY = 10256
-#: Seconds until a node may be found dead at the latest.
+#: The maximum seconds that detecting an unhealthy node may take.
 _LONGEST = 120
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
-    """``name`` follows the Service's; an empty ``path`` asks for a connection only. ``interval``: seconds."""
+    """A health probe, which only connects if ``path`` is empty.
+
+    ``name`` is appended to the Service's resource name. ``interval`` is in seconds.
+    """
 
     name: str
     port: int
@@ -57,14 +60,11 @@ def knows(annotation: str) -> bool:
 def read(
     ports: Sequence[Mapping[str, Any]], annotations: Mapping[str, str], *, local: int, shared: bool
 ) -> tuple[Probe, ...]:
-    """One for each of the Service's ports; several may share one.
+    """Returns the probe for each Service port. Ports may share one.
 
-    Args:
-        local: the port that tells whether a node has endpoints, 0 where any node will do.
-        shared: health of kube-proxy decides, not of each port.
+    ``local`` is the healthCheckNodePort, or 0. With ``shared``, kube-proxy is probed instead of each port.
 
-    Raises:
-        CloudError: an annotation that cannot be honoured.
+    Raises: CloudError for an invalid annotation.
     """
     return tuple(_probe(port, ports, annotations, local, shared) for port in ports)
 
@@ -79,7 +79,7 @@ def _probe(
     own = f"{_PREFIX}port_{port['port']}_health-probe_"
 
     def said(parameter: str) -> tuple[str, str]:
-        """The annotation that counts, and what it says."""
+        """Returns the name and value of the port's annotation, or else of the Service-wide one."""
         name = own + parameter if own + parameter in annotations else _ALL + parameter
         return name, annotations.get(name, "").strip()
 
@@ -130,7 +130,7 @@ def _protocol(port: Mapping[str, Any], said: Any) -> str:
 
 
 def _node_port(text: str, ports: Sequence[Mapping[str, Any]], name: str) -> int:
-    """Of a port of the Service, by name or number; another number is a port of the nodes themselves."""
+    """Resolves a Service port's name or number to its node port. Other numbers are used as they are."""
     for port in ports:
         if text.lower() == str(port.get("name", "")).lower() or text == str(port["port"]):
             return int(port.get("nodePort") or 0)

@@ -12,12 +12,12 @@ from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Route
 from control_plane.cloud_controller_manager.providers.azure.api import NETWORK, Api
 
-#: Between a node's name and what tells its further route apart.
+#: Separates the node name from the suffix of an additional route.
 _SEPARATOR = "____"
 
 
 def internal_address(node: Object, *, ipv6: bool = False) -> str:
-    """The node's own, of a family; empty when it has none."""
+    """Returns the node's InternalIP in one IP family, or an empty string."""
     entries = (node.get("status") or {}).get("addresses") or ()
     return next(
         (
@@ -30,6 +30,8 @@ def internal_address(node: Object, *, ipv6: bool = False) -> str:
 
 
 class AzureRoutes:
+    """Routes each pod CIDR to its node's InternalIP."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
@@ -48,7 +50,7 @@ class AzureRoutes:
                     name=route["name"],
                     node=meta.name_of(node) if node is not None else "",
                     destination=destination,
-                    # The machine was made anew, with another address.
+                    # The VM was recreated with a different address.
                     blackhole=node is not None and hop != internal_address(node, ipv6=":" in destination),
                 )
             )

@@ -1,7 +1,7 @@
-"""Calls of Google's client library, off the loop, with its errors as ours.
+"""Runs Compute API calls in threads and converts their errors to CloudError.
 
-The library's Compute description is bundled with it; nothing is fetched. Its HTTP client is not thread-safe:
-each thread has its own.
+The discovery document is bundled with Google's library, so it is not fetched. The HTTP client is not
+thread-safe, so each thread has its own.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _OPERATION_SECONDS = 600.0
 
 
 class Refused(CloudError):
-    """Google answered with an error; ``code`` is HTTP's."""
+    """A Google Cloud error response, with its HTTP status ``code``."""
 
     def __init__(self, message: str, code: int, *, retry_after: float = 0.0) -> None:
         super().__init__(message, retry_after=retry_after)
@@ -42,10 +42,10 @@ class Refused(CloudError):
 
 
 class Api:
-    """``compute`` is the library's service object; give its requests to ``call``, ``find``, ``change``."""
+    """A Compute API client. Build requests with ``compute``, then ``call``, ``find`` or ``change`` them."""
 
     def __init__(self, config: Config) -> None:
-        """Raises CloudError: no project, no zone or no credentials."""
+        """Creates the client. Raises: CloudError if the project, zone or credentials are missing."""
         try:
             self._credentials, project = google.auth.default(scopes=[_SCOPE])
         except google.auth.exceptions.GoogleAuthError as error:
@@ -83,7 +83,10 @@ class Api:
         return request.execute(http=self._http(), num_retries=2)
 
     async def call(self, request: Any) -> Any:
-        """Raises Refused, CloudError."""
+        """Executes a request in a thread.
+
+        Raises: Refused, CloudError.
+        """
         try:
             return await asyncio.to_thread(self._execute, request)
         except googleapiclient.errors.HttpError as error:
@@ -105,7 +108,10 @@ class Api:
             raise CloudError(f"the request to Google Cloud failed: {_line(error)}") from error
 
     async def find(self, request: Any) -> Any | None:
-        """None when there is no such thing. Raises CloudError."""
+        """Returns a resource, or None if it does not exist.
+
+        Raises: CloudError.
+        """
         try:
             return await self.call(request)
         except Refused as error:
@@ -135,7 +141,10 @@ class Api:
         return found
 
     async def change(self, request: Any, project: str = "") -> None:
-        """Until the change is made. Raises Refused, CloudError."""
+        """Executes a request and waits for its operation to finish.
+
+        Raises: Refused, CloudError.
+        """
         operation = await self.call(request)
         try:
             async with asyncio.timeout(_OPERATION_SECONDS):
@@ -157,7 +166,10 @@ class Api:
         return self.compute.globalOperations().wait(**place)
 
     async def remove(self, request: Any, project: str = "") -> None:
-        """Deletes; nothing there is success. Raises CloudError."""
+        """Deletes a resource if it exists.
+
+        Raises: CloudError.
+        """
         try:
             await self.change(request, project)
         except Refused as error:
@@ -172,13 +184,16 @@ def last(url: str) -> str:
 
 def _line(error: object) -> str:
     if isinstance(error, google.auth.exceptions.GoogleAuthError):
-        # What follows the first is the cause, as an object.
+        # The arguments after the first hold the underlying exception.
         error = ": ".join(str(part) for part in error.args)
     return " ".join(str(error).split())
 
 
 def _complete(config: Config, project: str) -> Config:
-    """With the project and zone of the machine we are on, where they are not given. Raises CloudError."""
+    """Defaults the project and zone to those of this instance.
+
+    Raises: CloudError.
+    """
     changes = {}
     if not config.project:
         changes["project"] = project or _metadata("project/project-id", "project-id")

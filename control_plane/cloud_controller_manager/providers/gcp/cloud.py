@@ -1,4 +1,4 @@
-"""The provider as a whole."""
+"""Assembles the Google Cloud provider."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ from control_plane.cloud_controller_manager.providers.gcp.routes import GcpRoute
 
 
 class GcpCloud:
+    """Provides instances, load balancers and routes on Google Cloud."""
+
     name = "gcp"
 
     def __init__(self, api: Api) -> None:
@@ -31,7 +33,7 @@ class GcpCloud:
         self.routes: Routes | None = GcpRoutes(api)
 
     async def start(self) -> None:
-        """One cheap call tells whether project, region and credentials are right."""
+        """Checks the project, region and credentials with one cheap call."""
         request = self._api.compute.regions().get(project=self._api.project, region=self._api.region)
         try:
             await self._api.call(request)
@@ -43,7 +45,10 @@ class GcpCloud:
 
 
 def make(config_file: str) -> GcpCloud:
-    """Raises UsageError."""
+    """Creates the provider from gce.conf.
+
+    Raises: UsageError.
+    """
     try:
         return GcpCloud(Api(config.load(config_file)))
     except CloudError as error:

@@ -1,4 +1,4 @@
-"""The cloud configuration: gce.conf, as upstream's provider reads it; the unsupported is refused by name.
+"""Parses upstream's gce.conf and rejects unsupported settings by name.
 
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce.go (ConfigGlobal).
 """
@@ -20,14 +20,17 @@ _KEYS = {
     "local-zone": "zone",
     "api-endpoint": "endpoint",
 }
-#: Settings of the one way in which things are done here: their value, in lower case.
+#: The settings that have only one supported value, in lower case.
 _FIXED = {"token-url": "nil", "multizone": "true", "regional": "true", "stack-type": "ipv4"}
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """``node_tags``: network tags of the nodes, which firewall rules are for. ``zone`` is any one of the
-    region. ``endpoint``: URL of the Compute API, empty for Google's own. ``labels`` are of load balancers: in
-    the file a JSON object, which upstream does not know."""
+    """The Google Cloud provider's settings.
+
+    ``node_tags`` are the network tags that firewall rules target. ``zone`` is any zone of the region.
+    ``endpoint`` overrides the Compute API URL. ``labels`` are added to load balancers, from a JSON object
+    that upstream does not have.
+    """
 
     project: str = ""
     network_project: str = ""
@@ -45,7 +48,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load(path: str) -> Config:
-    """Raises UsageError."""
+    """Loads gce.conf, or returns the defaults without one.
+
+    Raises: UsageError.
+    """
     if not path:
         return Config()
     place = f"--cloud-config {path}"
@@ -78,7 +84,7 @@ def load(path: str) -> Config:
 
 
 def _settings(place: str, text: str) -> Iterator[tuple[str, str]]:
-    """Keys of [global] with their values; keys may come again, which Python's own parser forbids."""
+    """Yields the keys and values of [global]. Keys can repeat, which configparser does not allow."""
     section = ""
     for number, line in enumerate(text.splitlines(), 1):
         stripped = line.strip()

@@ -1,4 +1,4 @@
-"""Nodes are Compute Engine instances: found by provider ID, else by name in the region's zones.
+"""Maps Nodes to Compute Engine instances.
 
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_instances.go.
 """
@@ -18,12 +18,12 @@ from control_plane.cloud_controller_manager.interface import Address, Machine, N
 from control_plane.cloud_controller_manager.providers.gcp.api import Api, last
 
 _PROVIDER_ID = re.compile(r"^gce://([^/]+)/([^/]+)/([^/]+)$")
-#: Compute Engine says TERMINATED of an instance that is stopped and can be started again.
+#: In Compute Engine, TERMINATED means that an instance is stopped and can be restarted.
 _SHUT_DOWN = frozenset(("TERMINATED", "STOPPED", "SUSPENDED"))
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an instance is."""
+    """The project, zone and name that identify an instance."""
 
     project: str
     zone: str
@@ -31,17 +31,22 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def place_of(node: Object) -> Place | None:
-    """By the provider ID ``gce://<project>/<zone>/<name>``."""
+    """Parses the provider ID ``gce://<project>/<zone>/<name>``."""
     match = _PROVIDER_ID.match(str((node.get("spec") or {}).get("providerID") or ""))
     return Place(project=match[1], zone=match[2], name=match[3]) if match else None
 
 
 class GcpInstances:
+    """Finds instances by provider ID, or else by name in the region's zones."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
     async def _find(self, node: Object) -> Any:
-        """Raises NoSuchMachine, CloudError."""
+        """Returns the node's instance.
+
+        Raises: NoSuchMachine, CloudError.
+        """
         place = place_of(node)
         if place is not None:
             found = await self._api.find(
@@ -100,7 +105,10 @@ def _addresses(instance: Any) -> list[Address]:
 
 
 async def instances_of(api: Api, nodes: Sequence[Object]) -> list[Any]:
-    """The nodes' instances, as far as there are any, with one call for each zone. Raises CloudError."""
+    """Returns the nodes' existing instances, with one list call per zone.
+
+    Raises: CloudError.
+    """
     places = [place for place in map(place_of, nodes) if place is not None and place.project == api.project]
     names = {(place.zone, place.name) for place in places}
     zones = sorted({place.zone for place in places})

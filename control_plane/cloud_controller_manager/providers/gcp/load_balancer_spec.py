@@ -1,4 +1,4 @@
-"""What a Service asks of Google Cloud, read once, and the resources that make it. Pure.
+"""Parses a Service into the Google Cloud resources of its load balancer.
 
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_annotations.go, gce_loadbalancer*.go;
 github.com/kubernetes/ingress-gce pkg/l4/resources (backend services instead of target pools).
@@ -26,7 +26,7 @@ _GLOBAL_ACCESS = "networking.gke.io/internal-load-balancer-allow-global-access"
 _SUBNET = "networking.gke.io/internal-load-balancer-subnet"
 _TIER = "cloud.google.com/network-tier"
 _RBS = "cloud.google.com/l4-rbs"
-#: About load balancers, and not supported.
+#: Unsupported load balancer annotations.
 _REFUSED = (
     "alpha.cloud.google.com/load-balancer-backend-share",
     "cloud.google.com/load-balancer-backend-share",
@@ -34,9 +34,9 @@ _REFUSED = (
     "networking.gke.io/load-balancer-ip-addresses",
     "networking.gke.io/weighted-load-balancing",
 )
-#: kube-proxy's own health, for traffic that may go to any node.
+#: kube-proxy's health port, which is checked for externalTrafficPolicy Cluster.
 _KUBE_PROXY_PORT = 10256
-#: A forwarding rule names at most so many ports one by one.
+#: The maximum number of individual ports in a forwarding rule.
 _PORTS = 5
 #: Google's health checkers, of internal and of external load balancers.
 CHECKERS = {
@@ -48,8 +48,11 @@ Scheme = Literal["EXTERNAL", "INTERNAL"]
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """``sources``: networks of clients. ``sticky``: a client stays at one node. ``address``: asked for by
-    loadBalancerIP."""
+    """The desired load balancer.
+
+    ``sources`` are the client CIDRs, ``sticky`` is client IP affinity, and ``address`` is the requested
+    loadBalancerIP.
+    """
 
     name: str
     service: str
@@ -79,11 +82,11 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return sorted(port.port for port in self.ports if port.protocol == protocol)
 
     def rule_name(self, protocol: str) -> str:
-        """Of the forwarding rule: the plain name unless there are two."""
+        """Returns a forwarding rule's name. Only the second protocol gets a suffix."""
         return self.name if protocol == self.protocols[0] else f"{self.name}-{protocol.lower()}"
 
     def group_name(self, subnetwork: str) -> str:
-        """Of an endpoint group, which is for one subnetwork; there may be one in each zone."""
+        """Returns the name of a subnetwork's endpoint group, which is the same in each zone."""
         return f"{self.name}-{hashlib.sha256(subnetwork.encode()).hexdigest()[:8]}"
 
     # -- resources, as far as they are the Service's alone
@@ -104,7 +107,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return {
             "name": self.name,
             "description": self.description,
-            "protocol": "UNSPECIFIED",  # one for rules of both protocols
+            "protocol": "UNSPECIFIED",  # The TCP and UDP rules share this backend service.
             "loadBalancingScheme": self.scheme,
             "sessionAffinity": "CLIENT_IP" if self.sticky else "NONE",
             "healthChecks": [health_check],
@@ -126,7 +129,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         elif self.scheme == "INTERNAL":
             body["allPorts"] = True
         else:
-            # The firewall lets in what is really asked for.
+            # The firewall allows only the requested ports within this range.
             body["portRange"] = f"{numbers[0]}-{numbers[-1]}"
         if self.scheme == "INTERNAL":
             body["allowGlobalAccess"] = self.global_access
@@ -135,8 +138,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return body
 
     def firewalls(self, network: str, address: str, tags: list[str]) -> list[dict[str, Any]]:
-        """Clients may reach the ports at the load balancer's address, which packets keep; health checkers the
-        health port."""
+        """Returns the firewall rules for clients and health checks. Packets keep the load balancer IP."""
         about = {"network": network, "targetTags": tags, "description": self.description}
         return [
             {
@@ -162,7 +164,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(service: Object) -> Wanted:
-    """Raises CloudError: an annotation, or a field, that cannot be honoured."""
+    """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
     for name in _REFUSED:
@@ -192,7 +194,7 @@ def read(service: Object) -> Wanted:
 
 
 def _scheme(spec: Object, annotations: Mapping[str, str]) -> Scheme:
-    """The class says it, else the annotation."""
+    """Returns INTERNAL or EXTERNAL, from loadBalancerClass or else the annotation."""
     chosen = spec.get("loadBalancerClass")
     if chosen is not None:
         return "INTERNAL" if chosen == INTERNAL_CLASS else "EXTERNAL"
@@ -207,8 +209,12 @@ def _scheme(spec: Object, annotations: Mapping[str, str]) -> Scheme:
 
 
 def node_tags(instances: list[Any], configured: tuple[str, ...], prefix: str) -> list[str]:
-    """Network tags that firewall rules for the nodes are about: the configured ones, else of each instance
-    the longest that its name begins with. Raises CloudError."""
+    """Returns the network tags that firewall rules target.
+
+    Unless they are configured, each instance contributes its longest tag that is a prefix of its name.
+
+    Raises: CloudError.
+    """
     if configured:
         return sorted(configured)
     found = set()

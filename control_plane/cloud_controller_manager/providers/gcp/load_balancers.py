@@ -1,14 +1,14 @@
-"""Passthrough network load balancers: for each Service an address, forwarding rules (one a protocol), a
-regional backend service over endpoint groups (one a zone and subnetwork, of instances' own addresses), a
-health check and firewall rules.
+"""Implements LoadBalancer Services with Google Cloud passthrough Network Load Balancers.
 
-Upstream's older controller makes target pools for external load balancers and unmanaged instance groups for
-internal ones. Google has left both behind: target pools know legacy health checks only, and an instance may
-be in one balanced instance group, which the API server's load balancer may need. Backend services over
-endpoint groups are what GKE's own controller makes.
+Each has an address, a forwarding rule per protocol, a regional backend service, an endpoint group per zone
+and subnetwork, a health check and firewall rules.
 
-Everything is named after the load balancer. The health check is made first and deleted last: as long as it is
-there, something may be.
+This follows GKE's controller. Upstream's older one uses target pools, which support only legacy health
+checks, and instance groups. An instance can be in only one load-balanced group, which the API server's load
+balancer may need.
+
+All resources are named after the load balancer. The health check is created first and deleted last, because
+it indicates that other resources may exist.
 
 Source: github.com/kubernetes/cloud-provider-gcp providers/gce/gce_loadbalancer*.go;
 github.com/kubernetes/ingress-gce pkg/l4.
@@ -27,11 +27,13 @@ from control_plane.cloud_controller_manager.providers.gcp.api import Api, last
 from control_plane.cloud_controller_manager.providers.gcp.instances import instances_of
 from control_plane.cloud_controller_manager.providers.gcp.load_balancer_spec import Wanted
 
-#: Endpoints of one attaching or detaching call.
+#: The maximum number of endpoints per attach or detach call.
 _BATCH = 500
 
 
 class GcpLoadBalancers:
+    """Creates, updates and deletes the resources of each Service's load balancer."""
+
     classes: tuple[str, ...] = (load_balancer_spec.EXTERNAL_CLASS, load_balancer_spec.INTERNAL_CLASS)
 
     def __init__(self, api: Api) -> None:
@@ -41,7 +43,7 @@ class GcpLoadBalancers:
     # -- finding
 
     async def adopt(self, cluster: str, services: Sequence[Object]) -> None:
-        """The cloud itself knows what there is."""
+        """Does nothing, because all state is in Google Cloud."""
 
     async def _rules(self, name: str) -> list[Any]:
         found = []
@@ -114,7 +116,10 @@ class GcpLoadBalancers:
         return str(present["selfLink"])
 
     async def _address(self, asked: Wanted, interface: dict[str, str]) -> str:
-        """One of our own, unless a reserved one is asked for. Raises CloudError."""
+        """Returns the requested reserved address, or else reserves one.
+
+        Raises: CloudError.
+        """
         addresses = self._api.compute.addresses()
         own = await self._api.find(addresses.get(**self._here, address=asked.name))
         if asked.address:
@@ -133,7 +138,7 @@ class GcpLoadBalancers:
             await self._release(asked.name)
         body = {"name": asked.name, "description": asked.description, "addressType": asked.scheme}
         if asked.scheme == "INTERNAL":
-            # One that rules of both protocols may share.
+            # The TCP and UDP forwarding rules must be able to share the address.
             body |= {"purpose": "SHARED_LOADBALANCER_VIP", "subnetwork": self._subnetwork(asked, interface)}
             if asked.address:
                 body["address"] = asked.address
@@ -144,7 +149,7 @@ class GcpLoadBalancers:
         return str(own["address"])
 
     async def _release(self, name: str) -> None:
-        """Our own address goes, and the rules first that have it."""
+        """Releases our address after deleting the forwarding rules that use it."""
         for rule in await self._rules(name):
             await self._api.remove(
                 self._api.compute.forwardingRules().delete(**self._here, forwardingRule=rule["name"])
@@ -174,7 +179,7 @@ class GcpLoadBalancers:
     async def _forward(
         self, asked: Wanted, present: list[Any], address: str, backend: str, interface: dict[str, str]
     ) -> None:
-        """A rule cannot be changed: one that differs is deleted, and then made anew."""
+        """Syncs the forwarding rules. They are immutable, so changed ones are recreated."""
         rules = self._api.compute.forwardingRules()
         missing = {}
         for protocol in asked.protocols:
@@ -195,7 +200,7 @@ class GcpLoadBalancers:
                 body = {**body, **place}
             await self._api.change(rules.insert(**self._here, body=body))
             if self._api.config.labels:
-                # A rule is made without any.
+                # Labels can be set only after creation.
                 made = await self._api.call(rules.get(**self._here, forwardingRule=body["name"]))
                 labels = {"labels": self._api.config.labels, "labelFingerprint": made["labelFingerprint"]}
                 request = rules.setLabels(**self._here, resource=body["name"], body=labels)
@@ -223,7 +228,7 @@ class GcpLoadBalancers:
         if instances:
             await self.ensure(cluster, service, nodes)
             return
-        # Without a node nobody can tell the network; all else stays for when there is one again.
+        # The network is unknown without a node. Keep the other resources until there is one.
         checks = self._api.compute.regionHealthChecks()
         check = await self._api.find(checks.get(**self._here, healthCheck=asked.name))
         if check is not None:
@@ -231,7 +236,7 @@ class GcpLoadBalancers:
         await self._drop_groups(asked.name)
 
     async def _fill_groups(self, asked: Wanted, instances: list[Any]) -> list[str]:
-        """Endpoint groups with the instances, each in its zone; their URLs."""
+        """Puts each instance in its zone's endpoint group and returns the groups' URLs."""
         members: dict[tuple[str, str], dict[str, str]] = {}
         networks: dict[tuple[str, str], dict[str, str]] = {}
         for instance in instances:
@@ -290,7 +295,7 @@ class GcpLoadBalancers:
         await self._delete(common.name_of(service))
 
     async def _delete(self, name: str) -> None:
-        """In the order in which nothing is in use any more."""
+        """Deletes the load balancer's resources in dependency order."""
         compute, here, project = self._api.compute, self._here, self._api.network_project
         for rule in await self._rules(name):
             request = compute.forwardingRules().delete(**here, forwardingRule=rule["name"])
@@ -304,8 +309,7 @@ class GcpLoadBalancers:
 
 
 def _agrees(present: Any, asked: Any) -> bool:
-    """Whether a resource has all that is asked for; it may have more, and URLs may be written out. Lists have
-    no order here."""
+    """Whether a resource has all desired fields, ignoring list order and URL prefixes."""
     if isinstance(asked, dict):
         return isinstance(present, dict) and all(
             _agrees(present.get(key, False if value is False else None), value)
@@ -327,5 +331,5 @@ def _agrees(present: Any, asked: Any) -> bool:
 
 
 def _relative(text: str) -> str:
-    """Of a resource's URL, what follows the API's own, which Google writes in several ways."""
+    """Strips the API prefix, which varies, from a resource URL."""
     return text[text.index("/projects/") + 1 :] if text.startswith("http") and "/projects/" in text else text

@@ -22,6 +22,8 @@ def _prefix(cluster: str) -> str:
 
 
 class GcpRoutes:
+    """Routes each pod CIDR to its node's instance."""
+
     def __init__(self, api: Api) -> None:
         self._api = api
 
@@ -57,7 +59,7 @@ class GcpRoutes:
             compute.instances().get(project=place.project, zone=place.zone, instance=place.name)
         )
         if not instance.get("canIpForward"):
-            # It cannot be switched on afterwards, and packets of pods would be lost without a word.
+            # It cannot be enabled later, and pod packets would be dropped silently.
             raise CloudError(
                 f"instance {place.name} is not allowed to forward packets; create it with canIpForward"
             )

@@ -1,1 +1,1 @@
-"""Bare metal: addresses for Services out of pools; kube-network announces them, kube-proxy balances."""
+"""The bare-metal provider, which allocates LoadBalancer IPs from address pools."""

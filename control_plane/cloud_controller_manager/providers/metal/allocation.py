@@ -1,6 +1,6 @@
-"""Which Service has which address. Pure: the state is in memory, and is found again in the Services' status.
+"""Allocates LoadBalancer IPs in memory, and restores allocations from the Services' status.
 
-An address belongs to one Service; two Services that ask for the same one are told, and it is not shared.
+Addresses are not shared. A Service that requests one that is in use gets an error.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ from control_plane.cloud_controller_manager.providers.metal.config import Pool
 
 POOL = "kubeforge.io/address-pool"
 ADDRESSES = "kubeforge.io/load-balancer-ips"
-#: Addresses become free without an event about who waits for them.
+#: Waiting Services poll, because they get no event when an address is released.
 _RETRY_SECONDS = 10.0
 
 
 class Wish(msgspec.Struct, frozen=True):
-    """What a Service asks for; None and "" leave it to us."""
+    """The address or pool that a Service requests. Both are optional."""
 
     address: int | None = None
     pool: str = ""
 
 
 def wish_of(service: Object, *, ipv6: bool = False) -> Wish:
-    """What it asks for of one IP family. Raises CloudError."""
+    """Parses a Service's request for one IP family.
+
+    Raises: CloudError.
+    """
     spec = service.get("spec") or {}
     notes = meta.annotations_of(service)
     asked = {
@@ -57,14 +60,14 @@ def wish_of(service: Object, *, ipv6: bool = False) -> Wish:
 
 
 class Addresses:
-    """What Services have of both families."""
+    """Allocates addresses in both IP families."""
 
     def __init__(self, pools: Sequence[Pool]) -> None:
         self._ipv4 = Allocator(pools)
         self._ipv6 = Allocator(pools, ipv6=True)
 
     def _by_family(self, service: Object) -> dict[str, Allocator]:
-        """The Service's first family comes first."""
+        """Returns the allocators, with the Service's primary family first."""
         found = {"IPv4": self._ipv4, "IPv6": self._ipv6}
         return found if _families(service)[0] == "IPv4" else dict(reversed(found.items()))
 
@@ -77,7 +80,10 @@ class Addresses:
         self._ipv6.adopt(services)
 
     def allocate(self, service: Object) -> tuple[str, ...]:
-        """One of each of its families, of one that it only prefers where there are any. Raises CloudError."""
+        """Allocates one address per IP family. A family without a pool is skipped unless it is required.
+
+        Raises: CloudError.
+        """
         asked = _families(service)
         required = (service.get("spec") or {}).get("ipFamilyPolicy") == "RequireDualStack"
         known = self._by_family(service)
@@ -103,7 +109,7 @@ def _families(service: Object) -> list[str]:
 
 
 class Allocator:
-    """Of one IP family."""
+    """Allocates the addresses of one IP family."""
 
     def __init__(self, pools: Sequence[Pool], *, ipv6: bool = False) -> None:
         self._ipv6 = ipv6
@@ -121,7 +127,7 @@ class Allocator:
         return None if address is None else to_text(address)
 
     def adopt(self, services: Sequence[Object]) -> None:
-        """Services keep what their status says, the older one of two; addresses of no pool are not kept."""
+        """Restores allocations from status. The older Service wins; addresses outside pools are dropped."""
         for service in sorted(services, key=_age):
             ingress = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
             for entry in ingress:
@@ -131,7 +137,10 @@ class Allocator:
                     break
 
     def allocate(self, service: Object) -> str:
-        """The Service's address: the one it has as long as that is what it asks for. Raises CloudError."""
+        """Returns the Service's address, keeping the current one if it still satisfies the request.
+
+        Raises: CloudError.
+        """
         wish = wish_of(service, ipv6=self._ipv6)
         pools = self._wanted_pools(wish)
         present = self._addresses.get(meta.uid_of(service))
@@ -163,7 +172,7 @@ class Allocator:
         return address not in self._owners and any(address in pool for pool in self._pools)
 
     def _kept_in(self, wish: Wish) -> tuple[Pool, ...]:
-        """Pools whose addresses a Service may keep: automatic assignment is about new ones."""
+        """Returns the pools in which a Service may keep its address. autoAssign affects only new ones."""
         return self._pools if not wish.pool else self._wanted_pools(wish)
 
     def _wanted_pools(self, wish: Wish) -> tuple[Pool, ...]:

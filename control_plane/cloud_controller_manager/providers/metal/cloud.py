@@ -1,7 +1,7 @@
-"""The provider as a whole: addresses for Services, nothing about machines and routes.
+"""Assembles the bare-metal provider.
 
-The address is a virtual one (ipMode VIP): kube-network lets keepalived announce it on one node, kube-proxy
-takes it from there with source ranges, session affinity and external traffic policy.
+Its addresses have ipMode VIP. kube-network announces them, and kube-proxy applies source ranges, session
+affinity and the external traffic policy.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ CLASS = "kubeforge.io/metal"
 
 
 class MetalLoadBalancers:
+    """Implements a load balancer by allocating its addresses."""
+
     classes: tuple[str, ...] = (CLASS,)
 
     def __init__(self, addresses: Addresses) -> None:
@@ -32,7 +34,7 @@ class MetalLoadBalancers:
         return _ingresses(self._addresses.allocate(service))
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        """Nodes find out by themselves which of them announces."""
+        """Does nothing, because the nodes decide among themselves which one announces an address."""
 
     async def delete(self, cluster: str, service: Object) -> None:
         self._addresses.release(service)
@@ -43,6 +45,8 @@ def _ingresses(addresses: Sequence[str]) -> tuple[Ingress, ...]:
 
 
 class MetalCloud:
+    """A provider with load balancers only, and no instances or routes."""
+
     name = "metal"
     instances: Instances | None = None
     routes: Routes | None = None
@@ -51,12 +55,15 @@ class MetalCloud:
         self.load_balancers: LoadBalancers | None = MetalLoadBalancers(Addresses(pools))
 
     async def start(self) -> None:
-        """There is nothing to ask."""
+        """Does nothing, because there is no cloud API to check."""
 
     async def close(self) -> None:
         """There is nothing to close."""
 
 
 def make(config_file: str) -> MetalCloud:
-    """Raises UsageError."""
+    """Creates the provider from its address pool file.
+
+    Raises: UsageError.
+    """
     return MetalCloud(config.load(config_file))

@@ -28,8 +28,11 @@ _NAMES = {"auto_assign": "autoAssign", "avoid_buggy_ips": "avoidBuggyIPs"}
 
 
 class PoolSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, rename=_NAMES):
-    """As written. ``auto_assign``: whether Services that name no pool and no address get one of this pool's;
-    ``avoid_buggy_ips``: leave out addresses that end in .0 and .255."""
+    """An address pool as it is written in the file.
+
+    ``auto_assign`` offers it to Services that request no pool or address. ``avoid_buggy_ips`` skips addresses
+    that end in .0 or .255.
+    """
 
     name: str
     addresses: tuple[str, ...]
@@ -38,11 +41,13 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class MetalConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The contents of the ``--cloud-config`` file."""
+
     pools: tuple[PoolSettings, ...]
 
 
 class Pool(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses that Services may have."""
+    """A validated pool of LoadBalancer IPs."""
 
     name: str
     ranges: tuple[AddressRange, ...]
@@ -70,7 +75,10 @@ class Pool(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load(path: str) -> tuple[Pool, ...]:
-    """Raises UsageError."""
+    """Loads the address pools from the configuration file.
+
+    Raises: UsageError.
+    """
     if not path:
         raise UsageError("--cloud-config: the provider metal needs a file with its address pools")
     settings = configfile.load(
@@ -83,7 +91,7 @@ def load(path: str) -> tuple[Pool, ...]:
 
 
 def pools_of(settings: MetalConfiguration) -> tuple[Pool, ...]:
-    """Raises ValueError with the place and what is wrong."""
+    """Validates and parses the pools. Raises: ValueError with the field and cause."""
     if not settings.pools:
         raise ValueError("pools: at least one is needed")
     pools: list[Pool] = []
