@@ -1,1 +1,1 @@
-"""What every component shares: flags, run loop, health, metrics, logging, clock."""
+"""Infrastructure that all components share: flags, run loop, health checks, metrics and logging."""

@@ -1,9 +1,7 @@
-"""The run loop of every component: one asyncio loop on uvloop, stopped by SIGTERM or SIGINT,
-systemd-notified.
+"""Runs a component on uvloop, with signal handling and systemd notifications.
 
-A component's ``main`` parses flags and calls ``run(serve)``; ``serve`` gets an event that is set when the
-process is asked to stop, and returns when it has stopped. A second signal ends the process at once, as
-upstream's does.
+A component's ``main`` parses its flags and calls ``run(serve)``. ``serve`` gets an event that SIGTERM or
+SIGINT sets, and returns after shutting down. As upstream, a second signal exits immediately.
 """
 
 from __future__ import annotations
@@ -33,10 +31,10 @@ log = logging.getLogger(__name__)
 Serve = Callable[[asyncio.Event], Awaitable[None]]
 
 _START_EXTENSION: Final = 180
-"""Seconds that a service has for the rest of its start once what it waited for is there."""
+"""Seconds that a service has to finish starting once its dependency is available."""
 
 _STOPPING: Final = 30.0
-"""Seconds that a worker may take to stop: longer than any finishes what it has begun."""
+"""Seconds to wait for a worker to stop, which exceeds any worker's cleanup time."""
 
 
 def notify(state: str) -> None:
@@ -54,7 +52,7 @@ def notify(state: str) -> None:
 
 
 def adjust_oom_score(score: int) -> None:
-    """Has the kernel end this process sooner or later than others where memory runs out."""
+    """Sets this process's ``oom_score_adj``, and only logs a failure."""
     try:
         Path("/proc/self/oom_score_adj").write_text(str(score))
     except OSError as error:
@@ -63,7 +61,7 @@ def adjust_oom_score(score: int) -> None:
 
 @contextlib.asynccontextmanager
 async def start_extended(clock: Clock) -> AsyncIterator[None]:
-    """While inside, systemd does not end this service for starting too long: it waits for another one.
+    """Keeps extending systemd's start timeout while the block waits for another service.
 
     Source: sd_notify(3), EXTEND_TIMEOUT_USEC.
     """
@@ -83,7 +81,7 @@ async def start_extended(clock: Clock) -> AsyncIterator[None]:
 
 def run(serve: Serve) -> int:
     """Runs a component until it stops; returns its exit code. Prints one line for expected failures."""
-    # Looking for garbage in a process that ends takes a quarter of a second, which a restart waits for.
+    # A garbage collection at exit would delay a restart by a quarter of a second.
     atexit.register(gc.freeze)
     try:
         uvloop.run(_supervise(serve))
@@ -160,7 +158,7 @@ async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[
 
 
 async def _end(tasks: Iterable[asyncio.Task[None]]) -> None:
-    """Who is cancelled in the instant in which what it waits for ends may miss it, and work on."""
+    """Cancels tasks until they stop. A task can miss a cancellation just as its await completes."""
     left = set(tasks)
     while left:
         for task in left:

@@ -22,7 +22,7 @@ def cpus(root: Path = _ROOT) -> float:
 
 
 def memory(root: Path = _ROOT) -> int:
-    """In bytes."""
+    """Returns the usable memory in bytes."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for group in _cgroups(root, "memory"):
         limits += _numbers(group, "memory.max", "memory.high", "memory.limit_in_bytes")

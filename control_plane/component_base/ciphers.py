@@ -1,4 +1,4 @@
-"""Names of TLS cipher suites: the flags', which are IANA's, and OpenSSL's.
+"""Maps the IANA cipher suite names in flags to OpenSSL's names.
 
 Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go.
 """
@@ -23,9 +23,9 @@ CIPHER_SUITES = {
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305": "ECDHE-ECDSA-CHACHA20-POLY1305",
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305": "ECDHE-RSA-CHACHA20-POLY1305",
 }
-#: What all ports but the API's take unless a flag names others; every client has had them for ten years.
+#: The default on all ports except the API server's. Clients have supported these for ten years.
 GCM_SUITES = tuple(name for name in CIPHER_SUITES if "_GCM_" in name)
-#: Those that Go knows and does not recommend: only used when they are named. RC4 and 3DES are not to be had.
+#: Suites that Go supports but discourages. They are used only on request. RC4 and 3DES are unavailable.
 INSECURE_SUITES = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA": "ECDHE-ECDSA-AES128-SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA": "ECDHE-ECDSA-AES256-SHA",

@@ -1,7 +1,8 @@
-"""Following configuration files that may change while the process runs.
+"""Watches configuration files for changes.
 
-Looking at the file's status every few seconds misses neither renames nor symbolic links nor network file
-systems. Source: k8s.io/apiserver/pkg/util/filesystem/watcher.go.
+It polls the file status, which also works with renames, symlinks and network file systems.
+
+Source: k8s.io/apiserver/pkg/util/filesystem/watcher.go.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ import contextlib
 import os
 from collections.abc import Awaitable, Callable
 
-#: Seconds between two looks.
+#: Seconds between polls.
 INTERVAL = 2.0
 
 Stamp = tuple[int, int, int]
 
 
 def stamp(path: str) -> Stamp | None:
-    """Another value when the file is another; ``None`` when it is not there."""
+    """Returns a value that changes when the file does, or None if it does not exist."""
     with contextlib.suppress(OSError):
         found = os.stat(path)
         return found.st_mtime_ns, found.st_ino, found.st_size
@@ -26,7 +27,7 @@ def stamp(path: str) -> Stamp | None:
 
 
 def stamps(folder: str) -> dict[str, Stamp | None]:
-    """The stamps of all files of a folder; empty when it is not there."""
+    """Returns the stamps of a directory's files, or none if it does not exist."""
     with contextlib.suppress(OSError):
         return {entry.name: stamp(entry.path) for entry in os.scandir(folder)}
     return {}
@@ -39,11 +40,9 @@ async def follow(
     interval: float = INTERVAL,
     look: Callable[[str], object] = stamp,
 ) -> None:
-    """Awaits ``changed`` after every change of the file. Runs until cancelled.
+    """Awaits ``changed`` after every change to the file, until cancelled.
 
-    Args:
-        since: the file's stamp when it was read first.
-        look: ``stamps`` where ``path`` is a folder.
+    ``since`` is the stamp from the initial read. Pass ``stamps`` as ``look`` to watch a directory.
     """
     while True:
         await asyncio.sleep(interval)

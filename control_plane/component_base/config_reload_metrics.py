@@ -15,8 +15,10 @@ from prometheus_client import Counter, Gauge
 
 
 class ReloadMetrics:
-    """Of one configuration: ``apiserver_<subject>_config_controller_…``. ``more``: names of further labels,
-    whose values every call has to give."""
+    """The ``apiserver_<subject>_config_controller_*`` metrics of one configuration file.
+
+    ``more`` names additional labels, whose values every call must pass.
+    """
 
     def __init__(self, subject: str, text: str, more: tuple[str, ...] = ()) -> None:
         prefix = f"apiserver_{subject}_config_controller"
@@ -40,7 +42,7 @@ class ReloadMetrics:
         self._shown: dict[tuple[str, ...], str] = {}
 
     def applied(self, hashed: str, *more: str) -> None:
-        """``hashed``: the ``digest`` of the file's content."""
+        """Records the ``digest`` of the active configuration."""
         before = self._shown.get(more)
         if before is not None:
             self._info.remove(*more, server_id(), before)
@@ -48,13 +50,13 @@ class ReloadMetrics:
         self._info.labels(*more, server_id(), hashed).set(1)
 
     def count(self, status: str, *more: str) -> None:
-        """``status``: success or failure."""
+        """Counts a reload with the status success or failure."""
         self._reloads.labels(status, *more, server_id()).inc()
         self._time.labels(status, *more, server_id()).set_to_current_time()
 
 
 def _split(*names: str) -> str:
-    """What a metric is split by, in words."""
+    """Lists the label names for a metric's help text."""
     if not names:
         return "apiserver identity"
     return f"{', '.join(names)}{',' if len(names) > 1 else ''} and apiserver identity"
@@ -66,18 +68,18 @@ def digest(data: bytes) -> str:
 
 @cache
 def metrics(subject: str) -> ReloadMetrics:
-    """Made when they are first needed. ``subject``: authentication, authorization or encryption."""
+    """Returns the metrics for authentication, authorization or encryption, creating them on first use."""
     return ReloadMetrics(subject, subject)
 
 
 @cache
 def manifest_metrics() -> ReloadMetrics:
-    """Of admission's folders with manifests; the further label is the plug-in."""
+    """Returns the metrics for admission manifest directories, with a ``plugin`` label."""
     return ReloadMetrics("manifest_admission", "admission manifest", ("plugin",))
 
 
 @cache
 def server_id() -> str:
-    """The hash of this server's identity, which upstream makes of the host's name."""
+    """Returns the hash of the API server's identity, which upstream derives from the hostname."""
     name = base64.b32encode(hashlib.sha256(socket.gethostname().encode()).digest()).decode().lower()[:26]
     return f"sha256:{hashlib.sha256(f'apiserver-{name}'.encode()).hexdigest()}"

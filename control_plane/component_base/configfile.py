@@ -1,7 +1,8 @@
-"""Component configuration files (KubeProxyConfiguration and its like): YAML, decoded once, strictly.
+"""Strictly decodes component configuration files, such as KubeProxyConfiguration.
 
-A key that the component does not know is refused with its path and the nearest valid name; so is a known one
-whose value it cannot honour. Source: k8s.io/component-base/codec, KEP-1198.
+An unknown key is rejected with its path and the closest valid name. Unsupported values are rejected too.
+
+Source: k8s.io/component-base/codec, KEP-1198.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def load(path: str, kind: type[T], *, api_version: str, name: str, flag: str = "
 
 
 def parse(data: bytes, where: str) -> Any:
-    """A YAML or JSON text as JSON values. Raises: UsageError, also for a key that stands twice in a map."""
+    """Parses YAML or JSON. Raises: UsageError, also for a duplicate key."""
     try:
         document = yamltext.load(data)
     except ValueError as error:
@@ -47,7 +48,7 @@ def parse(data: bytes, where: str) -> Any:
 
 
 def mapping(data: bytes, where: str) -> dict[str, Any]:
-    """``parse`` for what has to be a mapping."""
+    """Parses a document that must be a mapping."""
     document = parse(data, where)
     if not isinstance(document, dict):
         raise UsageError(f"{where} is empty or not a mapping")
@@ -55,7 +56,10 @@ def mapping(data: bytes, where: str) -> dict[str, Any]:
 
 
 def versioned(document: dict[str, Any], where: str, versions: Sequence[str], kind: str) -> dict[str, Any]:
-    """The fields of a document that has to be of this kind in one of these versions. Raises: UsageError."""
+    """Checks a document's kind and apiVersion, and returns its other fields.
+
+    Raises: UsageError.
+    """
     if document.get("kind") != kind or document.get("apiVersion") not in versions:
         found = f"{document.get('apiVersion')}, {document.get('kind')}"
         raise UsageError(f"{where}: expected {' or '.join(versions)}, {kind}, found {found}")
@@ -63,7 +67,7 @@ def versioned(document: dict[str, Any], where: str, versions: Sequence[str], kin
 
 
 def decode(body: dict[str, Any], kind: type[T], where: str) -> T:
-    """The strict part of ``load`` alone."""
+    """Strictly converts a parsed document to a struct."""
     try:
         return msgspec.convert(body, kind)
     except msgspec.ValidationError as error:
@@ -107,8 +111,10 @@ class _Connection(Protocol):
 
 
 def without_effect(connection: _Connection, usual: _Connection) -> list[str]:
-    """One line for each ``clientConnection`` setting that was given and changes nothing: clients here speak
-    JSON and do not throttle themselves, since the API server's flow control paces them."""
+    """Returns a note for each ``clientConnection`` setting that has no effect.
+
+    Our clients always use JSON and rely on the API server's flow control instead of throttling themselves.
+    """
     rows = (
         ("qps", connection.qps != usual.qps, "the API server's flow control limits this client's rate"),
         ("burst", connection.burst != usual.burst, "the API server's flow control limits this client's rate"),

@@ -1,6 +1,4 @@
-"""The paths of ``--profiling``: /debug/pprof/ and /debug/flags/v, for any server.
-
-Profiles import what they need when they are asked for.
+"""The ``--profiling`` endpoints, /debug/pprof/ and /debug/flags/v. Profilers are imported on use.
 
 Source: net/http/pprof, k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.go}.
 """
@@ -37,6 +35,8 @@ Query = Mapping[str, Sequence[str]]
 
 
 class Answer(msgspec.Struct, frozen=True):
+    """An HTTP response that any of our servers can send."""
+
     status: int
     body: bytes = b""
     content_type: str = _TEXT
@@ -48,13 +48,13 @@ def _text(status: int, text: str, *headers: tuple[str, str]) -> Answer:
 
 
 class Debug:
-    """Answers for one process; one CPU profile is made at a time."""
+    """Handles a process's debug requests, with one CPU profile at a time."""
 
     def __init__(self) -> None:
         self._running = asyncio.Lock()
 
     async def answer(self, method: str, path: str, query: Query, body: bytes, left: float = 0) -> Answer:
-        """``left``: seconds that an answer may take, 0: any."""
+        """Handles a request. ``left`` is its time limit in seconds, or 0 for none."""
         if path == VERBOSITY:
             return _verbosity(method, body)
         if path == _PPROF:
@@ -110,7 +110,10 @@ class Debug:
 
 
 def _moved(method: str, place: str) -> Answer:
-    """As Go's redirects are: with a page for whoever reads one. Source: net/http/server.go (Redirect)."""
+    """Returns a redirect with the same HTML body as Go's.
+
+    Source: net/http/server.go (Redirect).
+    """
     page = f'<a href="{place}">Found</a>.\n\n' if method == "GET" else ""
     content_type = "text/html; charset=utf-8" if method in ("GET", "HEAD") else ""
     return Answer(302, page.encode(), content_type, (("Location", place),))

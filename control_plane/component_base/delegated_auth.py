@@ -1,8 +1,8 @@
-"""Delegated authentication and authorization: a component asks the API server who a caller is and what it may
-do.
+"""Delegates a component's authentication and authorization to the API server.
 
-Client certificates are verified by TLS against the client CA; bearer tokens by TokenReview; permissions by
-SubjectAccessReview. Answers are cached briefly, as upstream does (10 s; 5 min for allowed, 30 s for denied).
+TLS verifies client certificates, TokenReviews check bearer tokens, and SubjectAccessReviews check
+permissions. As upstream, results are cached: tokens for 10 s, allowed requests for 5 min and denied ones for
+30 s.
 
 Source: k8s.io/apiserver/pkg/server/options (authentication.go, authorization.go).
 """
@@ -43,6 +43,8 @@ class AuthorizationError(StatusError):
 
 
 class Caller(msgspec.Struct, frozen=True):
+    """The identity of the user who sent a request."""
+
     name: str
     uid: str = ""
     groups: tuple[str, ...] = ()
@@ -52,7 +54,7 @@ ANONYMOUS = Caller("system:anonymous", groups=("system:unauthenticated",))
 
 
 class FrontProxyCallers(Protocol):
-    """What ``front_proxy.FrontProxy`` is to this module, which must not load ``cryptography`` for it."""
+    """The interface of ``front_proxy.FrontProxy``, declared here to avoid importing ``cryptography``."""
 
     def caller(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller | None: ...
 
@@ -95,13 +97,11 @@ def caller_of_certificate(peer: ssl.SSLObject | None) -> Caller | None:
 
 
 class DelegatedAuth:
-    """Answers for one component.
+    """Authenticates and authorizes the requests to one component.
 
-    Args:
-        client: asked for TokenReviews, and for SubjectAccessReviews unless there is an ``authorizer``.
-        anonymous: lets unauthenticated callers go on to authorization.
-        front_proxy: whom else to believe.
-        token_ttl, allowed_ttl, denied_ttl: how long answers are kept, in seconds.
+    ``client`` sends TokenReviews, and also SubjectAccessReviews unless there is an ``authorizer``.
+    ``anonymous`` lets unauthenticated requests proceed to authorization. ``front_proxy`` enables request
+    header authentication. The cache TTLs are in seconds.
     """
 
     def __init__(
@@ -127,7 +127,10 @@ class DelegatedAuth:
         self._decisions = _Cache(clock)
 
     async def authenticate(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller:
-        """Raises ``StatusError`` 401."""
+        """Identifies the caller by front proxy headers, client certificate or bearer token.
+
+        Raises: ``StatusError`` 401.
+        """
         proxy = self._front_proxy
         caller = proxy.caller(peer, headers) if proxy is not None else None
         if caller is None and not (proxy is not None and proxy.is_only_for_proxies(peer)):
@@ -158,11 +161,10 @@ class DelegatedAuth:
         return caller
 
     async def authorize(self, caller: Caller, attributes: Object) -> None:
-        """``attributes`` is ``{"resourceAttributes": ...}`` or ``{"nonResourceAttributes": ...}``.
+        """Checks the caller's permission for ``resourceAttributes`` or ``nonResourceAttributes``.
 
-        Raises:
-            StatusError: 403.
-            AuthorizationError: the API server is unavailable and no decision is cached.
+        Raises: StatusError 403, or AuthorizationError if the API server is unavailable and no decision is
+        cached.
         """
         if "system:masters" in caller.groups:
             return

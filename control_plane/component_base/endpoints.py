@@ -1,10 +1,9 @@
-"""Endpoints of a Service whose instances run as services of machines and not in pods, so that it has no
-selector.
+"""Maintains the EndpointSlices of a selectorless Service whose instances run on hosts.
 
-Each instance keeps an EndpointSlice of its own, in which it is ready; every instance marks a slice not
-ready whose Node is not Ready, so that a dead machine leaves the Service as soon as the node controller
-notices. An instance may work all the same, as when its kubelet alone is down or has yet to register: it then
-renews a sign of life in its slice, which the others leave alone for as long as that goes on.
+Each instance owns one slice. All instances mark a slice as not ready when its Node is not Ready, so a failed
+machine is removed as soon as the node controller notices. An instance may still work, for example if only its
+kubelet is down or not registered yet. It then renews a heartbeat in its slice, and the others leave that
+slice alone.
 """
 
 from __future__ import annotations
@@ -29,15 +28,16 @@ NAMESPACE = "kube-system"
 MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
 ALIVE = "kubeforge.io/alive"
 _RESYNC = 30.0
-#: Seconds between two signs of life, and for how long one counts.
+#: Seconds between heartbeats, and seconds until one expires.
 RENEWAL, _LIFE = 10.0, 40.0
-#: What a busy API server may take, in seconds.
+#: Seconds to wait for the API server when withdrawing.
 _WITHDRAWAL = 3.0
 
 
 class Instance(msgspec.Struct, frozen=True, kw_only=True):
-    """One endpoint of a Service of kube-system. ``ports``: name, protocol, number; ``manager`` marks the
-    slices.
+    """An endpoint of a Service in kube-system.
+
+    ``ports`` has (name, protocol, number) tuples, and ``manager`` labels the slices.
     """
 
     service: str
@@ -51,7 +51,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def wanted_slice(instance: Instance) -> Object:
-    """The EndpointSlice of an instance that serves."""
+    """Builds the EndpointSlice of a ready instance."""
     address, node_name = instance.address, instance.node_name
     return {
         "apiVersion": "discovery.k8s.io/v1",
@@ -76,7 +76,7 @@ def wanted_slice(instance: Instance) -> Object:
 
 
 class Registration:
-    """Keys are slice names of the Service."""
+    """Reconciles the Service's EndpointSlices, by name."""
 
     def __init__(
         self, client: Client, informers: SharedInformerFactory, clock: Clock, instance: Instance
@@ -86,7 +86,7 @@ class Registration:
         self._manager = instance.manager
         self._node_name = instance.node_name
         self._clock = clock
-        #: By slice: its sign of life, and since when it is that one here, for machines' clocks differ.
+        #: Each slice's last heartbeat and the local time at which it was first seen, which avoids clock skew.
         self._signs: dict[str, tuple[str, float]] = {}
         self._nodes = informers.informer(NODES, transform=slim_node)
         self._slices = informers.informer(ENDPOINT_SLICES)
@@ -107,9 +107,9 @@ class Registration:
         await self._controller.run()
 
     async def withdraw(self) -> None:
-        """Takes this instance out of the Service before it stops; a failure does not hold that up.
+        """Marks this instance as terminating before shutdown, and only logs a failure.
 
-        Whatever the slice is by now: it may have been written a moment ago, and not be seen here yet.
+        The update is unconditional, because the cache may not have the latest write yet.
         """
         down = {"ready": False, "serving": False, "terminating": True}
         endpoints = [{**endpoint, "conditions": down} for endpoint in self._own["endpoints"]]
@@ -138,7 +138,7 @@ class Registration:
         return None
 
     def _age_of_sign(self, name: str, current: Object | None) -> float:
-        """In seconds; infinite where the slice has no sign of life."""
+        """Returns the age of a slice's heartbeat in seconds, or infinity if it has none."""
         sign, now = annotations_of(current or {}).get(ALIVE), self._clock.monotonic()
         before, since = self._signs.pop(name, (None, now))
         if sign is None:
@@ -147,7 +147,7 @@ class Registration:
         return now - self._signs[name][1]
 
     async def _register(self, current: Object | None, age: float) -> float:
-        """Return when to look again."""
+        """Updates this instance's slice and returns the seconds until the next sync."""
         wanted, node = self._own, self._nodes.lister.get(self._node_name)
         needs_sign = node is None or not is_condition_true(node, "Ready")
         same = current is not None and all(current.get(key) == wanted[key] for key in ("endpoints", "ports"))

@@ -1,7 +1,7 @@
-"""Upstream's feature gates of 1.37 with their defaults, and what `--feature-gates` may ask of a component.
+"""Upstream's 1.37 feature gates with their defaults, and the validation of `--feature-gates`.
 
-A feature that is on by default is always on and cannot be switched off, unless it is in ``NOT_IMPLEMENTED``.
-One that is off by default is missing, unless the component lists it among its ``switches``.
+A feature that is on by default cannot be disabled, unless it is in ``NOT_IMPLEMENTED``. One that is off by
+default is not implemented, unless the component lists it in ``switches``.
 
 Source: kubernetes/pkg/features/kube_features.go, k8s.io/apiserver/pkg/features, k8s.io/client-go/features,
 k8s.io/component-base/logs/api/v1/kube_features.go.
@@ -116,7 +116,7 @@ StructuredAuthenticationConfigurationEgressSelector WatchListClient WatchListCom
 WindowsGracefulNodeShutdown
     """
 )
-#: Of features that have no gate any more; older units still name them.
+#: Removed gates that older units still set.
 GRADUATED: Final = _names(
     """
 AdmissionWebhookMatchConditions AggregatedDiscoveryEndpoint KMSv2 RemainingItemCount SeparateCacheWatchRPC
@@ -124,17 +124,17 @@ ServerSideApply ServerSideFieldValidation StrictCostEnforcementForVAP StrictCost
 StructuredAuthorizationConfiguration ValidatingAdmissionPolicy WatchBookmark
     """
 )
-#: Features that are off by default and can be switched on. Components that they do not concern take them too.
+#: Features that are off by default and can be enabled. Unaffected components accept them too.
 SWITCHES: Final = frozenset(("GenericWorkload",))
 _TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 
 
 class Gates(msgspec.Struct, frozen=True, kw_only=True):
-    """The gates of one component.
+    """The feature gates of one component.
 
-    ``switches``: what it has and obeys, or has nothing to do with. ``lacks``: what it does not have although
-    upstream's is on. ``needed``: features that must not be asked for in vain; None: all.
+    ``switches`` can be set either way. ``lacks`` are on upstream but missing in this component. ``needed``
+    are the missing features whose request is an error, where None means all.
     """
 
     switches: frozenset[str] = SWITCHES
@@ -142,7 +142,7 @@ class Gates(msgspec.Struct, frozen=True, kw_only=True):
     needed: frozenset[str] | None = None
 
     def notes(self, asked: Mapping[str, str]) -> Iterator[str]:
-        """One line for each gate that has no effect. Raises: ValueError for one that cannot be as asked."""
+        """Yields a note for each gate that has no effect. Raises: ValueError for an unsupported value."""
         for text, value in asked.items():
             gate = text.removeprefix("kube:")
             if value not in _TRUE | _FALSE:
@@ -168,7 +168,7 @@ class Gates(msgspec.Struct, frozen=True, kw_only=True):
         return gate in ON | GRADUATED and gate not in self.lacks | NOT_IMPLEMENTED
 
     def enabled(self, asked: Mapping[str, str]) -> dict[str, bool]:
-        """Every gate of this release, and whether its feature is there."""
+        """Returns whether each gate of this release is enabled."""
         found = {gate: self._has(gate) for gate in sorted(ON | OFF)}
         return found | {gate: is_on(asked, gate) for gate in self.switches}
 

@@ -1,8 +1,7 @@
-"""Command-line flags in Go's style, so that upstream's unit files, runbooks and checkers work unchanged.
+"""Parses Go-style flags, so that upstream's unit files, runbooks and checkers work unchanged.
 
-A component states its flags as a table of ``Flag``, all of upstream's among them: each is obeyed, taken
-without effect, or refused unless it asks for what is so anyway; the table says why. ``FlagSet.parse`` gives
-typed ``Values``.
+A component declares a table of ``Flag`` that includes all of upstream's. Each is supported, accepted without
+effect, or restricted to certain values. ``FlagSet.parse`` returns typed ``Values``.
 
 Source: k8s.io/component-base/cli/flag, github.com/spf13/pflag.
 """
@@ -29,11 +28,13 @@ class UsageError(Exception):
 
 
 class Flag(msgspec.Struct, frozen=True):
-    """``strings`` may be repeated and comma-separated; ``map`` is ``a=1,b=2``; durations are seconds;
-    ``pairs`` may be repeated and is not split, as its values hold commas.
+    """The declaration of a flag.
 
-    ``only``: the values that are supported, where upstream has others; ``why`` is the reason. A flag with a
-    ``why`` alone has nothing to set here. ``group``: its heading in the help.
+    ``strings`` can be repeated or comma-separated, ``map`` is ``a=1,b=2``, and durations become seconds.
+    ``pairs`` can be repeated but is not split, because its values contain commas.
+
+    ``only`` restricts the supported values, and ``why`` gives the reason. A flag with ``why`` but no ``only``
+    has no effect. ``group`` is its heading in the help.
     """
 
     name: str
@@ -47,17 +48,17 @@ class Flag(msgspec.Struct, frozen=True):
 
     @property
     def usual(self) -> Any:
-        """Its value when it is not given."""
+        """The default value."""
         return _ZERO[self.type] if self.default is None else self.default
 
 
 def idle(why: str, *flags: Flag) -> tuple[Flag, ...]:
-    """Flags that are taken and have nothing to set here."""
+    """Marks flags as accepted but without effect."""
     return tuple(msgspec.structs.replace(flag, why=why) for flag in flags)
 
 
 def refused(why: str, *flags: Flag) -> tuple[Flag, ...]:
-    """Flags that may only ask for what is so anyway, as ignoring them would mislead."""
+    """Restricts flags to their defaults, because ignoring another value would be misleading."""
     return tuple(msgspec.structs.replace(flag, why=why, only=(flag.usual,)) for flag in flags)
 
 
@@ -83,8 +84,11 @@ _FALSE = {"0", "f", "F", "false", "FALSE", "False"}
 
 
 class Values:
-    """Parsed flags. ``given`` tells which were on the command line (they override a configuration file);
-    ``notes`` has a line for each that was given and has nothing to set."""
+    """Parsed flag values.
+
+    ``given`` names the flags on the command line, which override a configuration file. ``notes`` describes
+    those that have no effect.
+    """
 
     def __init__(
         self,
@@ -126,15 +130,14 @@ class Values:
         return dict(self._values[name])
 
     def node_name(self, configured: str = "") -> str:
-        """What this machine's Node is called, for who has ``--hostname-override``; ``configured`` comes after
-        the flag.
+        """Returns the node name: ``--hostname-override``, else ``configured``, else the hostname.
 
         Source: k8s.io/component-helpers/node/util/hostname.go.
         """
         return (self.string("hostname-override") or configured or socket.gethostname()).strip().lower()
 
     def in_json(self, name: str) -> Any:
-        """A value as configuration files have it: durations are Go's texts."""
+        """Returns a value in configuration file form, with durations as Go strings."""
         value = self._values[name]
         return format_duration(value) if self._types[name] == "duration" else value
 
@@ -188,10 +191,7 @@ COMMON_FLAGS: tuple[Flag, ...] = (
 
 
 class FlagSet:
-    """The flags of one component.
-
-    ``command``: its name, for messages; ``gates``: what its ``--feature-gates`` may say.
-    """
+    """The flags and feature gates of one component. ``command`` is its name in messages."""
 
     def __init__(self, command: str, flags: Iterable[Flag], gates: Gates | None = None) -> None:
         self.command = command
@@ -200,7 +200,7 @@ class FlagSet:
         self._short = {flag.short: flag.name for flag in self.flags.values() if flag.short}
 
     def parse(self, arguments: Sequence[str]) -> Values:
-        """Raises ``UsageError`` for anything it does not understand."""
+        """Parses a command line. Raises: UsageError for an unknown flag or an invalid value."""
         values = {name: flag.usual for name, flag in self.flags.items()}
         given: set[str] = set()
         rest = list(arguments)
@@ -234,7 +234,10 @@ class FlagSet:
         return Values(values, frozenset(given), types, tuple(notes))
 
     def _notes(self, name: str, value: Any) -> Iterator[str]:
-        """What is to be told about a given flag. Raises: UsageError for a value that is not supported."""
+        """Yields a note if a flag has no effect.
+
+        Raises: UsageError for a value that is not supported.
+        """
         flag = self.flags[name]
         if flag.only:
             if value not in flag.only:
@@ -312,7 +315,10 @@ class FlagSet:
         return f"  {short}--{flag.name}{kind}\n                {text}{shown}"
 
     def _validate(self, values: Values, validate: Callable[[Values], object] | None) -> None:
-        """Raises UsageError. Files come first: some are read only once the process leads."""
+        """Validates the flags, starting with the files, some of which only the leader would read.
+
+        Raises: UsageError.
+        """
         for name in sorted(values.given):
             if name.endswith("-file") and name not in _NOT_READ and not self.flags[name].why:
                 paths = values.strings(name) if self.flags[name].type == "strings" else (values[name],)
@@ -327,10 +333,10 @@ class FlagSet:
     def parse_or_exit(
         self, arguments: Sequence[str], version: str, validate: Callable[[Values], object] | None = None
     ) -> Values:
-        """``parse`` for an entry point: prints help, version or the error line, and exits.
+        """Parses an entry point's flags, or prints the help, version or error and exits.
 
-        For ``--validate-only`` it calls ``validate`` and exits. That function raises UsageError for what the
-        component would not start with, and must not disturb a running instance.
+        With ``--validate-only`` it calls ``validate`` and exits. That function raises UsageError if the
+        component would not start, and must not disturb a running instance.
         """
         try:
             values = self.parse(arguments)

@@ -1,4 +1,4 @@
-"""Callers that a front proxy speaks for; apart, since only some components need to load ``cryptography``."""
+"""Request header authentication. It is separate so that only its users import ``cryptography``."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from control_plane.component_base.delegated_auth import Caller
 
 
 class FrontProxy:
-    """Callers that a front proxy has authenticated: its certificate is of a CA of its own, and headers name
-    the caller.
+    """Trusts the identity headers of a proxy whose certificate is from the front proxy CA.
 
     Source: k8s.io/apiserver/pkg/authentication/request/headerrequest.
     """
@@ -29,10 +28,12 @@ class FrontProxy:
         group_headers: Sequence[str] = ("X-Remote-Group",),
         client_ca: bytes | None = None,
     ) -> None:
-        """``names``: the common names that front proxies may have; empty allows all. ``client_ca``: the CA of
-        ordinary clients, empty if there is none. By default it is the same as ``ca``.
+        """Loads the CAs.
 
-        Raises ValueError: no PEM certificates.
+        ``names`` are the allowed common names of proxies; empty allows all. ``client_ca`` is the CA of
+        ordinary clients, or empty if there is none. It defaults to ``ca``.
+
+        Raises: ValueError if a CA has no PEM certificates.
         """
         self._authorities = x509.load_pem_x509_certificates(ca)
         shared = self._authorities if client_ca is None else []
@@ -55,7 +56,7 @@ class FrontProxy:
         )
 
     def caller(self, peer: ssl.SSLObject | None, headers: Mapping[str, str]) -> Caller | None:
-        """None unless the peer is a front proxy that names somebody."""
+        """Returns the user in the headers, or None if there is none or the peer is not a front proxy."""
         name = _first(headers, self._user_headers)
         data = peer.getpeercert(True) if peer is not None and name else None
         if not data or not name:

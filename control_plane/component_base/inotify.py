@@ -1,4 +1,4 @@
-"""Being told by the kernel when the files of a folder change.
+"""Watches a directory for changes with inotify.
 
 Source: inotify(7), linux/inotify.h.
 """
@@ -22,8 +22,7 @@ _NONBLOCK: Final = 0o4000
 
 
 def watch(directory: str, events: int) -> int | None:
-    """A descriptor that is readable after a change; None where there is none to be had, so that who needs to
-    know has to look now and then."""
+    """Returns a descriptor that becomes readable on changes, or None if the caller has to poll."""
     libc = ctypes.CDLL(None, use_errno=True)
     descriptor = int(libc.inotify_init1(_NONBLOCK))
     if descriptor < 0:

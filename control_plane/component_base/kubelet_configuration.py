@@ -1,8 +1,8 @@
-"""The form of a KubeletConfiguration (kubelet.config.k8s.io/v1beta1), for both packages: the kubelet decodes
-its file with it, and ``kubeforge`` what stands in an inventory, before a machine is touched.
+"""The schema and validation of KubeletConfiguration (kubelet.config.k8s.io/v1beta1).
 
-Decoded strictly, with upstream's defaults. Unknown keys are refused with the nearest valid name; known keys
-of features that our kubelet does not have are refused unless they ask for the default. Durations are seconds.
+The kubelet decodes its file with it, and ``kubeforge`` validates an inventory before it changes a machine.
+Unknown keys are rejected with the closest valid name. Keys of unimplemented features must have their default
+value.
 
 Source: k8s.io/kubelet/config/v1beta1/types.go, kubernetes pkg/kubelet/apis/config/v1beta1/defaults.go.
 """
@@ -32,64 +32,80 @@ PullPolicy = Literal[
 
 
 class X509(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Client certificate authentication for the kubelet API."""
+
     client_ca_file: str = msgspec.field(name="clientCAFile", default="")
 
 
 class Webhook(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Bearer token authentication through TokenReviews."""
+
     enabled: bool = True
     cache_ttl: Duration = msgspec.field(name="cacheTTL", default=Duration(120))
 
 
 class Anonymous(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Whether the kubelet API accepts anonymous requests."""
+
     enabled: bool = False
 
 
 class Authentication(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """How requests to the kubelet API are authenticated."""
+
     x509: X509 = X509()
     webhook: Webhook = Webhook()
     anonymous: Anonymous = Anonymous()
 
 
 class AuthorizationWebhook(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """How long SubjectAccessReview results are cached."""
+
     cache_authorized_ttl: Duration = msgspec.field(name="cacheAuthorizedTTL", default=Duration(300))
     cache_unauthorized_ttl: Duration = msgspec.field(name="cacheUnauthorizedTTL", default=Duration(30))
 
 
 class Authorization(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """How requests to the kubelet API are authorized."""
+
     mode: str = "Webhook"
     webhook: AuthorizationWebhook = AuthorizationWebhook()
 
 
 class MemorySwap(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Whether containers may use swap."""
+
     swap_behavior: Literal["", "NoSwap", "LimitedSwap"] = ""
 
 
 class UserNamespaces(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """``idsPerPod``: users and groups of each pod that has its own."""
+    """The number of UIDs and GIDs to map for each pod with a user namespace."""
 
     ids_per_pod: int = msgspec.field(name="idsPerPod", default=65536)
 
 
 class CrashLoopBackOff(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The maximum restart delay of a crashing container."""
+
     max_container_restart_period: Duration = Duration(300)
 
 
 class MemoryReservation(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """Memory of one node (NUMA) that is not for pods."""
+    """Memory on one NUMA node that is reserved for the system."""
 
     numa_node: int
     limits: dict[str, str]
 
 
 class ShutdownPeriod(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """Time for the pods from a priority on, below the next one that is given."""
+    """The shutdown grace period for pods from this priority up to the next listed one."""
 
     priority: int
     shutdown_grace_period_seconds: int
 
 
 class Logging(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """``flushFrequency`` and ``options`` tune buffers of upstream's logger; lines are written at once."""
+    """Log settings. ``flushFrequency`` and ``options`` have no effect, because logs are unbuffered."""
 
     format: Literal["", "text", "json"] = ""
     verbosity: int = 0
@@ -98,7 +114,7 @@ class Logging(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields
 
 
 class Tracing(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """``samplingRatePerMillion``: how many of a million traces are taken that nobody has begun already."""
+    """The OTLP endpoint, and the sampling rate for spans without a parent."""
 
     endpoint: str = "localhost:4317"
     sampling_rate_per_million: int = 0
@@ -117,6 +133,8 @@ Enforcement = Literal[
 class KubeletConfiguration(
     msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True, kw_only=True
 ):
+    """The kubelet's settings, with upstream's defaults. Durations are in seconds."""
+
     api_version: str = API_VERSION
     kind: str = "KubeletConfiguration"
     enable_server: bool = True
@@ -262,7 +280,7 @@ _DEFAULT_ONLY: Final[Mapping[str, tuple[Any, ...]]] = {
     "defaultPodSysctls": (None, {}),
     "tlsCurvePreferences": (None, []),
 }
-"""Keys of features that this kubelet does not have, or not in full, with the values that it can honour."""
+"""The supported values for keys of missing or partly implemented features."""
 
 _RANGES: Final[Mapping[str, tuple[float, float]]] = {
     "containerLogMaxFiles": (2, math.inf),
@@ -283,7 +301,7 @@ _RANGES: Final[Mapping[str, tuple[float, float]]] = {
     "port": (1, 65535),
     "readOnlyPort": (0, 65535),
 }
-"""The least and the most; seconds for durations."""
+"""The minimum and maximum values. Durations are in seconds."""
 
 _ZERO_MEANS_ZERO: Final = frozenset({"imageMaximumGCAge", "staticPodPath", "resolvConf"})
 _NESTED: Final = frozenset({"authentication", "authorization", "webhook"})
@@ -309,7 +327,7 @@ def _without_zeros(document: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def read(document: Mapping[str, Any]) -> KubeletConfiguration:
-    """Raises: ValueError: one line with the key and what is wrong with it."""
+    """Decodes and validates a configuration. Raises: ValueError with the key and cause."""
     cleaned = {}
     for key, value in document.items():
         if key in _DEFAULT_ONLY and value not in _DEFAULT_ONLY[key]:
@@ -352,7 +370,10 @@ def read(document: Mapping[str, Any]) -> KubeletConfiguration:
 
 
 def _check_enforcement(found: KubeletConfiguration) -> None:
-    """Raises: ValueError."""
+    """Validates ``enforceNodeAllocatable``.
+
+    Raises: ValueError.
+    """
     asked = found.enforce_node_allocatable
     if "none" in asked and len(asked) > 1:
         text = 'may not contain additional enforcements when "none" is specified'
@@ -369,7 +390,7 @@ def _check_enforcement(found: KubeletConfiguration) -> None:
 
 
 def gate_notes(found: KubeletConfiguration) -> Iterator[str]:
-    """What is to be told about its feature gates. Raises: ValueError for a feature that is not there."""
+    """Yields notes on feature gates without effect. Raises: ValueError for an unsupported feature."""
     try:
         yield from Gates().notes({gate: str(on).lower() for gate, on in found.feature_gates.items()})
     except ValueError as error:
@@ -377,7 +398,10 @@ def gate_notes(found: KubeletConfiguration) -> Iterator[str]:
 
 
 def _check_numbers(found: KubeletConfiguration) -> None:
-    """Raises: ValueError."""
+    """Checks that numbers and durations are in range.
+
+    Raises: ValueError.
+    """
     for key, (least, most) in _RANGES.items():
         value = getattr(found, FIELDS[key])
         if not least <= value <= most:
@@ -393,7 +417,10 @@ def _check_numbers(found: KubeletConfiguration) -> None:
 
 
 def _check_shutdown(found: KubeletConfiguration) -> None:
-    """Raises: ValueError."""
+    """Validates the graceful node shutdown settings.
+
+    Raises: ValueError.
+    """
     whole, critical = found.shutdown_grace_period, found.shutdown_grace_period_critical_pods
     if critical > whole:
         raise ValueError("shutdownGracePeriodCriticalPods must be <= shutdownGracePeriod")

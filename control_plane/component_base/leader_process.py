@@ -1,4 +1,4 @@
-"""Processes that work while they hold a lease; for one of controllers also its client and its port.
+"""Runs a component under leader election, with its API client and secure port.
 
 Source: k8s.io/controller-manager/app, cmd/kube-controller-manager/app/controllermanager.go,
 k8s.io/client-go/tools/leaderelection/healthzadaptor.go.
@@ -21,14 +21,14 @@ from control_plane.client.rest import Client
 from control_plane.component_base import app, secure_port, serving
 from control_plane.component_base.flags import UsageError, Values
 
-#: What runs while this process leads; it ends by being cancelled.
+#: The leader's work, which runs until it is cancelled.
 Work = Callable[[Client], Awaitable[None]]
-#: Seconds after the end of its lease in which a leader is not called ill yet.
+#: Seconds after its lease expires before a leader is reported as unhealthy.
 _TOLERATED: Final = 20.0
 
 
 def check(values: Values) -> None:
-    """Raises UsageError for values of ``command_lines.common.leading`` that cannot be."""
+    """Validates the flags from ``flag_tables.common.leading``. Raises: UsageError."""
     release = ".".join(GIT_VERSION.removeprefix("v").split(".")[:2])
     for emulated in values.strings("emulated-version"):
         if emulated.removeprefix("kube=").removeprefix("v") != release:
@@ -37,7 +37,7 @@ def check(values: Values) -> None:
 
 
 class Leader:
-    """Does work while it holds a lease, or at once where ``config`` is None. ``recorder`` runs meanwhile."""
+    """Runs work while holding a Lease, or immediately if ``config`` is None. It also runs ``recorder``."""
 
     def __init__(self, client: Client, recorder: EventRecorder, config: LeaderElectionConfig | None) -> None:
         self._recorder = recorder
@@ -45,12 +45,15 @@ class Leader:
 
     @property
     def checks(self) -> dict[str, serving.Check]:
-        """For /healthz and /readyz."""
+        """The leader election check for /healthz and /readyz."""
         elector = self._elector
         return {} if elector is None else {"leaderElection": lambda: elector.problem(_TOLERATED)}
 
     async def run(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Raises: UsageError when the lease was lost."""
+        """Waits for leadership and runs ``work``.
+
+        Raises: UsageError when the lease was lost.
+        """
         events = asyncio.create_task(self._recorder.run(), name="leader-events")
         try:
             if self._elector is None:
@@ -65,20 +68,18 @@ class Leader:
 
 
 def identity() -> str:
-    """Of this process, also among several on one machine."""
+    """Returns a unique leader election identity for this process."""
     return f"{socket.gethostname()}_{uuid.uuid4()}"
 
 
 async def serve(
     values: Values, stop: asyncio.Event, name: str, work: Work, *, config: Object | None = None
 ) -> None:
-    """Runs until ``stop``; returns when the work has stopped and the lease is given back.
+    """Runs until ``stop`` is set, then stops the work and releases the Lease.
 
-    Args:
-        config: what /configz shows.
+    ``config`` is served at /configz.
 
-    Raises:
-        UsageError: a file cannot be used, or the lease was lost.
+    Raises: UsageError: a file cannot be used, or the lease was lost.
     """
     if not values.string("kubeconfig"):
         raise UsageError(

@@ -26,12 +26,14 @@ _LETTERS = {
     logging.ERROR: "E",
     logging.CRITICAL: "F",
 }
-#: The verbosity from which on DEBUG is written.
+#: The lowest verbosity at which DEBUG messages are logged.
 _DETAILS = 4
 _verbosity = 0
 
 
 class KlogFormatter(logging.Formatter):
+    """Formats records with klog's text header."""
+
     def format(self, record: logging.LogRecord) -> str:
         moment = time.localtime(record.created)
         head = (
@@ -46,6 +48,8 @@ class KlogFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
+    """Formats each record as one line of JSON."""
+
     def format(self, record: logging.LogRecord) -> str:
         entry: dict[str, object] = {
             "ts": record.created * 1000,
@@ -59,7 +63,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class _Modules(logging.Filter):
-    """``--vmodule``: files whose names match a pattern have a verbosity of their own."""
+    """Implements ``--vmodule``, which sets the verbosity for files that match a pattern."""
 
     def __init__(self, levels: Mapping[str, int]) -> None:
         super().__init__()
@@ -74,7 +78,7 @@ class _Modules(logging.Filter):
 
 
 def start(values: Values) -> None:
-    """As the flags say, and with a line for each of them that has no effect."""
+    """Configures logging from the flags, and logs each flag that has no effect."""
     levels = {pattern: int(level) for pattern, level in values.mapping("vmodule").items()}
     configure(values.integer("v"), values.string("logging-format"), levels)
     for note in values.notes:

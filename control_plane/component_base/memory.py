@@ -44,7 +44,7 @@ def reuse_buffers() -> None:
 
 
 class Releaser:
-    """``cpu_clock`` returns seconds, and ``objects`` the number of allocated objects."""
+    """Releases memory when idle. ``cpu_clock`` returns seconds, and ``objects`` the allocation count."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Releaser:
         self._cpu, self._settled = cpu_clock(), objects()
 
     def sweep(self) -> None:
-        """Called once in each interval."""
+        """Clears caches and frees memory if the process was idle. Called once per interval."""
         used, objects = self._cpu_clock() - self._cpu, self._objects()
         self._cpu += used
         if used > _QUIET * INTERVAL:

@@ -1,8 +1,7 @@
-"""Notices when somebody else damages an nftables table: ``nft flush ruleset``, a restarted firewall service.
+"""Detects when another process deletes from an nftables table, as ``nft flush ruleset`` does.
 
-The kernel tells every change to listeners of a netlink group, with the address of the socket that asked for
-it, which is the process id of ``nft``; and it has queued the messages about a transaction before that process
-ends. So our own changes are known by the process that we have started.
+The kernel broadcasts each change over netlink with the sender's port ID, which is the PID of ``nft``. It
+queues these messages before that process exits, so our own changes are recognized by PID.
 
 Source: linux/netfilter/nfnetlink.h, nf_tables.h, net/netlink/af_netlink.c (netlink_autobind).
 """
@@ -24,25 +23,24 @@ log = logging.getLogger(__name__)
 _NETLINK_NETFILTER = 12
 _NFNLGRP_NFTABLES = 7
 _SUBSYSTEM = 10
-#: DELTABLE, DELCHAIN, DELRULE, DELSET: what breaks a table that is there.
+#: DELTABLE, DELCHAIN, DELRULE and DELSET, the messages that can break a table.
 _DELETIONS = frozenset((_SUBSYSTEM << 8) | number for number in (2, 5, 8, 11))
 _HEADER = struct.Struct("=IHHII")
-#: Bytes that may wait to be read: a transaction tells about 120 for each element, and one that does not fit
-#: looks like damage. Two processes with large tables would make each other write theirs for ever.
+#: The receive buffer size. Each element produces about 120 bytes, and an overflow counts as damage. With too
+#: small a buffer, two processes with large tables would trigger each other's rewrites forever.
 _BUFFER = 16 << 20
 _SO_RCVBUFFORCE = 33
-#: Seconds. A whole table of thousands of Services takes a busy kernel a minute, and comes into force even if
-#: nobody waits for it any more.
+#: The nft timeout in seconds. A table with thousands of Services can take a minute on a busy kernel, and is
+#: committed even if we stop waiting.
 _PATIENCE = 600.0
 #: The kernel's numbers of families, in the byte after a message's header.
 _FAMILIES: Final = {"inet": 1, "ip": 2, "ip6": 10}
-#: More was told than the socket holds: some of it may have been about the table.
+#: The buffer overflowed, so a message about the table may have been lost.
 _UNKNOWN: Final = -1
 
 
 def deletions(data: bytes, table: str, family: str = "") -> Iterator[int]:
-    """Who deleted something in (or with) the table, by a netlink datagram. ``family``: "" for all that have
-    a table of that name."""
+    """Yields the PIDs that deleted from the table in a netlink datagram. No ``family`` matches all."""
     position, name, number = 0, table.encode() + b"\0", _FAMILIES.get(family)
     while position + _HEADER.size <= len(data):
         length, kind, _, _, process = _HEADER.unpack_from(data, position)
@@ -57,9 +55,9 @@ def deletions(data: bytes, table: str, family: str = "") -> Iterator[int]:
 class TableWatch:
     """Calls back when another process deletes something in the table.
 
-    Own transactions go through ``apply``. Where the kernel does not let us listen, nothing is told. Two
-    watches of tables with one name need their ``family``, as each takes the other's changes for damage.
-    With ``kind`` "chain" it is the chain of that name, in whatever table.
+    Our own transactions must use ``apply``. Nothing is reported if netlink is unavailable. Watches of tables
+    with the same name need ``family``, or each would report the other's changes. With ``kind`` "chain", it
+    watches a chain of that name in any table.
     """
 
     def __init__(
@@ -93,7 +91,10 @@ class TableWatch:
             made.close()
 
     async def apply(self, script: str) -> None:
-        """One transaction of our own. Raises CommandError."""
+        """Runs an nft transaction without reporting it as damage.
+
+        Raises: CommandError.
+        """
         own = _UNKNOWN
 
         def started(process: int) -> None:
@@ -110,7 +111,7 @@ class TableWatch:
             self._meanwhile.clear()
             self._applying = False
             if others:
-                # Not now: the caller has to note first what it has just applied.
+                # Defer the callback until the caller has recorded what it applied.
                 asyncio.get_running_loop().call_soon(self._tell)
 
     def _on_readable(self) -> None:

@@ -1,7 +1,7 @@
-"""Parts of an nftables table as values, and the difference of two as one atomic ``nft -f`` script. Pure.
+"""Represents parts of an nftables table, and renders their differences as ``nft -f`` scripts.
 
-Who keeps rules equal to objects of the API compiles each object to a ``Ruleset`` and applies the
-difference of what was and what is, so that a change costs what it changes, not what there is.
+Callers compile each API object to a ``Ruleset`` and apply only the difference, so an update's cost does not
+depend on the size of the table.
 
 Source: nft(8).
 """
@@ -14,8 +14,10 @@ import msgspec
 
 
 class Ruleset(msgspec.Struct, frozen=True):
-    """``chains``: rules by chain name. ``sets``: declarations of sets that come and go, by name.
-    ``elements``: by name of the set or map, key text → value text; the values of sets are empty."""
+    """Part of a table: rules by chain, set declarations by name, and elements by set or map.
+
+    Elements map key text to value text, which is empty for sets.
+    """
 
     chains: Mapping[str, tuple[str, ...]] = {}
     sets: Mapping[str, str] = {}
@@ -26,7 +28,7 @@ EMPTY = Ruleset()
 
 
 def merge(parts: Iterable[Ruleset]) -> Ruleset:
-    """The union; of two elements with one key the first counts."""
+    """Returns the union of rulesets. The first element with a given key wins."""
     chains: dict[str, tuple[str, ...]] = {}
     sets: dict[str, str] = {}
     elements: dict[str, dict[str, str]] = {}
@@ -41,12 +43,11 @@ def merge(parts: Iterable[Ruleset]) -> Ruleset:
 
 
 def transaction(table: str, old: Ruleset, new: Ruleset) -> str:
-    """A script that leads from ``old`` to ``new`` atomically; empty when they are equal.
+    """Returns a script that atomically changes ``old`` to ``new``, or "" if they are equal.
 
-    Args:
-        table: family and name.
+    ``table`` is the family and name.
     """
-    # First everything that others point at, then the pointers, then what nothing points at any more.
+    # Add referenced objects first, then update the references, then delete unreferenced objects.
     lines = [
         f"add set {table} {name} {{ {declaration} }}"
         for name, declaration in new.sets.items()

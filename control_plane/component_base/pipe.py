@@ -1,7 +1,6 @@
-"""A connection within one process: what one protocol writes the other receives, without sockets and TLS.
+"""An in-process connection between two asyncio protocols, without sockets or TLS.
 
-Data goes over in a later turn of the loop, as from a socket, so that neither side is called from within
-itself.
+As with a socket, data is delivered in a later loop iteration, so neither side is re-entered.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ _HIGH: Final = 1 << 16
 
 
 class _End(asyncio.Transport):
-    """What one protocol writes to. ``_far`` is the other end."""
+    """The transport of one protocol. ``_far`` is the other end."""
 
     _far: _End
 
@@ -97,7 +96,7 @@ class _End(asyncio.Transport):
         return self._closing
 
     def close(self) -> None:
-        """What was written still arrives."""
+        """Closes the connection after delivering buffered data."""
         if not self._closing:
             self._closing = True
             self._schedule()
@@ -107,7 +106,7 @@ class _End(asyncio.Transport):
         self._loop.call_soon(self._end)
 
     def _end(self) -> None:
-        """Both protocols are told, once."""
+        """Calls ``connection_lost`` once on each protocol."""
         for end in (self, self._far):
             if not end._over:
                 end._over = end._closing = True

@@ -1,7 +1,7 @@
-"""What others see of this process's command line.
+"""Removes the Python interpreter from this process's visible command line.
 
-A program in Python runs as ``python3 /usr/bin/kubelet --config=…``: tools that look for a process by its name
-(``pidof``, checks written for upstream's binaries) read the first word only.
+Tools such as ``pidof``, and checks written for upstream's binaries, read only the first word of ``python3
+/usr/bin/kubelet``.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ _PR_SET_MM_ARG_END: Final = 9
 
 
 def without_interpreter(words: list[bytes]) -> list[bytes]:
-    """The program with its arguments; all ``words`` where Python was not started for a program file."""
+    """Drops the interpreter from a command line that runs a script file."""
     called_python = os.path.basename(words[0]).startswith(b"python")
     return words[1:] if called_python and len(words) > 1 and not words[1].startswith(b"-") else words
 
 
 def hide_interpreter() -> None:
-    """Takes Python out of this process's command line, in the memory where the kernel finds it.
+    """Rewrites the argument memory from which the kernel reads /proc/self/cmdline.
 
     Source: proc(5) (cmdline, stat), prctl(2).
     """
@@ -30,12 +30,12 @@ def hide_interpreter() -> None:
     words = text.rstrip(b"\0").split(b"\0")
     shown = b"\0".join(without_interpreter(words)) + b"\0"
     with open("/proc/self/stat", encoding="ascii", errors="replace") as stat:
-        # The fields from the third on: the second may hold anything.
+        # Skip the second field, the command name, which can contain any character.
         fields = stat.read().rpartition(")")[2].split()
     start, end = int(fields[45]), int(fields[46])
     if not start or end - start != len(text) or len(shown) >= len(text):
         return
     ctypes.memmove(start, shown.ljust(len(text), b"\0"), len(text))
-    # Without the right to do this, empty words are left at the end.
+    # Without the permission for this, the command line ends in empty arguments.
     arguments = (_PR_SET_MM_ARG_END, start + len(shown), 0, 0)
     ctypes.CDLL(None).prctl(_PR_SET_MM, *map(ctypes.c_ulong, arguments))

@@ -1,8 +1,7 @@
-"""Profiles of the running process, made without any tool from outside.
+"""Built-in CPU, task and heap profiles of the running process.
 
-A CPU profile is a sampling one: a thread looks at the stacks of all others a hundred times a second for the
-time asked for. It comes as pprof's own format, which ``go tool pprof`` and flame-graph viewers read, or with
-``debug=1`` as collapsed stacks, one line each.
+For a CPU profile, a thread samples all other stacks 100 times a second. The output is in pprof format for
+``go tool pprof`` and flame graph viewers, or collapsed stacks with ``debug=1``.
 
 Source: github.com/google/pprof/proto/profile.proto, net/http/pprof.
 """
@@ -27,7 +26,7 @@ INTERVAL = 0.01
 #: Seconds that a profile may take at most.
 MOST_SECONDS = 300.0
 _HEAP_LINES = 200
-#: Of coroutines, generators and asynchronous generators.
+#: The attribute names for coroutines, generators and asynchronous generators.
 _FRAMES = ("cr_frame", "gi_frame", "ag_frame")
 _AWAITED = ("cr_await", "gi_yieldfrom", "ag_await")
 
@@ -37,7 +36,7 @@ Stack = tuple[Frame, ...]
 
 
 def sample(seconds: float, *, interval: float = INTERVAL) -> tuple[Counter[Stack], float]:
-    """Blocks for ``seconds``: run it in a thread. Stacks with their samples, and how long it really took."""
+    """Returns sample counts by stack and the elapsed time. It blocks, so run it in a thread."""
     stacks: Counter[Stack] = Counter()
     own = threading.get_ident()
     began = time.perf_counter()
@@ -138,7 +137,7 @@ def _message(field: int, data: bytes) -> bytes:
 
 
 def tasks() -> str:
-    """What every task and every thread waits in or runs; the place of upstream's goroutine dump."""
+    """Dumps the stacks of all tasks and threads, like upstream's goroutine dump."""
     parts: list[str] = []
     found = sorted(asyncio.all_tasks(), key=lambda task: task.get_name())
     parts.append(f"tasks: total {len(found)}\n")
@@ -158,7 +157,7 @@ def tasks() -> str:
 
 
 def _awaited(task: asyncio.Task[Any]) -> Iterator[FrameType]:
-    """From the outermost call to the one that waits; a task itself knows only the first."""
+    """Yields a task's await chain from the outermost frame, the only one that the task exposes."""
     waiting: Any = task.get_coro()
     while waiting is not None:
         frame = next((getattr(waiting, name) for name in _FRAMES if hasattr(waiting, name)), None)
@@ -169,7 +168,7 @@ def _awaited(task: asyncio.Task[Any]) -> Iterator[FrameType]:
 
 
 def heap() -> str:
-    """Memory by the lines that asked for it, where the interpreter keeps account (PYTHONTRACEMALLOC)."""
+    """Reports memory usage, by allocating line if PYTHONTRACEMALLOC is set."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     lines = [f"# maxrss {usage.ru_maxrss * 1024}\n"]
     lines += [f"# generation {number} {stats}\n" for number, stats in enumerate(gc.get_stats())]

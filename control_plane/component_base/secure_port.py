@@ -1,4 +1,4 @@
-"""The port that the scheduler and controller managers have for health and metrics: TLS, and who may read.
+"""The HTTPS port for health checks and metrics of the scheduler and controller managers.
 
 Source: k8s.io/apiserver/pkg/server/options (serving.go, authentication.go, authorization.go).
 """
@@ -23,7 +23,7 @@ from control_plane.lib.files import atomic_write
 
 
 def check(values: Values) -> None:
-    """Raises: UsageError for values that cannot be."""
+    """Validates the TLS flags. Raises: UsageError."""
     if bool(values.string("tls-cert-file")) != bool(values.string("tls-private-key-file")):
         raise UsageError("--tls-cert-file and --tls-private-key-file must be specified together")
     openssl_ciphers(values.strings("tls-cipher-suites"))
@@ -53,8 +53,9 @@ async def serve(
     config: Object | None = None,
     figures: Mapping[str, serving.Figures] | None = None,
 ) -> None:
-    """Listens until the stack is closed. ``own`` is the component's client, made from ``kubeconfig``;
-    ``config`` and ``figures`` are as ``HealthServer`` has them.
+    """Serves the secure port until ``stack`` is closed.
+
+    ``own`` is the component's client for ``kubeconfig``. See ``HealthServer`` for ``config`` and ``figures``.
 
     Raises: UsageError.
     """
@@ -89,7 +90,10 @@ async def serve(
 
 
 def _kept(folder: Path, name: str) -> tuple[str, str]:
-    """Paths of a self-signed certificate and its key, made now unless they are there. Raises: UsageError."""
+    """Returns the paths of a self-signed certificate and key, creating them if needed.
+
+    Raises: UsageError.
+    """
     certificate, key = folder / f"{name}.crt", folder / f"{name}.key"
     if not (certificate.exists() and key.exists()):
         made, secret = serving.self_signed("localhost")
@@ -107,7 +111,7 @@ def _kept(folder: Path, name: str) -> tuple[str, str]:
 async def _delegated(
     values: Values, own: Client, kubeconfig: str, stack: contextlib.AsyncExitStack, name: str
 ) -> DelegatedAuth:
-    """Who may read metrics: asked with the kubeconfigs meant for that, else with the process's own."""
+    """Sets up delegated auth with its dedicated kubeconfigs, or else the component's client."""
     asked: dict[str, Client] = {}
     for flag in ("authentication-kubeconfig", "authorization-kubeconfig"):
         path = values.string(flag)
@@ -118,7 +122,7 @@ async def _delegated(
     front_proxy = None
     flag = "requestheader-client-ca-file"
     if values.string(flag):
-        # Only now: it loads ``cryptography``, which a component without front proxies does not need.
+        # Imported lazily because it loads ``cryptography``.
         from control_plane.component_base.front_proxy import FrontProxy
 
         client_ca = values.string("client-ca-file")

@@ -1,9 +1,7 @@
-"""The small HTTPS server of a component: /healthz, /livez, /readyz, /metrics, /configz, /statusz, /flagz,
-/debug/pprof/.
+"""A component's HTTPS server for health checks, metrics and debugging.
 
-Health paths are open to everyone; the others are authenticated and authorized by the API server
-(``DelegatedAuth``). Without certificate files the server makes itself a self-signed certificate in memory, as
-upstream's components do.
+/healthz, /livez and /readyz are public. /metrics, /configz, /statusz, /flagz and /debug/pprof/ use
+``DelegatedAuth``. As upstream, a self-signed certificate is generated in memory if none is configured.
 
 Source: k8s.io/apiserver/pkg/server/healthz, pkg/server/options/serving_with_loopback.go.
 """
@@ -35,9 +33,9 @@ rest.observers.append(client_metrics.request)
 
 _PATHS = ("/configz", "/healthz", "/livez", "/metrics", "/readyz")
 
-#: Empty text: healthy. Otherwise what is wrong.
+#: Returns an error message, or an empty string if healthy.
 Check = Callable[[], Awaitable[str] | str]
-#: Further metrics; what it gives is read in another thread.
+#: Returns additional metrics. The result is iterated in another thread.
 Figures = Callable[[], Iterable[Metric]]
 
 
@@ -75,13 +73,13 @@ def self_signed(host: str) -> tuple[bytes, bytes]:
 
 
 def self_signed_context(host: str) -> ssl.SSLContext:
-    """A server context with such a certificate, which is kept nowhere."""
+    """Returns a server context with an in-memory self-signed certificate."""
     context = _server_context()
     tls_chain.load(context, b"".join(self_signed(host)))
     return context
 
 
-#: Go's names of the versions that may be the lowest.
+#: Go's names for the minimum TLS version.
 TLS_VERSIONS = {
     "": ssl.TLSVersion.TLSv1_2,
     "VersionTLS12": ssl.TLSVersion.TLSv1_2,
@@ -129,10 +127,10 @@ class HealthServer:
         ready: further checks for /readyz alone.
         auth: None leaves /metrics and /configz open (for servers that listen on loopback only).
         config: what /configz shows, e.g. ``{"kubeletconfig": {...}}``.
-        texts: further paths with what they answer.
-        figures: further paths with the metrics there.
-        open_paths: what anybody may read; one that ends in ``*`` stands for all that begin so.
-        name, flags: of the component, for /statusz and /flagz; those about metrics are obeyed here.
+        texts: additional paths with their text responses.
+        figures: additional paths with their metrics.
+        open_paths: paths that need no authorization; a trailing ``*`` matches a prefix.
+        name, flags: shown at /statusz and /flagz. The metrics flags are applied here.
         profiling: serves /debug/pprof/ and /debug/flags/v.
         relay: may answer an authorized request for /metrics with the metrics of another component.
     """

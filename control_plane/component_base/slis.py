@@ -13,7 +13,7 @@ PATH = "/metrics/slis"
 
 
 class Results:
-    """As upstream, a check appears once it has been run."""
+    """Records health check results. As upstream, a check appears once it has run."""
 
     def __init__(self) -> None:
         self._last: dict[tuple[str, str], bool] = {}

@@ -1,7 +1,7 @@
-"""Running a system command (nft, ip, conntrack) without blocking the loop.
+"""Runs system commands such as nft, ip and conntrack without blocking the event loop.
 
-It is started by `subprocess`, which lends the child this process's memory until the program is loaded. The
-event loop's own way copies the tables of all that memory first, which costs more than most commands do.
+It uses `subprocess`, which calls vfork. The event loop's fork copies all page tables, which costs more than
+most commands.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 
 class CommandError(Exception):
-    """A command ended with an error; ``stderr`` is what it said."""
+    """A command failed with this exit code and standard error."""
 
     def __init__(self, command: Sequence[str], code: int, stderr: str) -> None:
         super().__init__(f"{' '.join(command)}: exit code {code}: {stderr.strip()}")
@@ -24,7 +24,7 @@ class CommandError(Exception):
 
 @contextmanager
 def _input(content: bytes | None) -> Iterator[int]:
-    """A descriptor to read ``content`` from: a file in memory, which nobody has to feed."""
+    """Yields an in-memory file with ``content``, which unlike a pipe needs no writer."""
     if content is None:
         yield subprocess.DEVNULL
         return
@@ -41,10 +41,11 @@ async def run(
     started: Callable[[int], None] | None = None,
     environment: Mapping[str, str] | None = None,
 ) -> bytes:
-    """Standard output. ``started`` is told the process's id; ``environment`` is this process's where None.
+    """Runs a command and returns its standard output.
 
-    Raises:
-        CommandError: another exit code than 0, the command is missing, or it did not end in time.
+    ``started`` is called with the PID. ``environment`` defaults to this process's.
+
+    Raises: CommandError if the command fails, is missing or times out.
     """
     try:
         with _input(stdin) as source:
@@ -71,7 +72,7 @@ async def run(
 
 
 async def _read(*pipes: int) -> list[bytes]:
-    """Each to its end."""
+    """Reads all pipes to EOF."""
     parts: dict[int, list[bytes]] = {pipe: [] for pipe in pipes}
     left = set(pipes)
     while left:
@@ -93,7 +94,7 @@ async def _ended(process: subprocess.Popen[bytes]) -> None:
 
 
 async def _readable(*descriptors: int) -> int:
-    """The first that can be read from."""
+    """Waits for a descriptor to become readable and returns it."""
     loop = asyncio.get_running_loop()
     first: asyncio.Future[int] = loop.create_future()
 

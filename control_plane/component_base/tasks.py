@@ -1,7 +1,6 @@
-"""Tasks of a component that must outlive the faults of its peers.
+"""Task helpers that keep a component running when one of its tasks fails.
 
-In an ordinary task group one task's exception ends all others, and with them the component: a runtime that
-answers nonsense, a file system gone read-only. Here a fault is logged, and the rest lives.
+In a plain TaskGroup, a bad runtime response or a read-only file system would stop the whole component.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ _LONGEST_PAUSE: Final = 30.0
 
 
 class EnduringGroup(asyncio.TaskGroup):
-    """A task that fails ends alone."""
+    """A TaskGroup that logs a task's exception instead of cancelling the other tasks."""
 
     def create_task(self, coro: Any, **more: Any) -> asyncio.Task[Any]:
         return super().create_task(_alone(coro, more.get("name") or "a task"), **more)
@@ -36,7 +35,7 @@ async def _alone(work: Coroutine[Any, Any, T], name: str) -> T | None:
 
 
 async def undisturbed(work: Coroutine[Any, Any, T], seconds: float) -> T:
-    """The result of ``work``. Who is cancelled meanwhile waits for its end first, at most ``seconds``."""
+    """Awaits ``work``. On cancellation, gives it up to ``seconds`` to finish first."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
@@ -50,7 +49,7 @@ async def undisturbed(work: Coroutine[Any, Any, T], seconds: float) -> T:
 
 
 async def forever(name: str, loop: Callable[[], Awaitable[None]], clock: Clock) -> None:
-    """Runs a loop that has no end; begins it anew, after a pause, when it fails."""
+    """Runs a long-lived loop and restarts it with backoff when it fails."""
     pause = _FIRST_PAUSE
     while True:
         began = clock.monotonic()

@@ -1,4 +1,4 @@
-"""Spans for a collector, by OTLP. OpenTelemetry is loaded only where a component is told to trace.
+"""Exports spans over OTLP. OpenTelemetry is imported only if tracing is enabled.
 
 Source: k8s.io/component-base/tracing, KEP-647.
 """
@@ -18,15 +18,12 @@ _FLUSH_MILLISECONDS: Final = 5000
 
 
 def provider(setting: str, endpoint: str, rate: int, resource: Mapping[str, str]) -> TracerProvider:
-    """Where spans come from.
+    """Creates a tracer provider with the OpenTelemetry attributes in ``resource``.
 
-    Args:
-        setting: what asks for tracing, for the error.
-        rate: how many of a million traces are taken that nobody has begun already.
-        resource: who sends them, in OpenTelemetry's words.
+    ``rate`` is the sampling rate per million for spans without a parent. ``setting`` names the tracing option
+    in errors.
 
-    Raises:
-        UsageError: OpenTelemetry is not installed.
+    Raises: UsageError: OpenTelemetry is not installed.
     """
     try:
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
@@ -46,6 +43,6 @@ def provider(setting: str, endpoint: str, rate: int, resource: Mapping[str, str]
 
 
 def close(made: TracerProvider) -> None:
-    """Sends what is left. Blocks for some seconds at most."""
+    """Flushes pending spans and shuts down, blocking for a few seconds at most."""
     made.force_flush(_FLUSH_MILLISECONDS)
     made.shutdown()

@@ -1,5 +1,4 @@
-"""``/statusz`` and ``/flagz``: what a component is and how it was started, as text for people and, when asked
-for by its kind, as an object.
+"""Serves ``/statusz`` and ``/flagz``, as plain text or as API objects.
 
 Source: KEP-4827, KEP-4828, k8s.io/apiserver/pkg/server/{statusz,flagz}.
 """
@@ -20,7 +19,7 @@ from control_plane import GIT_VERSION
 from control_plane.api import errors
 
 PATHS = ("/flagz", "/statusz")
-#: What anybody may read of a component.
+#: The paths that need no authorization.
 HEALTH_PATHS = ("/healthz*", "/readyz*", "/livez*")
 _KINDS = {"/flagz": "Flagz", "/statusz": "Statusz"}
 _GROUP = "config.k8s.io"
@@ -30,13 +29,15 @@ _TEXT = "text/plain; charset=utf-8"
 _NOT_ACCEPTABLE = msgspec.json.encode(
     errors.not_acceptable(("application/json", "application/yaml", "text/plain")).status
 )
-#: On purpose not always the same: nobody is to parse the text.
+#: The delimiter varies on purpose, to discourage parsing the text.
 _DELIMITERS = (":", ": ", "=", " ")
-#: What every API has and tells nothing about the component.
+#: Generic API paths, which /statusz omits.
 _NOT_SHOWN = frozenset(("/api", "/apis", "/openapi", "/openid", "/.well-known"))
 
 
 class Page(NamedTuple):
+    """The HTTP response for a z-page."""
+
     status: int
     content_type: str
     body: bytes
@@ -44,7 +45,7 @@ class Page(NamedTuple):
 
 
 class Pages:
-    """``flags``: as ``Values.texts`` gives them; ``paths``: what else the component serves."""
+    """Renders a component's z-pages from its ``Values.texts`` flags and the other paths it serves."""
 
     def __init__(self, component: str, flags: Mapping[str, str], paths: Iterable[str] = ()) -> None:
         self._component = component
@@ -54,7 +55,7 @@ class Pages:
         self._started = time.time()
 
     def answer(self, path: str, accept: str) -> Page:
-        """``path``: one of ``PATHS``; ``accept``: the header, may be empty."""
+        """Renders one of ``PATHS`` for an Accept header, which may be empty."""
         kind = _KINDS[path]
         form = _negotiated(accept, kind)
         if form is None:
@@ -109,7 +110,7 @@ class Pages:
 
 
 def _negotiated(accept: str, kind: str) -> tuple[str, str] | None:
-    """Media type and version of the first form that is asked for and served."""
+    """Returns the most preferred media type and version that is supported."""
     if not accept.strip():
         return "text/plain", ""
     asked = []

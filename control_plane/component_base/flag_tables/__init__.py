@@ -1,6 +1,6 @@
-"""The command lines of upstream's components, for both packages: the components parse with these tables, and
-``kubeforge`` checks with them what an inventory says under ``component_flags``, before a machine is touched.
+"""The flags of upstream's 1.37 components, as tables.
 
-Every flag of upstream's 1.37 stands in its component's table, under upstream's heading: obeyed, without
-effect, or refused unless it asks for what is so anyway, each with the reason.
+The components parse their command lines with them, and ``kubeforge`` validates an inventory's
+``component_flags`` before it changes a machine. Every upstream flag is listed under its upstream heading. It
+is supported, accepted without effect, or restricted to certain values, with the reason.
 """

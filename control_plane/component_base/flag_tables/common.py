@@ -1,4 +1,4 @@
-"""Flags that several components have: the port, who may read it, the lease, the client, metrics.
+"""The shared flags for secure serving, delegated auth, leader election, clients and metrics.
 
 Source: k8s.io/apiserver/pkg/server/options (serving.go, authentication.go, authorization.go),
 k8s.io/component-base (config/options/leaderelectionconfig.go, metrics/options.go, compatibility/registry.go).
@@ -57,7 +57,7 @@ GATES: Final = (
 
 
 def secure_port(port: int) -> tuple[Flag, ...]:
-    """Of a component whose port is for health and metrics."""
+    """Returns the flags for a port that serves health checks and metrics."""
     serving = group(
         "Secure serving",
         Flag("bind-address", "string", "0.0.0.0", "address of the secure port"),

@@ -15,7 +15,7 @@ from control_plane.component_base.flags import Flag, FlagSet, group, idle, refus
 COMMAND: Final = "kube-apiserver"
 _PEERS: Final = "all API servers of a cluster serve the same resources"
 
-#: On in upstream's, and not here.
+#: Features that upstream enables by default and our API server lacks.
 _LACKS: Final = frozenset(
     (
         "ConcurrentWatchObjectDecode",

@@ -9,7 +9,7 @@ from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import Flag, FlagSet, group, idle, refused
 
 COMMAND: Final = "kube-controller-manager"
-#: KubeForge's own: without gateways, by the nodes' addresses, or by that of a Service of type LoadBalancer.
+#: Specific to KubeForge: gateways are disabled, use the node addresses, or use a LoadBalancer Service.
 _GATEWAY: Final = ("", "nodes", "load-balancer")
 
 _AT_ONCE: Final = "changes are handled immediately"

@@ -8,7 +8,7 @@ from control_plane.component_base.flag_tables import common
 from control_plane.component_base.flags import Flag, FlagSet, idle, refused
 
 COMMAND: Final = "kube-proxy"
-#: How rules are written.
+#: The proxy modes.
 NFTABLES: Final = "nftables"
 IPTABLES: Final = "iptables"
 IPVS: Final = "ipvs"

@@ -10,7 +10,7 @@ from control_plane.component_base.flags import Flag, FlagSet, group
 
 COMMAND: Final = "kube-scheduler"
 
-#: Features that pods would be placed wrongly without.
+#: Ignoring a request for these features would schedule pods incorrectly.
 _NEEDED: Final = frozenset(("CompositePodGroup", "GangScheduling", "TopologyAwareWorkloadScheduling"))
 
 FLAG_SET: Final = FlagSet(

@@ -1,4 +1,4 @@
-"""The command line of the kubelet. Most flags are keys of its configuration, over which they go.
+"""The kubelet's command line. Most flags override a KubeletConfiguration field.
 
 Source: cmd/kubelet/app/options (options.go, globalflags_linux.go).
 """
@@ -43,7 +43,7 @@ _OWN: Final = (
     Flag("feature-gates", "map", {}, "gate=true|false"),
 )
 
-#: Flags that are keys of the configuration, with the key; a dot leads into a mapping.
+#: Each such flag with the dotted path of its configuration field.
 KEYS: Final[tuple[tuple[str, Flag], ...]] = (
     ("address", Flag("address", "string", "0.0.0.0", "address to serve on")),
     ("port", Flag("port", "int", 10250, "port to serve on")),
@@ -81,7 +81,7 @@ KEYS: Final[tuple[tuple[str, Flag], ...]] = (
             "idle timeout for exec, attach and port-forward",
         ),
     ),
-    # Who may ask it
+    # Authentication and authorization
     ("authentication.anonymous.enabled", Flag("anonymous-auth", "bool", False, "allow anonymous requests")),
     (
         "authentication.webhook.enabled",
@@ -294,7 +294,7 @@ KEYS: Final[tuple[tuple[str, Flag], ...]] = (
     ("failCgroupV1", Flag("fail-cgroupv1", "bool", False, "refuse to run with cgroup v1")),
     ("oomScoreAdj", Flag("oom-score-adj", "int", -999, "the oom-score-adj value of this process")),
     ("maxOpenFiles", Flag("max-open-files", "int", 1_000_000, "the systemd unit sets the limit")),
-    # Eviction and garbage
+    # Eviction and garbage collection
     (
         "evictionHard",
         Flag("eviction-hard", "pairs", (), "hard eviction thresholds, such as memory.available<100Mi"),
@@ -414,7 +414,10 @@ FLAG_SET: Final = FlagSet(COMMAND, (*_OWN, *(flag for _, flag in KEYS), *_IDLE, 
 
 
 def configuration(values: Values) -> dict[str, Any]:
-    """The keys of a KubeletConfiguration that flags were given for. Raises: UsageError."""
+    """Converts the given flags to KubeletConfiguration fields.
+
+    Raises: UsageError.
+    """
     document: dict[str, Any] = {}
     for path, flag in KEYS:
         if flag.name in values.given:
@@ -427,7 +430,7 @@ def configuration(values: Values) -> dict[str, Any]:
 
 
 def _as_written(flag: Flag, value: Any) -> Any:
-    """A flag's value as the configuration has it."""
+    """Converts a flag's value to its form in the configuration file."""
     match flag.type:
         case "duration":
             return format_duration(value)
@@ -443,7 +446,7 @@ def _as_written(flag: Flag, value: Any) -> Any:
 
 
 def _headers(texts: Iterable[str]) -> dict[str, list[str]]:
-    """Raises: UsageError, which does not repeat what may be a secret."""
+    """Parses ``--manifest-url-header``. Raises: UsageError, without the possibly secret value."""
     found: dict[str, list[str]] = {}
     for part in (part for text in texts for part in text.split(",") if part):
         name, colon, value = part.partition(":")
@@ -454,7 +457,7 @@ def _headers(texts: Iterable[str]) -> dict[str, list[str]]:
 
 
 def _reservation(text: str) -> dict[str, Any]:
-    """``0:memory=1Gi,hugepages-2Mi=2Gi``."""
+    """Parses a memory reservation such as ``0:memory=1Gi,hugepages-2Mi=2Gi``."""
     node, limits = _split("reserved-memory", text, ":")
     if not node.isdigit():
         raise UsageError(f"{COMMAND}: --reserved-memory={text}: {node!r} is not a NUMA node number")
