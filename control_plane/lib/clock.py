@@ -1,4 +1,4 @@
-"""Time as an argument, so that tests never sleep for real."""
+"""Injectable clocks, so that tests and simulations control time."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from typing import Protocol
 
 
 class Clock(Protocol):
+    """A source of wall-clock time, monotonic time and delays."""
+
     def now(self) -> datetime:
         """Wall-clock time, UTC."""
 
@@ -22,6 +24,8 @@ class Clock(Protocol):
 
 
 class RealClock:
+    """The system clock."""
+
     def now(self) -> datetime:
         return datetime.now(UTC)
 
@@ -36,9 +40,9 @@ _LEAST_STEP, _MOST_STEPS, _MOMENT = 10.0, 20, 0.01
 
 
 class MovableClock:
-    """Real time that can be set forward; whoever sleeps wakes when his moment has come on this clock.
+    """A real-time clock that can jump forward and wake the sleepers that become due.
 
-    ``first`` is awaited in the new time before anybody wakes: what others must find done by then.
+    ``first`` is awaited after each jump, before any sleeper wakes.
     """
 
     def __init__(self) -> None:
@@ -63,11 +67,11 @@ class MovableClock:
             await asyncio.sleep(0)
 
     async def advance(self, seconds: float) -> None:
-        """Raises: ValueError, for a step back."""
+        """Moves the clock forward. Raises: ValueError for a negative duration."""
         if seconds < 0:
             raise ValueError("time does not run backwards")
-        # In steps, with a moment of real time after each: who looks at something every few seconds must have
-        # seen it before the last one, to know for how long it has not changed.
+        # Advance in steps with a real pause after each. Periodic checks must observe a state before the last
+        # step to measure how long it has been unchanged.
         step = max(_LEAST_STEP, seconds / _MOST_STEPS)
         while seconds > 0:
             await self._move(min(step, seconds))

@@ -74,7 +74,7 @@ class Schedule(msgspec.Struct, frozen=True):
         return None
 
     def _on_day(self, wall: datetime) -> bool:
-        """Both day fields must fit if one of them is a star, else either."""
+        """Whether the day matches: both day fields if one is a star, and either of them otherwise."""
         in_month = wall.day in self.days
         in_week = wall.isoweekday() % 7 in self.weekdays
         if self.any_day or self.any_weekday:

@@ -1,5 +1,6 @@
-"""Go's duration texts (``1m30s``, ``500ms``), as flags and configuration files use them. Source: Go
-time.ParseDuration.
+"""Parses and formats Go durations such as ``1m30s`` and ``500ms``.
+
+Source: Go time.ParseDuration.
 """
 
 from __future__ import annotations
@@ -11,11 +12,7 @@ _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
 
 
 def parse_duration(text: str) -> float:
-    """Seconds.
-
-    Raises:
-        ValueError: not a Go duration.
-    """
+    """Parses a Go duration into seconds. Raises: ValueError."""
     rest, sign = text, 1.0
     if rest[:1] in "+-" and rest:
         sign, rest = (-1.0 if rest[0] == "-" else 1.0), rest[1:]

@@ -1,5 +1,4 @@
-"""Connections as asyncio makes them, mended, and TCP options by what they mean: systems name them
-differently, and not every one has all.
+"""Workarounds for asyncio connections, and portable TCP options.
 
 Source: tcp(7); tcp(4) of macOS, where the time until the first probe is TCP_KEEPALIVE.
 """
@@ -14,6 +13,8 @@ from typing import Any, Protocol, TypeVar, cast
 
 
 class Abortable(Protocol):
+    """A protocol whose connection can be closed immediately."""
+
     def abort(self) -> None: ...
 
 
@@ -21,8 +22,10 @@ _Made = TypeVar("_Made", bound=Abortable)
 
 
 async def connect(make: Callable[[], _Made], **arguments: Any) -> _Made:
-    """``create_connection`` of the loop, which forgets a TLS connection that is given up just when its
-    handshake is complete: it stays open, and the next one may get its file descriptor.
+    """Calls ``create_connection`` without leaking the connection on cancellation.
+
+    If the loop's call is cancelled just as the TLS handshake completes, the connection stays open, and the
+    next one may get its file descriptor.
 
     Raises: OSError.
     """
@@ -59,7 +62,7 @@ def pause_reading(transport: asyncio.Transport) -> None:
 
 
 def has_left(connection: socket.socket) -> bool:
-    """Whether the peer has closed its side, though not all is read that it sent before. Linux alone tells."""
+    """Whether the peer has closed its side, even if unread data remains. Always False outside Linux."""
     if not hasattr(select, "POLLRDHUP"):
         return False
     asking = select.poll()
@@ -70,9 +73,10 @@ def has_left(connection: socket.socket) -> bool:
 def keep_alive(
     connection: socket.socket, idle: int, interval: int, count: int = 0, unread_ms: int = 0
 ) -> None:
-    """Notices a peer that has gone without a word. ``idle``: seconds of silence before the first probe,
-    ``interval`` between probes; ``count`` probes, and ``unread_ms`` for what is not acknowledged: 0 is the
-    system's."""
+    """Enables TCP keepalive, with ``count`` probes every ``interval`` seconds after ``idle`` seconds.
+
+    ``unread_ms`` is the timeout for unacknowledged data. 0 keeps the system default.
+    """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = (
         (("TCP_KEEPIDLE", "TCP_KEEPALIVE"), idle),

@@ -1,12 +1,11 @@
 """The Common Expression Language with Kubernetes' libraries, types and cost limits.
 
-An own engine: Python's libraries for CEL have no type checker, no cost budgets and none of Kubernetes'
+It is implemented here because Python's CEL libraries lack a type checker, cost budgets and Kubernetes'
 functions.
 
-An expression goes through `lexer` and `parser` (with `macros`) to a tree (`syntax`), through `checker` to
-types and overloads, through `cost` to a static estimate, and through `planner` to Python closures.
-`environment` ties these together and is, with `types`, `values`, `errors` and `limits`, all that users need.
-Nothing here does I/O.
+`lexer`, `parser` and `macros` build a `syntax` tree. `checker` resolves types and overloads, `cost` estimates
+the cost, and `planner` compiles the tree to closures. Callers need only `environment`, `types`, `values`,
+`errors` and `limits`. Nothing here does I/O.
 
 Source: cel-spec's langdef.md, github.com/google/cel-go, k8s.io/apiserver/pkg/cel.
 """

@@ -1,4 +1,4 @@
-"""Expressions of admission: which variables they may use, and of which types.
+"""The variables and types that are available to admission expressions.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/cel (compile.go, composition.go, mutation.go).
 """
@@ -28,7 +28,7 @@ APPLY_CONFIGURATION: Final = (jsonpatch.OBJECT,)
 
 @cache
 def request_type() -> Type:
-    """``request``: an AdmissionRequest without the objects."""
+    """Returns the type of ``request``, an AdmissionRequest without the objects."""
     kind = types.object_type(
         "kubernetes.GroupVersionKind", {"group": STRING, "version": STRING, "kind": STRING}
     )
@@ -65,7 +65,7 @@ def request_type() -> Type:
 
 @cache
 def namespace_type() -> Type:
-    """``namespaceObject``; null for requests that are in no namespace."""
+    """Returns the type of ``namespaceObject``, which is null for cluster-scoped requests."""
     condition = types.object_type(
         "kubernetes.NamespaceCondition",
         {
@@ -108,7 +108,7 @@ def namespace_type() -> Type:
 
 @cache
 def environment(params: bool, authorizer: bool, mutation: bool) -> Environment:
-    """Of objects that nothing is known about; ``mutation`` adds the types that mutations construct."""
+    """Returns the environment for untyped objects. ``mutation`` adds the types that mutations build."""
     declared: dict[str, Type] = {
         "object": DYN,
         "oldObject": DYN,
@@ -128,10 +128,10 @@ Environments = Callable[[bool], Environment]
 
 
 class Compiler:
-    """Compiles a policy's expressions. Variables see those before them; everything else sees all.
+    """Compiles a policy's expressions. A variable can use only the variables before it.
 
-    ``environments``: with or without the authorizer. ``composed``: variables are declared, also if there are
-    none.
+    ``environments`` provides the environment with or without the authorizer. ``composed`` declares
+    ``variables`` even if there are none.
     """
 
     def __init__(self, environments: Environments, *, composed: bool = False) -> None:
@@ -140,7 +140,10 @@ class Compiler:
         self._types: dict[str, Type] = {}
 
     def variable(self, name: str, source: str) -> Program:
-        """Raises: CompileError; the variable is then of any type, so that those that use it are no faults."""
+        """Compiles and declares a variable.
+
+        Raises: CompileError. The variable is then declared as dyn, to avoid follow-on errors.
+        """
         try:
             program = self.compile(source)
         except errors.CompileError:
@@ -152,11 +155,17 @@ class Compiler:
     def compile(
         self, source: str, result: tuple[Type, ...] | None = None, *, authorizer: bool = True
     ) -> Program:
-        """Raises: CompileError."""
+        """Compiles an expression with the variables declared so far.
+
+        Raises: CompileError.
+        """
         return self._environment(authorizer).compile(source, result=result)
 
     def check(self, source: str) -> None:
-        """Only the types. Raises: CompileError."""
+        """Type-checks an expression without building a program.
+
+        Raises: CompileError.
+        """
         self._environment(True).check(source)
 
     def _environment(self, authorizer: bool) -> Environment:
@@ -167,10 +176,10 @@ class Compiler:
 
 
 def compiler(*, params: bool, mutation: bool = False, composed: bool = False) -> Compiler:
-    """Of a policy whose objects can be of any kind."""
+    """Returns a compiler for a policy whose objects can be of any kind."""
     return Compiler(lambda authorizer: environment(params, authorizer, mutation), composed=composed)
 
 
 def problem(error: errors.CompileError) -> str:
-    """What is said about an expression that does not compile."""
+    """Returns the message for a compile error."""
     return str(error)

@@ -1,6 +1,6 @@
-"""Types for a tree, and overloads for its calls.
+"""Type-checks a syntax tree and resolves its overloads.
 
-Source: cel-go checker/checker.go, checker/errors.go; the literals that must be right are cel/validator.go.
+Source: cel-go checker/checker.go, checker/errors.go, and cel/validator.go for literals.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class _Checker:
         return self.resolve(node, overloads)
 
     def resolve(self, node: syntax.Call, overloads: list[functions.Overload]) -> Type:
-        """All overloads that fit; the first decides about the type, unless another has another type."""
+        """Finds the matching overloads. The result has their common type, or dyn if they differ."""
         parts = node.args if node.target is None else [node.target, *node.args]
         given = [part.type for part in parts]
         if node.function in ("_&&_", "_||_"):
@@ -249,7 +249,7 @@ class _Checker:
         return types.list_of(element or self.new_parameter())
 
     def unwrapped(self, node: syntax.Node, optional: bool) -> Type:
-        """The type of an element; of one that may be absent, what it has when it is there."""
+        """Returns an element's type, unwrapping it if the element is optional."""
         type_ = self.check(node)
         if not optional:
             return type_
@@ -260,7 +260,7 @@ class _Checker:
         return type_
 
     def join(self, previous: Type | None, current: Type) -> Type:
-        """What is mixed has any type; where that is a mistake, `homogeneous` finds it."""
+        """Returns the common type, or dyn. `homogeneous` reports mixed literals later."""
         if previous is None:
             return current
         return (
@@ -339,7 +339,7 @@ class _Checker:
     # --- afterwards ---
 
     def settle(self, node: syntax.Node, formatted: bool) -> None:
-        """Final types, and literals that can only be wrong."""
+        """Substitutes the final types and validates literals."""
         if id(node) in self.settled:
             return
         self.settled.add(id(node))

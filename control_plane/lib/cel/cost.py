@@ -1,10 +1,7 @@
-"""What an expression may cost at least and at most, before it runs.
+"""Statically estimates the minimum and maximum cost of an expression.
 
-Sizes come from the text (literals), from calls, and from the schema: by the path from a variable to the
-value. What is not known is unbounded.
-
-The estimates decide which definitions are accepted, so that every rule here is upstream's, also where
-another would seem more natural.
+Sizes come from literals, calls and the schema. Unknown sizes are unbounded. The estimates decide which CRDs
+are accepted, so every rule matches upstream, even where it seems odd.
 
 Source: cel-go checker/cost.go.
 """
@@ -33,12 +30,12 @@ _COMPARISONS: Final = frozenset(
 
 
 def estimate(root: syntax.Node, sized_by: Type | None = None) -> Range:
-    """``sized_by``: the type, made of a schema, of the value that the expression is about."""
+    """Estimates a checked tree's cost. ``sized_by`` is the schema type that bounds value sizes."""
     return Coster(sized_by).cost(root)
 
 
 class _Entries(NamedTuple):
-    """Of lists and maps that the expression itself makes: how large keys (or indices) and values are."""
+    """The sizes of the keys (or indices) and values in a list or map that the expression builds."""
 
     is_list: bool
     key: Range
@@ -49,7 +46,7 @@ class _Entries(NamedTuple):
 
 
 class _Local(NamedTuple):
-    """What is known of a variable that a loop or a binding makes."""
+    """The known path and size of a loop or binding variable."""
 
     path: Path
     size: Range | None = None
@@ -57,13 +54,15 @@ class _Local(NamedTuple):
 
 
 class Coster:
+    """Walks a tree, adding up costs and tracking value sizes."""
+
     def __init__(self, sized_by: Type | None) -> None:
         self.sized_by = sized_by
         self.paths: dict[int, Path] = {}
         self.sizes: dict[int, Range] = {}
         self.entries: dict[int, _Entries] = {}
         self.locals: dict[str, list[_Local]] = {}
-        #: Macros use a part more than once, always in the same scope: nested ones would take for ever.
+        #: Macros reuse nodes within one scope. Without this cache, nesting them would take exponential time.
         self.known_costs: dict[int, Range] = {}
 
     def cost(self, node: syntax.Node) -> Range:
@@ -257,7 +256,7 @@ class Coster:
         return _Local(self.path(node), self.size(node), self.entries_of(node))
 
     def pass_on(self, node: syntax.Node, to: syntax.Node) -> None:
-        """A node that has the value of another is as large."""
+        """Copies a node's size estimates to another node with the same value."""
         size, entries = self.size(node), self.entries_of(node)
         if size is not None:
             self.sizes[id(to)] = size
@@ -315,7 +314,7 @@ def _is_scalar(type_: Type) -> bool:
 
 
 def _standard(overload: str, target: Part | None, args: list[Part]) -> Estimate:
-    """The language's own functions, without what their arguments cost. Sizes wrap around as upstream's."""
+    """Estimates a standard function, excluding its arguments. Sizes overflow as they do upstream."""
     sizes = [arg.size for arg in args]
     match overload:
         case "string_format" if target is not None:

@@ -1,4 +1,4 @@
-"""Expressions that select devices for resource claims.
+"""Compiles and evaluates the device selectors of ResourceClaims.
 
 Source: k8s.io/dynamic-resource-allocation/cel/compile.go.
 """
@@ -17,9 +17,9 @@ from control_plane.lib.cel.library import quantity, semver
 from control_plane.lib.cel.types import Type
 
 COST_LIMIT: Final = 1_000_000
-"""Of one selector."""
+"""The maximum cost of one selector."""
 _ENTRIES: Final = 32
-"""Attributes, and capacities, that a device has at most."""
+"""The maximum number of attributes, and of capacities, per device."""
 
 
 class TooComplex(Exception):
@@ -27,7 +27,10 @@ class TooComplex(Exception):
 
 
 def compile_selector(source: str) -> Program:
-    """Raises: errors.CompileError; TooComplex."""
+    """Compiles a selector and checks its result type and cost.
+
+    Raises: errors.CompileError; TooComplex.
+    """
     program = environment().compile(source)
     if program.result_type not in (types.BOOL, types.ATTRIBUTE):
         text = f"must evaluate to bool or the unknown type, not {program.result_type}"
@@ -39,7 +42,7 @@ def compile_selector(source: str) -> Program:
 
 @cache
 def environment() -> Environment:
-    """`cel.bind` is there as well: domains are long, and needed for each attribute."""
+    """Returns the selector environment. It has `cel.bind`, to abbreviate long attribute domains."""
     domain, identifier = (Type("string", max_elements=length) for length in (63, 32))
 
     def by_domain(value: Type) -> Type:
@@ -60,12 +63,15 @@ def environment() -> Environment:
 
 @memo.remembered(1000)
 def _compiled(source: str) -> Program:
-    """What was too complex when it was written is none of a reader's business."""
+    """Compiles a stored selector. The cost estimate is checked only when a selector is written."""
     return environment().compile(source)
 
 
 def selects(source: str, device: Object) -> bool:
-    """``device``: as ``variable`` makes it. Raises: errors.CompileError; errors.EvaluationError."""
+    """Evaluates a selector on a device from ``variable``.
+
+    Raises: errors.CompileError; errors.EvaluationError.
+    """
     result = _compiled(source).evaluate({"device": device})
     if type(result) is not bool:
         raise errors.EvaluationError("the selector gave something else than true or false")

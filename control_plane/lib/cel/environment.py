@@ -36,9 +36,11 @@ def _no_structs(name: str) -> types.Type | None:
 
 
 class Environment:
-    """``structs`` finds the types of objects that expressions may construct by name. ``sized_by``: the type,
-    made of a schema, that says how large values can be when costs are estimated. ``bindings``: whether there
-    is `cel.bind`."""
+    """The variables and types that expressions can use.
+
+    ``structs`` looks up constructible object types by name. ``sized_by`` is the schema type that bounds sizes
+    in cost estimates. ``bindings`` enables `cel.bind`.
+    """
 
     def __init__(
         self,
@@ -55,7 +57,7 @@ class Environment:
     @staticmethod
     @cache
     def kubernetes() -> Environment:
-        """Everything upstream offers to every expression; no variables."""
+        """Returns upstream's base environment, which has no variables."""
         return Environment({})
 
     def extend(
@@ -65,14 +67,17 @@ class Environment:
         sized_by: types.Type | None = None,
         bindings: bool = False,
     ) -> Environment:
-        """This environment and more variables."""
+        """Returns a copy with additional variables."""
         merged = {**self.variables, **variables}
         return Environment(
             merged, structs or self.structs, sized_by or self.sized_by, bindings or self.bindings
         )
 
     def compile(self, source: str, *, result: types.Type | tuple[types.Type, ...] | None = None) -> Program:
-        """``result``: what the expression must evaluate to. Raises: CompileError."""
+        """Compiles an expression, optionally requiring a ``result`` type.
+
+        Raises: CompileError.
+        """
         root = self.check(source)
         functions_ = registry.kubernetes()
         if result is not None:
@@ -94,7 +99,10 @@ class Environment:
         return Program(source, root.type, planned, converters, lambda: self.estimate(root))
 
     def check(self, source: str) -> syntax.Node:
-        """The typed tree. Raises: CompileError."""
+        """Parses and type-checks an expression.
+
+        Raises: CompileError.
+        """
         root = parser.parse(source, bindings=self.bindings)
         checker.check(source, root, registry.kubernetes(), self.variables, self.structs)
         return root

@@ -1,4 +1,4 @@
-"""What can go wrong with an expression: before it runs, while it runs, and because it costs too much.
+"""Compilation, evaluation and cost errors.
 
 Source: cel-go common/error.go, k8s.io/apiserver/pkg/cel/errors.go.
 """
@@ -12,15 +12,15 @@ import msgspec
 
 
 class Issue(msgspec.Struct, frozen=True):
-    """One thing wrong in an expression's text. ``line`` counts from 1, ``column`` from 0; -1 is nowhere."""
+    """An error at a source position. ``line`` counts from 1 (-1 if unknown) and ``column`` from 0."""
 
     message: str
     line: int
     column: int
 
     def render(self, source: str) -> str:
-        """With the line it stands in and a caret below it."""
-        if not source:  # which has no first character
+        """Formats the error with its source line and a caret."""
+        if not source:  # There is no line to show.
             return f"ERROR: <input>:1:0: {self.message}"
         text = f"ERROR: <input>:{self.line}:{self.column + 1}: {self.message}"
         lines = source.split("\n")
@@ -36,8 +36,7 @@ Problem = Literal["syntax", "type", "result", "internal"]
 
 
 class CompileError(Exception):
-    """An expression that cannot be run. ``issues`` is empty where the expression as a whole is the problem
-    (``kind`` is then "result" or "internal")."""
+    """An expression does not compile. ``issues`` is empty if ``kind`` is "result" or "internal"."""
 
     def __init__(self, message: str, issues: Sequence[Issue] = (), kind: Problem = "type") -> None:
         super().__init__(message)
@@ -46,7 +45,7 @@ class CompileError(Exception):
 
     @property
     def detail(self) -> str:
-        """Without the leading "compilation failed: "."""
+        """The message without its "compilation failed: " prefix."""
         return str(self).removeprefix("compilation failed: ")
 
 
@@ -56,7 +55,7 @@ def compile_error(source: str, issues: Sequence[Issue], kind: Problem) -> Compil
 
 
 class EvaluationError(Exception):
-    """A value that an expression could not produce; && and || may make up for it."""
+    """A runtime error, which && and || absorb if the other operand decides the result."""
 
 
 class CostLimitExceeded(EvaluationError):

@@ -1,5 +1,4 @@
-"""What a function is: overloads with types, told apart before an expression runs or, for dynamic values,
-while it runs.
+"""Declares functions as typed overloads, which are resolved at compile time or, for dyn, at run time.
 
 Source: cel-go common/decls.
 """
@@ -15,6 +14,8 @@ Implementation = Callable[..., Any]
 
 
 class Overload:
+    """One signature of a function, with its implementation."""
+
     __slots__ = ("args", "id", "implementation", "is_generic", "member", "result")
 
     def __init__(
@@ -122,7 +123,7 @@ _TYPES: Final[dict[type, types.Type]] = {
 
 
 def type_of(value: Any) -> types.Type:
-    """The type of a value, as type(value) tells it."""
+    """Returns the result of CEL's type(value)."""
     known = _TYPES.get(type(value))
     if known is not None:
         return known

@@ -1,4 +1,4 @@
-"""Text to tokens.
+"""Splits an expression into tokens.
 
 Source: cel-go parser/gen/CEL.g4, parser/unescape.go.
 """
@@ -41,7 +41,7 @@ EOF: Final = "<EOF>"
 
 
 class Token(NamedTuple):
-    """``kind``: NUM_INT, STRING, ..., or for operators and keywords their text."""
+    """A token. ``kind`` is a name such as NUM_INT or STRING, or the text of an operator or keyword."""
 
     kind: str
     text: str
@@ -49,7 +49,7 @@ class Token(NamedTuple):
 
 
 def tokenize(source: str) -> tuple[list[Token], list[tuple[int, str]]]:
-    """All tokens with the end, and what could not be read: offsets with messages."""
+    """Returns the tokens, including EOF, and the errors as (offset, message) pairs."""
     tokens: list[Token] = []
     problems: list[tuple[int, str]] = []
     position = 0
@@ -58,7 +58,7 @@ def tokenize(source: str) -> tuple[list[Token], list[tuple[int, str]]]:
         if match is None:
             text = source[position]
             if text in "'\"":
-                # The recognizer reads on to where it no longer could be a string.
+                # Like upstream's lexer, consume input until it can no longer be a string.
                 unfinished = _UNFINISHED.match(source, position)
                 assert unfinished is not None
                 more = 2 if source[unfinished.end() : unfinished.end() + 1] == "\\" else 1

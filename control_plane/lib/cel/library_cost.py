@@ -1,4 +1,4 @@
-"""What calls of Kubernetes' functions may cost.
+"""Static cost estimates for Kubernetes' library functions.
 
 Source: k8s.io/apiserver/pkg/cel/library/cost.go, cel-go ext/sets.go, ext/lists.go.
 """
@@ -21,7 +21,7 @@ MAX_FORMAT_SIZE: Final = 64
 
 
 class Part(NamedTuple):
-    """A call's target or argument. ``element`` is the type of what a list has, and None for others."""
+    """A call's target or argument with its size. ``element`` is a list's element type, or None."""
 
     node: syntax.Node
     size: Range
@@ -29,7 +29,7 @@ class Part(NamedTuple):
     element_size: Range
 
 
-#: By overload, target and arguments; None leaves it to the language's own rules.
+#: Estimates a call from its overload, target and arguments, or returns None to use the standard rules.
 Rule = Callable[[str, Part | None, Sequence[Part]], Estimate | None]
 
 
@@ -45,7 +45,7 @@ def _selector(overload: str, target: Part | None, args: Sequence[Part]) -> Estim
 
 
 def _each(overload: str, target: Part | None, args: Sequence[Part]) -> Estimate | None:
-    """Functions that look at every element of a list, or of a text."""
+    """Estimates a function that traverses a list or string."""
     if target is None:
         return None
     if target.element is None:
@@ -148,7 +148,7 @@ def _equality(overload: str, target: Part | None, args: Sequence[Part]) -> Estim
     if left.name == "kubernetes.NamedFormat":
         return Estimate(Range(1, MAX_FORMAT_SIZE).scaled(_TEXT))
     if left.name == "kubernetes.URL":
-        # Only the right one's size counts, and one that is not known is 1.
+        # Only the right operand's size counts, and an unknown size counts as 1.
         most = args[1].size.max
         return Estimate(Range(1, 1 if most == MOST else most).scaled(_TEXT))
     if left.name in _CONSTANT_EQUALITY:
@@ -203,7 +203,7 @@ def _distinct(overload: str, target: Part | None, args: Sequence[Part]) -> Estim
 
 
 def _sort(overload: str, target: Part | None, args: Sequence[Part]) -> Estimate | None:
-    """Of a list, or of one by the keys that are the argument."""
+    """Estimates sorting a list, optionally by the keys in the argument."""
     keys = args[0] if args else target
     if keys is None:
         return None

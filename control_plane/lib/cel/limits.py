@@ -34,7 +34,7 @@ MIN_NUMBER_SIZE: Final = 1
 EXPRESSION_SIZE_LIMIT: Final = 100_000
 #: How deep an expression may nest.
 RECURSION_LIMIT: Final = 250
-#: How many errors of one expression are told.
+#: The maximum number of errors reported for one expression.
 ERROR_LIMIT: Final = 100
 
 STRING_TRAVERSAL_COST_FACTOR: Final = 0.1
@@ -42,7 +42,7 @@ REGEX_STRING_LENGTH_COST_FACTOR: Final = 0.25
 LIST_CREATE_BASE_COST: Final = 10
 MAP_CREATE_BASE_COST: Final = 30
 STRUCT_CREATE_BASE_COST: Final = 40
-#: What one operation may make, in characters and in elements: costs are reckoned only when it is there.
+#: The maximum characters and elements in one result, because cost is charged only after it is built.
 MAX_TEXT: Final = 32 * 1024 * 1024
 MAX_ELEMENTS: Final = 4_000_000
 MAX_UINT64: Final = 2**64 - 1

@@ -23,7 +23,7 @@ def make_bind(init: Step, slot: int, result: Step) -> Step:
 
 
 def make_iteration(range_: Step, pairs: bool) -> Step:
-    """The values of one or two loop variables, each round a tuple."""
+    """Returns a step that yields a tuple of one or two loop variables per iteration."""
 
     def iteration(frame: Frame) -> Iterable[tuple[Any, ...]]:
         value = range_(frame)
@@ -104,7 +104,7 @@ def make_exists_one(items: Step, slots: tuple[int, ...], predicate: Step) -> Ste
 
 
 def make_collect(items: Step, slots: tuple[int, ...], predicate: Step | None, element: Step) -> Step:
-    # The result so far, a list of one, and adding them.
+    # The cost of reading the accumulator, creating a one-element list and concatenating.
     cost = 1 + limits.LIST_CREATE_BASE_COST + 1
 
     def collect(frame: Frame) -> list[Any]:

@@ -1,4 +1,4 @@
-"""Calls that are written as calls and mean something else: loops, presence tests, bindings.
+"""Expands macros into comprehensions, presence tests and bindings.
 
 Source: cel-go parser/macro.go, cel/library.go (optionals), ext/comprehensions.go, ext/bindings.go,
 ext/lists.go.
@@ -26,13 +26,18 @@ _UNUSED: Final = "#unused"
 
 
 class MacroError(Exception):
+    """A macro has an invalid argument at this source offset."""
+
     def __init__(self, offset: int, message: str) -> None:
         super().__init__(message)
         self.offset = offset
 
 
 def expand(offset: int, name: str, target: Node | None, args: list[Node], *, bindings: bool) -> Node | None:
-    """What a call stands for; None if it is an ordinary call. Raises: MacroError."""
+    """Expands a macro call, or returns None for an ordinary call.
+
+    Raises: MacroError.
+    """
     if target is None:
         if name == "has" and len(args) == 1:
             return _has(offset, args[0])
@@ -72,7 +77,7 @@ def _bind(offset: int, variable: str, init: Node, result: Node) -> Node:
 
 
 class _Loop:
-    """Makes the parts of a comprehension, all placed where the macro's call is."""
+    """Builds a comprehension whose nodes all have the macro call's source offset."""
 
     def __init__(self, offset: int, range_: Node, var: str, var2: str = "") -> None:
         self.offset = offset
@@ -165,7 +170,7 @@ def _if_present(offset: int, target: Node, then: Node) -> Node:
 
 def _sort_by(offset: int, target: Node, args: list[Node]) -> Node:
     variable = _variable(args[0], "argument must be a simple name")
-    # Names with an "@" cannot clash with anybody's.
+    # Names with an "@" cannot clash with user variables.
     name = "@__sortBy_input__"
     keys = _Loop(offset, Ident(offset, name), variable).collect(None, args[1])
     sort = Call(offset, "@sortByAssociatedKeys", Ident(offset, name), [keys])

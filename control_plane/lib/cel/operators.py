@@ -1,4 +1,4 @@
-"""Arithmetic, order and equality of values whose types are known only now.
+"""Arithmetic, comparison and equality operators, dispatched on runtime types.
 
 Source: cel-go common/types (int.go, uint.go, double.go, ..., overflow.go), cel-spec's langdef.md.
 """
@@ -67,7 +67,7 @@ def add(left: Any, right: Any) -> Any:
 
 
 def _add_lists(left: list[Any], right: list[Any]) -> list[Any]:
-    """Sets keep one of each; lists with keys take the right one's element in the left one's place."""
+    """Concatenates lists. Sets drop duplicates, and map lists replace elements with the same key."""
     if len(left) + len(right) > limits.MAX_ELEMENTS:
         raise CostLimitExceeded
     if type(left) is SetList:
@@ -188,7 +188,7 @@ def logical_not(value: Any) -> Any:
 
 
 def compare(left: Any, right: Any) -> int:
-    """-1, 0 or 1."""
+    """Orders two values, returning -1, 0 or 1."""
     kind, other = type(left), type(right)
     if kind is other and kind in _ORDERED:
         return -1 if left < right else int(left != right)
@@ -272,7 +272,7 @@ def _equal_maps(left: dict[Any, Any], right: dict[Any, Any]) -> bool:
 
 
 def contains(element: Any, aggregate: Any) -> bool:
-    """`element in aggregate`."""
+    """Implements `element in aggregate`."""
     if type(aggregate) in LISTS:
         if type(element) is str:
             return element in aggregate
@@ -285,7 +285,7 @@ def contains(element: Any, aggregate: Any) -> bool:
 
 
 def index(operand: Any, key: Any) -> Any:
-    """`operand[key]`; operands and keys of the wrong type miss."""
+    """Implements `operand[key]`. An operand or key of the wrong type counts as a missing key."""
     found, value = find(operand, key)
     if found:
         return value
@@ -295,7 +295,7 @@ def index(operand: Any, key: Any) -> Any:
 
 
 def find(operand: Any, key: Any) -> tuple[bool, Any]:
-    """Whether there is an element, and it."""
+    """Looks up a key or index and returns (found, value)."""
     if type(operand) in MAPS:
         if type(key) is str:
             return (True, operand[key]) if key in operand else (type(operand) is Domains, {})
@@ -323,7 +323,7 @@ def _position(key: Any) -> int:
 
 
 def show(value: Any) -> str:
-    """A value in an error's text."""
+    """Formats a value for an error message."""
     from control_plane.lib.cel.values import format_double
 
     if isinstance(value, bool):

@@ -1,4 +1,4 @@
-"""Tokens to a tree, by recursive descent; macros are expanded on the way.
+"""A recursive descent parser that also expands macros.
 
 Source: cel-go parser/parser.go, parser/gen/CEL.g4.
 """
@@ -32,7 +32,10 @@ _ARGUMENT: Final = _PRIMARY.replace("'(',", "'(', ')',")
 
 
 def parse(source: str, *, bindings: bool = False) -> syntax.Node:
-    """Raises: CompileError."""
+    """Parses an expression into a syntax tree.
+
+    Raises: CompileError.
+    """
     lines = lexer.Lines(source)
     if len(source) > limits.EXPRESSION_SIZE_LIMIT:
         allowed = limits.EXPRESSION_SIZE_LIMIT
@@ -94,7 +97,7 @@ class _Parser:
         return token
 
     def no_start(self, expecting: str) -> _SyntaxError:
-        """Nothing begins with this token."""
+        """Returns the error for a token that cannot start an expression."""
         kind = self.token.kind
         extraneous = kind not in _STARTS and kind != lexer.EOF and self.follows(_STARTS)
         return self.unexpected(expecting, "extraneous input" if extraneous else "mismatched input")
@@ -109,7 +112,7 @@ class _Parser:
             raise _SyntaxError(-1, f"expression recursion limit exceeded: {limits.RECURSION_LIMIT}")
 
     def limit(self, count: int) -> None:
-        """Chains make trees as deep as they are long."""
+        """Counts a chain's length against the recursion limit, because each link deepens the tree."""
         if count + self.depth > limits.RECURSION_LIMIT:
             raise _SyntaxError(-1, f"expression recursion limit exceeded: {limits.RECURSION_LIMIT}")
 
@@ -184,7 +187,7 @@ class _Parser:
                 pass
             count = self.position - begin
             if count == 1 and self.token.kind == lexer.EOF:
-                # It might have been a number's sign, too: upstream's parser says so first.
+                # The minus could also be a number's sign, and upstream reports that error first.
                 text = "Syntax error: no viable alternative at input '-'"
                 self.problems.append((self.token.offset, text))
             node = self.member()
@@ -389,7 +392,7 @@ class _Parser:
 
 
 def _integer(text: str) -> int:
-    """Texts too long for any 64-bit number are not worked out."""
+    """Parses an integer literal. One with too many digits returns an out-of-range value unparsed."""
     hexadecimal = "0x" in text
     digits = text.replace("0x", "").lstrip("-").lstrip("0") or "0"
     if len(digits) > 20:

@@ -1,4 +1,4 @@
-"""Where values lie below the value that rules are written for, and how large the schema lets them be there.
+"""Tracks field paths during cost estimation and looks up their maximum sizes in the schema.
 
 Source: cel-go checker/cost.go (coster's paths), k8s.io/apiextensions-apiserver
 pkg/apiserver/schema/cel/compilation.go (sizeEstimator), k8s.io/dynamic-resource-allocation/cel/compile.go.
@@ -18,11 +18,11 @@ INDICES: Final = "@indices"
 
 
 class Path:
-    """A variable's name, then fields and ITEMS, KEYS or VALUES.
+    """A variable name followed by fields and ITEMS, KEYS or VALUES.
 
-    Upstream's paths are Go slices. Two that are made longer from the same one may share the room behind it:
-    the later step then also replaces the earlier one's, and a size is asked for at the place of another
-    field. Which definitions are accepted depends on it, so the room is kept here in the same way.
+    Upstream's paths are Go slices. Two appends to the same path can share a backing array, so the second
+    overwrites the first and the wrong field's size is used. That affects which CRDs are accepted, so the
+    aliasing is reproduced here.
     """
 
     __slots__ = ("_length", "_room")
@@ -51,8 +51,10 @@ def of_variable(name: str) -> Path:
 
 
 def size_at(root: Type | None, path: Path) -> Range | None:
-    """None where nothing is declared. The variable's name is not looked at: also names of types, and
-    literals' elements, are as large as the whole. What has no length at all is of size 0."""
+    """Returns the size range at a path: None if it is undeclared, and 0 for values without a length.
+
+    The variable name is ignored, so type names and the elements of literals also get the root's size.
+    """
     parts = path.parts
     if root is None or not parts:
         return None
@@ -67,7 +69,7 @@ def size_at(root: Type | None, path: Path) -> Range | None:
                 return None
             declared = declared.parameters[0]
         elif declared.kind == "map" and declared.parameters[1] is ATTRIBUTE:
-            # All are as large, whatever their names.
+            # All attributes have the same maximum size.
             declared = ATTRIBUTE
         else:
             field = None if declared.fields is None else declared.fields.get(name)

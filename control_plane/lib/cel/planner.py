@@ -1,4 +1,4 @@
-"""A checked tree to Python closures.
+"""Compiles a type-checked tree to Python closures.
 
 Source: cel-go interpreter/{planner,interpretable,attributes,decorators,runtimecost}.go.
 """
@@ -19,6 +19,8 @@ _CONVERSIONS: Final = frozenset(
 
 
 class Planned:
+    """A compiled expression, with its number of local slots and the variables that it reads."""
+
     __slots__ = ("slots", "step", "variables")
 
     def __init__(self, step: Step, slots: int, variables: frozenset[str]) -> None:
@@ -57,7 +59,7 @@ class _Planner:
         return self.slots - 1
 
     def plan(self, node: syntax.Node) -> Step:
-        # What macros use more than once is planned once; it never runs within itself.
+        # A node that macros reuse is planned once. That is safe because it is never re-entered.
         step = self.planned.get(id(node))
         if step is None:
             step = self.planned[id(node)] = self.made(node)
@@ -145,7 +147,7 @@ class _Planner:
         if name == "matches" and isinstance(args[1], Constant) and isinstance(args[1].value, str):
             implementation = steps.make_compiled_match(args[1].value)
         if name in _CONVERSIONS and isinstance(args[0], Constant):
-            # What cannot be converted is told now and not with every evaluation.
+            # An invalid constant conversion is reported at compile time.
             return Constant(implementation(args[0].value))
         return steps.make_operation(implementation, args, cost)
 
@@ -272,7 +274,7 @@ def _terms(node: syntax.Call, name: str) -> Iterable[syntax.Node]:
 
 
 def _is_attribute(node: syntax.Node) -> bool:
-    """Whether selections from it continue a path; from other values a new path begins, which costs one."""
+    """Whether selecting from the node extends a path. Starting a new path costs one unit."""
     if isinstance(node, syntax.Call):
         return node.function in ("_[_]", "_[?_]", "_?._", "_?_:_")
     return isinstance(node, syntax.Ident | syntax.Select)

@@ -1,7 +1,7 @@
-"""What is probably wrong in the expressions of an admission policy, for its status.
+"""Type-checks an admission policy's expressions for the warnings in its status.
 
-Policies are accepted with objects of unknown type. Here their expressions are compiled once more, with the
-types of the kinds that their rules name; what then does not compile is a warning, never an error.
+Policies are validated with untyped objects. Here they are compiled again against the kinds that their rules
+match. A failure is a warning, never an error.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/typechecking.go.
 """
@@ -28,14 +28,14 @@ class Named(NamedTuple):
 
 
 class Kinds(NamedTuple):
-    """What is known of the API: the kinds of resources, and the types of kinds."""
+    """Lookups from a resource to its kind, and from a kind to its CEL type."""
 
     of_resource: Callable[[Named], GroupVersionKind | None]
     type_of: Callable[[GroupVersionKind], Type | None]
 
 
 def resources(policy: Object) -> list[Named]:
-    """What the rules name without wildcards, sorted within each rule."""
+    """Returns the resources that the rules name without wildcards, sorted within each rule."""
     constraints = (policy.get("spec") or {}).get("matchConstraints") or {}
     found: dict[Named, None] = {}
     for rule in constraints.get("resourceRules") or ():
@@ -117,7 +117,7 @@ def _problem(source: str, variables: Iterable[Mapping[str, Any]], object_: Type,
         try:
             compiler.variable(variable.get("name") or "", variable.get("expression") or "")
         except errors.CompileError:
-            # What uses the variable is told that there is none.
+            # Errors are reported by the expressions that use the variable.
             continue
     try:
         compiler.check(source)

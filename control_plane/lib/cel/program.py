@@ -1,4 +1,4 @@
-"""Expressions ready to run, and what running them may cost.
+"""Compiled expressions and their runtime cost budgets.
 
 Source: cel-go cel/program.go, k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (budgets).
 """
@@ -16,14 +16,14 @@ Converter = Callable[[Any], Any]
 
 
 class CostEstimate(NamedTuple):
-    """The least and the most that one evaluation can cost; the most is 2**64-1 where nothing bounds it."""
+    """The minimum and maximum cost of an evaluation. An unbounded maximum is 2**64-1."""
 
     min: int
     max: int
 
 
 class Budget:
-    """What several evaluations may cost together."""
+    """A cost limit that several evaluations share."""
 
     __slots__ = ("limit", "remaining")
 
@@ -53,7 +53,7 @@ def quota(cost: int) -> Iterator[None]:
 
 
 class Program:
-    """``source``: the expression's text."""
+    """A compiled expression, which can be evaluated repeatedly."""
 
     __slots__ = ("_converters", "_estimate", "_planned", "cost_", "result_type", "source")
 
@@ -89,7 +89,7 @@ class Program:
         return variable in self._planned.variables
 
     def evaluate(self, bindings: Mapping[str, Any], budget: Budget | None = None) -> Any:
-        """The value. Bindings that the expression does not use need not be there.
+        """Evaluates the expression. Bindings that it does not use can be omitted.
 
         Raises: EvaluationError (CostLimitExceeded for the limit of one call), BudgetExceeded.
         """
@@ -105,7 +105,10 @@ class Program:
     def run(
         self, bindings: Mapping[str, Any], limit: int = limits.PER_CALL_LIMIT
     ) -> tuple[Any, errors.EvaluationError | None, int]:
-        """Value or error, and what it has cost. Raises: QuotaExceeded."""
+        """Evaluates the expression and returns (value, error, cost).
+
+        Raises: QuotaExceeded.
+        """
         shared = _quota.get()
         if shared is None:
             return self._run(bindings, limit)

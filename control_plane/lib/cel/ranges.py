@@ -1,4 +1,4 @@
-"""From least to most: sizes of values, and costs.
+"""Interval arithmetic for size and cost estimates.
 
 Source: cel-go checker/cost.go (SizeEstimate, CostEstimate).
 """
@@ -13,7 +13,7 @@ MOST: Final = limits.MAX_UINT64
 
 
 class Range(NamedTuple):
-    """From least to most, of sizes and of costs; neither ever overflows."""
+    """A minimum and maximum with saturating arithmetic."""
 
     min: int
     max: int
@@ -45,7 +45,7 @@ UNBOUNDED: Final = Range(0, MOST)
 
 
 class Estimate(NamedTuple):
-    """Of a call: its own cost, and the size of what it makes if that is known."""
+    """The cost of a call and, if known, the size of its result."""
 
     cost: Range
     size: Range | None = None

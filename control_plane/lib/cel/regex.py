@@ -10,7 +10,7 @@ from typing import Any, Final
 from control_plane.api import memo
 from control_plane.lib.cel.errors import EvaluationError
 
-#: What Go's package says for RE2's reasons; the others read alike.
+#: Go's error messages, where they differ from RE2's.
 _GO_REASONS: Final = {
     "missing ]": "missing closing ]",
     "missing )": "missing closing )",
@@ -25,7 +25,10 @@ _GO_REASONS: Final = {
 
 @memo.remembered(512)
 def compiled(pattern: str) -> Any:
-    """Raises: EvaluationError with Go's wording."""
+    """Compiles a pattern with RE2.
+
+    Raises: EvaluationError with Go's wording.
+    """
     import re2  # type: ignore[import-untyped]
 
     options = re2.Options()
@@ -43,5 +46,5 @@ def compiled(pattern: str) -> Any:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether a pattern is found anywhere. Bytes spare the matcher the counting of characters."""
+    """Whether a pattern matches anywhere. Matching bytes avoids computing character offsets."""
     return compiled(pattern).search(text.encode("utf-8", "surrogatepass")) is not None

@@ -1,4 +1,4 @@
-"""What calls cost while they run. A rule takes the arguments and the result.
+"""The runtime cost of calls, computed from their arguments and result.
 
 Source: cel-go interpreter/runtimecost.go, k8s.io/apiserver/pkg/cel/library/cost.go.
 """
@@ -28,7 +28,7 @@ def size(value: Any) -> int:
 
 
 def traversal(value: Any) -> int:
-    """Of a value as a tree."""
+    """Returns the cost of traversing a value recursively."""
     kind = type(value)
     if kind is str:
         return int(len(value.encode("utf-8", "surrogatepass")) * _TEXT)
@@ -99,7 +99,7 @@ def _flattened(args: Sequence[Any], result: Any) -> int:
 
 
 def _compared(items: Any) -> int:
-    """Each element with each other one."""
+    """Returns the cost of comparing all pairs of elements."""
     texts = len(items) > 0 and isinstance(items[0], str | bytes)
     return _new_list(len(items) ** 2, 2.0 + _TEXT if texts else 2.0)
 
@@ -176,8 +176,7 @@ _BY_OVERLOAD: Final[dict[str, Rule]] = {
 
 
 def rule(function: str, overloads: Sequence[str]) -> Rule | None:
-    """How to reckon a call; None costs one. Calls that may mean several overloads are reckoned by name
-    only."""
+    """Returns a call's cost rule, or None for a cost of one. Ambiguous calls are matched by name only."""
     if function == "ip":
         return None if list(overloads) == ["cidr_ip"] else _first(_TEXT)
     return _BY_FUNCTION.get(function) or (_BY_OVERLOAD.get(overloads[0]) if len(overloads) == 1 else None)

@@ -1,8 +1,7 @@
-"""Schemas as types, and JSON as values of these types.
+"""Converts schemas to CEL types, and JSON to values of those types.
 
-Values need converting only where JSON says less than the schema: times and bytes are texts, whole numbers
-may be doubles, sets and keyed lists are compared in any order. For most schemas there is nothing to do, and
-no converter.
+Values need conversion only for times, bytes, doubles written as integers, and unordered set or map lists.
+Most schemas need no converter.
 
 Source: k8s.io/apiserver/pkg/cel/common/{schemas,values}.go, pkg/cel/escaping.go, pkg/cel/types.go.
 """
@@ -52,7 +51,7 @@ _ESCAPES: Final = {"__": "__underscores__", ".": "__dot__", "-": "__dash__", "/"
 _ESCAPED: Final = re.compile(r"__|[.\-/]")
 _NAME: Final = re.compile(r"[A-Za-z_.\-/][A-Za-z0-9_.\-/]*")
 _STRING_SCHEMA: Final[dict[str, Any]] = {"type": "string"}
-#: Of an object's name; of a generated one the end takes at least one more.
+#: The maximum length of an object's name. generateName must leave at least one character for the suffix.
 _NAME_MAX_LENGTH: Final = 253
 
 
@@ -109,7 +108,7 @@ def from_schema(
 
 
 def _with_meta(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Roots of resources have their kind, and of their metadata only the names, whatever the schema says."""
+    """Adds apiVersion, kind, metadata.name and metadata.generateName to a resource's root schema."""
     properties = schema.get("properties") or {}
     metadata = properties.get("metadata") or {}
     names = metadata.get("properties") or {}
@@ -166,7 +165,7 @@ def _object(schema: Mapping[str, Any], name: str) -> Type | None:
         most = schema.get("maxProperties")
         if most is None:
             most = (limits.MAX_REQUEST_SIZE_BYTES - 2) // (value.min_size + 6)
-        # Upstream sizes no keys: reading one costs nothing in an estimate.
+        # Upstream gives keys no size, so reading one is free in an estimate.
         return Type("map", "map", (types.STRING, value), max_elements=max(most, 0), min_size=2)
     required = set(schema.get("required") or ())
     fields: dict[str, Type] = {}
@@ -215,7 +214,7 @@ def _string(schema: Mapping[str, Any]) -> Type:
 
 
 class _Fields(Mapping[str, Type]):
-    """The fields of a definition, each made when it is first asked for; kinds are large."""
+    """The fields of a built-in type, converted lazily because kinds are large."""
 
     def __init__(self, definition: str) -> None:
         self._fields = {escape(name) or name: f for name, f in definitions.fields(definition).items()}
@@ -275,7 +274,7 @@ def _from_field(type_: definitions.Type) -> Type:
 
 
 def converter(type_: Type) -> Converter | None:
-    """How JSON becomes a value of a type; None if it is one already."""
+    """Returns a function that converts JSON to the type, or None if no conversion is needed."""
     match type_.kind:
         case "timestamp":
             return _date if (type_.schema or {}).get("format") == "date" else _time

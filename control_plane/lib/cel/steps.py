@@ -19,10 +19,12 @@ from control_plane.lib.cel.values import NONE, Lazy, Optional, Uint
 
 
 class Cancelled(Exception):
-    """The limit of one evaluation was reached; nothing in the expression can make up for that."""
+    """The per-call cost limit was reached. && and || cannot absorb this."""
 
 
 class Frame:
+    """The state of one evaluation: bindings, local variables and the cost so far."""
+
     __slots__ = ("bindings", "cost", "limit", "locals")
 
     def __init__(self, bindings: Mapping[str, Any], slots: int, limit: int) -> None:
@@ -51,7 +53,7 @@ class Constant:
 
 
 class Path(NamedTuple):
-    """Fields from a variable: its name, or the slot of a loop's. `slow` goes step by step."""
+    """Field selections from a variable name or local slot. `slow` evaluates them one at a time."""
 
     slow: Step
     root: str | int
@@ -59,7 +61,7 @@ class Path(NamedTuple):
 
 
 def make_path(path: Path) -> Step:
-    """Plain objects are followed at once; anything else (absent, lazy, optional) is left to the slow way."""
+    """Returns a fast path for plain objects. Missing, lazy and optional values use the slow one."""
     slow, root, keys = path
     if not keys:
         return slow
@@ -120,7 +122,7 @@ def make_select(operand: Step, key: str, cost: int) -> Step:
 
 
 def optional_field(value: Optional, key: Any, frame: Frame) -> Optional:
-    """Only what is there costs anything."""
+    """Selects a field of an optional value. Cost is charged only if the field is present."""
     if not value.present:
         return NONE
     found, inner = operators.find(value.value, key)
@@ -272,7 +274,7 @@ def make_compiled_match(pattern: str) -> functions.Implementation:
 
 
 def make_member_of(element: Step, members: list[Any]) -> Step:
-    """A constant list is a set, and looking into it costs nothing."""
+    """Returns a membership test for a constant list, which has no runtime cost."""
     if not members:
         return Constant(False)
     texts = frozenset(members) if all(type(m) is str for m in members) else None

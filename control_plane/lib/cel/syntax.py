@@ -1,4 +1,4 @@
-"""The tree of an expression. The checker writes each node's type and what its names mean into it.
+"""The syntax tree, which the checker annotates with types and resolved names.
 
 Source: cel-go common/ast.
 """
@@ -11,7 +11,7 @@ from control_plane.lib.cel import types
 
 
 class Node:
-    """``offset``: where the node starts in the text, in code points; calls are where their parenthesis is."""
+    """A tree node. ``offset`` is its source position in code points; a call's is at its parenthesis."""
 
     __slots__ = ("offset", "type")
 
@@ -21,6 +21,8 @@ class Node:
 
 
 class Literal(Node):
+    """A constant such as a number, string, boolean or null."""
+
     __slots__ = ("value",)
 
     def __init__(self, offset: int, value: Any) -> None:
@@ -29,6 +31,8 @@ class Literal(Node):
 
 
 class Ident(Node):
+    """A reference to a variable or type."""
+
     __slots__ = ("name",)
 
     def __init__(self, offset: int, name: str) -> None:
@@ -37,8 +41,10 @@ class Ident(Node):
 
 
 class Select(Node):
-    """``operand.field``, or has(operand.field) when ``test_only``. ``resolved`` is a variable or type of that
-    dotted name; ``key`` is the JSON name of the field."""
+    """A field selection, or has(operand.field) if ``test_only``.
+
+    ``resolved`` is set if the dotted name is a variable or type. ``key`` is the field's JSON name.
+    """
 
     __slots__ = ("field", "key", "operand", "resolved", "test_only")
 
@@ -52,7 +58,7 @@ class Select(Node):
 
 
 class Call(Node):
-    """``overloads``: the ids of those that fit, in order of declaration."""
+    """A function or operator call. ``overloads`` has the matching IDs in declaration order."""
 
     __slots__ = ("args", "function", "overloads", "target")
 
@@ -65,6 +71,8 @@ class Call(Node):
 
 
 class ListNode(Node):
+    """A list literal. ``optionals`` has the indices of elements marked with ``?``."""
+
     __slots__ = ("elements", "optionals")
 
     def __init__(self, offset: int, elements: list[Node], optionals: frozenset[int] = frozenset()) -> None:
@@ -74,6 +82,8 @@ class ListNode(Node):
 
 
 class Entry:
+    """A key and value in a map literal."""
+
     __slots__ = ("key", "offset", "optional", "value")
 
     def __init__(self, offset: int, key: Node, value: Node, optional: bool) -> None:
@@ -84,6 +94,8 @@ class Entry:
 
 
 class MapNode(Node):
+    """A map literal."""
+
     __slots__ = ("entries",)
 
     def __init__(self, offset: int, entries: list[Entry]) -> None:
@@ -92,6 +104,8 @@ class MapNode(Node):
 
 
 class FieldInit:
+    """A field and value in an object literal."""
+
     __slots__ = ("name", "offset", "optional", "value")
 
     def __init__(self, offset: int, name: str, value: Node, optional: bool) -> None:
@@ -102,6 +116,8 @@ class FieldInit:
 
 
 class Struct(Node):
+    """An object literal such as ``Object{...}``."""
+
     __slots__ = ("fields", "name")
 
     def __init__(self, offset: int, name: str, fields: list[FieldInit]) -> None:
@@ -145,7 +161,7 @@ ACCUMULATOR = "@result"
 
 
 def children(node: Node) -> list[Node]:
-    """All direct parts, in the order of the text (of a comprehension: of evaluation)."""
+    """Returns a node's children in source order, or in evaluation order for a comprehension."""
     match node:
         case Select():
             return [node.operand]

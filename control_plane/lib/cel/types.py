@@ -1,8 +1,7 @@
-"""Types of expressions: the language's own, those of Kubernetes' libraries and those made of schemas.
+"""The CEL type system: built-in, library and schema-derived types.
 
-Object types are equal by name. A type made of a schema also knows how large its values can be
-(`max_elements`, characters, items or entries), which the static cost estimate multiplies with, and how to
-read JSON as a value of that type (`schemas.converter`).
+Object types are compared by name. A schema-derived type also has a maximum size for cost estimates
+(`max_elements`, in characters, items or entries) and the schema for `schemas.converter`.
 
 Source: cel-go common/types/types.go; k8s.io/apiserver/pkg/cel/types.go.
 """
@@ -19,9 +18,11 @@ Kind = Literal[
 
 
 class Type:
-    """``parameters``: of a list its element, of a map key and value, of an optional or type(...) the inner
-    type. ``fields``: of an object, by the name expressions use; ``names`` has the JSON names that are
-    different."""
+    """A CEL type.
+
+    ``parameters`` has a list's element type, a map's key and value types, or the inner type of an optional or
+    type(...). ``fields`` has an object's fields by CEL name, and ``names`` the JSON names that differ.
+    """
 
     __slots__ = ("fields", "kind", "max_elements", "min_size", "name", "names", "parameters", "schema")
 
@@ -93,7 +94,7 @@ NULL: Final = Type("null")
 DYN: Final = Type("dyn")
 TYPE: Final = Type("type")
 ATTRIBUTE: Final = Type("dyn", "google.protobuf.Any", max_elements=64)
-"""Of a device: a text, number, truth value or version."""
+"""A device attribute: a string, integer, boolean or version."""
 ERROR: Final = Type("error", "!error!")
 _RUNTIME_NAMES: Final[dict[str, str]] = {
     "timestamp": "google.protobuf.Timestamp",
@@ -127,5 +128,5 @@ def opaque(name: str, *parameters: Type) -> Type:
 
 
 def object_type(name: str, fields: Mapping[str, Type] | None = None) -> Type:
-    """An object whose fields have just these names in expressions; those of schemas are escaped instead."""
+    """Returns an object type whose field names, unlike a schema's, are not escaped."""
     return Type("struct", name, fields=dict(fields or {}))

@@ -1,4 +1,4 @@
-"""Whether types go together, with type parameters found on the way.
+"""Checks type assignability and infers type parameters.
 
 Source: cel-go checker/types.go, checker/mapping.go.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.lib.cel import types
 from control_plane.lib.cel.types import Type
 
-#: What type parameters stand for, by their name.
+#: The inferred types, by parameter name.
 Mapping = dict[str, Type]
 _NULLABLE = frozenset(("opaque", "struct", "timestamp", "duration"))
 _FREE = frozenset(("dyn", "error"))
@@ -16,13 +16,13 @@ _STRUCTURED = frozenset(("list", "map", "opaque"))
 
 
 def assignable(mapping: Mapping, first: list[Type], second: list[Type]) -> Mapping | None:
-    """The mapping under which each type goes with its counterpart, or None."""
+    """Returns a mapping under which the types are pairwise assignable, or None."""
     copy = dict(mapping)
     return copy if _all_assignable(copy, first, second) else None
 
 
 def substitute(mapping: Mapping, type_: Type, *, free_to_dyn: bool = False) -> Type:
-    """With parameters replaced by what they stand for."""
+    """Replaces type parameters with their inferred types."""
     while type_.kind == "param":
         found = mapping.get(type_.name)
         if found is None:

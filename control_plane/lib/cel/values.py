@@ -1,7 +1,7 @@
-"""Values of expressions that JSON does not have, and how values print and become JSON again.
+"""The CEL values that JSON lacks, and their conversion to strings and JSON.
 
-Everything JSON has is itself: dict, list, str, int (a 64-bit one), float, bool and None; bytes are bytes,
-and a type is a `types.Type`.
+JSON values use dict, list, str, int (64 bits), float, bool and None. Bytes are bytes, and a type is a
+`types.Type`.
 
 Source: cel-go common/types (timestamp.go, duration.go, optional.go, ...), Go's time package for the texts.
 """
@@ -65,7 +65,7 @@ class ObjectValue(dict[str, Any]):
 
 
 class Domains(dict[str, Any]):
-    """Attributes of a device by domain: one that is not there is empty, though `in` says that it is not."""
+    """Device attributes by domain. A missing domain reads as empty, although `in` reports it as absent."""
 
     __slots__ = ()
 
@@ -78,7 +78,7 @@ class Opaque:
 
 
 class Lazy:
-    """A binding that is made when an expression first asks for it; what it raises is raised each time."""
+    """A binding that is computed on first use. Both its value and its error are cached."""
 
     __slots__ = ("_error", "_make", "_value")
 

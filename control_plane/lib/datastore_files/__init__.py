@@ -1,1 +1,1 @@
-"""A cluster's data as it lies on disks and in backups, read without a server."""
+"""Reads and writes datastore files and backups without a running server."""

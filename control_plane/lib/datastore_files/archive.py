@@ -1,11 +1,11 @@
-"""A backup is one tar file:
+"""The backup format, a tar file with these members:
 
-* ``manifest.json``: which cluster, when, by which release, and the checksum of what follows;
-* ``data``: the datastore's own file, an etcd snapshot or a copy of the embedded store;
-* ``keys.vault``, where Secrets are encrypted and the operator has a passphrase: the API servers'
-  EncryptionConfiguration, in Ansible's vault format.
+- ``manifest.json`` has the cluster, time, release and checksum.
+- ``data`` is an etcd snapshot or a copy of the embedded datastore.
+- ``keys.vault`` is the EncryptionConfiguration in Ansible Vault format. It is included if Secrets are
+  encrypted and the administrator has a passphrase.
 
-Older backups are the datastore's file alone, and are read too.
+Older backups, which are a bare datastore file, can be read too.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _TAR: Final = (slice(257, 262), b"ustar")
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
-    """``time`` in UTC, RFC 3339; ``store``: etcd or sqlite; ``sha256`` of the data."""
+    """Backup metadata. ``time`` is RFC 3339 UTC, ``store`` is etcd or sqlite, ``sha256`` covers the data."""
 
     format: int = FORMAT
     cluster: str = ""
@@ -43,8 +43,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """``manifest`` is None for the datastore's file alone; ``data`` is that file; ``keys`` are sealed, or
-    empty."""
+    """An opened backup. ``manifest`` is None for a bare datastore file; ``keys`` is encrypted or empty."""
 
     manifest: Manifest | None
     data: Path
@@ -53,7 +52,7 @@ class Backup(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[Backup]:
-    """The backup, whose data lies unpacked on the disk meanwhile: it may be larger than the memory.
+    """Opens a backup and temporarily unpacks its data to disk, because it may not fit in memory.
 
     Raises: entries.Damaged; OSError.
     """
@@ -77,7 +76,7 @@ def has_keys(path: Path) -> bool:
 
 
 def scratch() -> str:
-    """Where large files lie for a while; /tmp may be memory."""
+    """Returns a directory for large temporary files. /tmp is avoided because it may be a tmpfs."""
     return os.environ.get("TMPDIR") or "/var/tmp"
 
 
@@ -109,7 +108,7 @@ def _unpack(file: BinaryIO, data: Path) -> Backup:
 
 
 def _copy(part: IO[bytes], target: Path) -> str:
-    """The checksum of what was copied."""
+    """Copies a stream to a file and returns its SHA-256."""
     total = hashlib.sha256()
     with target.open("wb") as out:
         while chunk := part.read(_CHUNK):
@@ -119,7 +118,7 @@ def _copy(part: IO[bytes], target: Path) -> str:
 
 
 def write(target: Path, manifest: Manifest, data: Path, keys: bytes) -> None:
-    """Make a backup of a datastore's file. It has its name when it is whole, and only its owner reads it."""
+    """Atomically writes a backup of a datastore file that only its owner can read."""
     total = hashlib.sha256()
     with data.open("rb") as file:
         while chunk := file.read(_CHUNK):

@@ -18,23 +18,25 @@ _HEADER: Final = 16
 _BRANCH, _LEAF, _META = 0x01, 0x02, 0x04
 _BUCKET: Final = b"key"
 _TOMBSTONE: Final = b"t"
-#: Beginnings of a revision in a key: main, ``_``, sub.
+#: The length of the revision at the start of a key: main, ``_`` and sub.
 _REVISION_SIZE: Final = 17
 _DAMAGED: Final = "it is truncated or damaged"
 
 
 class NotSnapshot(ValueError):
-    """The file is none, or is cut off."""
+    """The file is not an etcd snapshot, or is truncated."""
 
 
 class Snapshot:
-    """Iterates over keys with their values, in the order of their last change; only keys and places are held
-    in memory. Raises: NotSnapshot."""
+    """Iterates over keys and values in revision order, holding only keys and offsets in memory.
+
+    Raises: NotSnapshot.
+    """
 
     def __init__(self, data: mmap.mmap) -> None:
         self._data = data
         self._live: dict[bytes, int] = {}
-        """The place of each key's newest entry."""
+        """The offset of each key's newest entry."""
         try:
             size, root = _newest_meta(data)
             for element in _walk(data, size, root * size):
@@ -47,7 +49,7 @@ class Snapshot:
         raise NotSnapshot("it has no key bucket")
 
     def _index(self, size: int, bucket: int) -> None:
-        """Small buckets lie within their entry: a page follows their head."""
+        """Indexes the live keys of a bucket. A small bucket's page is inline, after its header."""
         data = self._data
         (root,) = struct.unpack_from("<Q", data, bucket)
         for element in _walk(data, size, root * size if root else bucket + _HEADER):
@@ -65,7 +67,10 @@ class Snapshot:
 
 @contextlib.contextmanager
 def opened(file: Path) -> Iterator[Snapshot]:
-    """Raises: NotSnapshot; OSError."""
+    """Memory-maps a snapshot file.
+
+    Raises: NotSnapshot; OSError.
+    """
     with file.open("rb") as source:
         if not os.fstat(source.fileno()).st_size:
             raise NotSnapshot("it is empty")
@@ -89,7 +94,7 @@ def _newest_meta(data: mmap.mmap) -> tuple[int, int]:
 
 
 def _walk(data: mmap.mmap, size: int, start: int) -> Iterator[int]:
-    """The places of all leaves' elements below the page at ``start``, in the order of their keys."""
+    """Yields the offsets of all leaf elements under the page at ``start``, in key order."""
     flags, count = struct.unpack_from("<HH", data, start + 8)
     for index in range(count):
         element = start + _HEADER + index * _HEADER

@@ -1,7 +1,7 @@
-"""The ciphers of values at rest, byte for byte upstream's, so that either server reads the other's data.
+"""The ciphers for encryption at rest, byte-compatible with upstream's.
 
-``context`` is the key in the backend; the authenticated ciphers bind a value to it, so that a sealed value
-which is copied to another key cannot be opened there.
+``context`` is the storage key. Ciphers with associated data bind a value to it, so a copy under another key
+cannot be decrypted.
 
 Source: k8s.io/apiserver/pkg/storage/value/encrypt/{aes,secretbox,identity}.
 """
@@ -29,19 +29,27 @@ _AUTHENTICATION = "cipher: message authentication failed"
 
 
 class CipherError(ValueError):
-    """A value cannot be opened (or sealed)."""
+    """A value cannot be encrypted or decrypted."""
 
 
 class Cipher(Protocol):
+    """The interface of an encryption provider."""
+
     def seal(self, context: bytes, value: bytes) -> bytes:
-        """Raises CipherError."""
+        """Encrypts a value.
+
+        Raises: CipherError.
+        """
 
     def open(self, context: bytes, value: bytes) -> bytes:
-        """Raises CipherError."""
+        """Decrypts a value.
+
+        Raises: CipherError.
+        """
 
 
 class AesGcm:
-    """Nonce, then the sealed value with its tag."""
+    """AES-GCM, stored as the nonce followed by the ciphertext and tag."""
 
     def __init__(self, key: bytes) -> None:
         self._aead = AESGCM(key)
@@ -62,7 +70,7 @@ class AesGcm:
 
 
 class AesCbc:
-    """Initialization vector, then the padded blocks; nothing is authenticated."""
+    """Unauthenticated AES-CBC, stored as the IV followed by the padded ciphertext."""
 
     def __init__(self, key: bytes) -> None:
         self._algorithm = algorithms.AES(key)
@@ -111,7 +119,7 @@ class SecretBox:
 
 
 class Identity:
-    """Plain values. Sealed ones are refused, so that another provider of the chain gets its turn."""
+    """No encryption. It rejects encrypted values so that the next provider is tried."""
 
     def seal(self, context: bytes, value: bytes) -> bytes:
         return value
@@ -123,7 +131,7 @@ class Identity:
 
 
 class DerivedKeyGcm:
-    """AES-GCM with a fresh key for every value, derived from a seed and random bytes that lead the value."""
+    """AES-GCM with a key per value, derived from a seed and a random prefix stored with the value."""
 
     def __init__(self, seed: bytes) -> None:
         if len(seed) < SEED_SIZE:

@@ -20,23 +20,22 @@ AND deleted = 0 ORDER BY revision
 """
 
 Entries = Iterable[tuple[str, bytes]]
-"""Keys with their values, in the order of their last change. Read from the file each time they are asked
-for: the file may be larger than the memory."""
+"""Keys and values in revision order. Each iteration rereads the file, which may not fit in memory."""
 
 
 class Damaged(ValueError):
-    """The file holds no datastore, or not all of it."""
+    """The file is not a datastore, or is incomplete."""
 
 
 def kind(file: Path) -> str:
-    """``sqlite`` or ``etcd``, as far as the beginning tells."""
+    """Returns ``sqlite`` or ``etcd``, based on the file header."""
     with file.open("rb") as data:
         return "sqlite" if data.read(len(_SQLITE)) == _SQLITE else "etcd"
 
 
 @contextlib.contextmanager
 def opened(file: Path) -> Iterator[Entries]:
-    """Raises: Damaged, also when something is found while they are read; OSError."""
+    """Opens a datastore file. Raises: Damaged, also during iteration; OSError."""
     try:
         with _rows(file) if kind(file) == "sqlite" else bolt.opened(file) as found:
             yield found
@@ -54,7 +53,7 @@ class _Rows:
 
 @contextlib.contextmanager
 def _rows(file: Path) -> Iterator[Entries]:
-    # Immutable: its header may speak of a log, which a file that stands alone has not.
+    # Open it as immutable, because the header may refer to a WAL that a standalone copy lacks.
     address = f"{file.absolute().as_uri()}?mode=ro&immutable=1"
     with contextlib.closing(sqlite3.connect(address, uri=True)) as database:
         (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
@@ -74,5 +73,5 @@ def decode(value: bytes) -> dict[str, Any]:
 
 
 def encode(obj: dict[str, Any], before: bytes) -> bytes:
-    """The value of a changed object, in the form (a line end marks it) that it had ``before``."""
+    """Encodes a changed object. A trailing newline marks the storage format, so it is preserved."""
     return msgspec.json.encode(obj) + (b"\n" if before.endswith(b"\n") else b"")

@@ -1,6 +1,6 @@
-"""The keys of an EncryptionConfiguration, to read and write what lies encrypted without an API server.
+"""Encrypts and decrypts stored values with an EncryptionConfiguration, without an API server.
 
-Values that a KMS plug-in has sealed can only be read where it runs.
+Values that a KMS plugin encrypted cannot be read here.
 
 Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 """
@@ -25,12 +25,15 @@ _CIPHERS: Final[dict[str, Callable[[bytes], ciphers.Cipher]]] = {
 
 
 class Keys:
-    """``text``: of the configuration; "" for a cluster that has none. Raises: ValueError."""
+    """The keys in an EncryptionConfiguration's ``text``, which may be empty.
+
+    Raises: ValueError.
+    """
 
     def __init__(self, text: str) -> None:
         self._links: list[tuple[bytes, ciphers.Cipher]] = []
         self._first: dict[str, int | None] = {}
-        """Of resources that are sealed: which link does it; None for plain values."""
+        """The index of each configured resource's write key, or None if it is not encrypted."""
         try:
             for rule in (yaml.safe_load(text) or {}).get("resources") or ():
                 self._add(rule)
@@ -51,7 +54,7 @@ class Keys:
             self._first.setdefault(resource, first)
 
     def open(self, key: str, value: bytes) -> bytes | None:
-        """The plain value; None when no key fits. Several clusters have a key of the same name."""
+        """Decrypts a value, or returns None. All matching keys are tried, as clusters reuse key names."""
         if not value.startswith(ciphers.ENCRYPTED_PREFIX):
             return value
         for prefix, cipher in self._links:
@@ -65,7 +68,7 @@ class Keys:
         return None
 
     def seal(self, key: str, plain: bytes) -> bytes:
-        """The value as an API server with this configuration would write it; for core resources."""
+        """Encrypts a core resource's value as an API server with this configuration would."""
         link = self._first.get(key.split("/")[2])
         if link is None:
             return plain

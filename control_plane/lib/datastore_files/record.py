@@ -1,6 +1,6 @@
-"""The cluster knows its last backup: a ConfigMap says when and by whom it was made, and what failed since.
+"""The ConfigMap that records the last backup, and the naming of backup files.
 
-Files are named by cluster and time, so that they sort, and a cluster's own are known among others.
+File names have the cluster and time, so they sort by age and clusters can share a destination.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ _TIME: Final = "%Y-%m-%d %H:%M UTC"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """Times as ``show`` writes them; ``operator`` is a person or a machine. ``failed`` and ``reason`` are of
-    the last run, if it failed; all others of the last one that did not."""
+    """The last successful backup, plus ``failed`` and ``reason`` if the latest run failed.
+
+    Times are formatted by ``show``. ``operator`` is a user or a machine.
+    """
 
     time: str = ""
     operator: str = ""
@@ -29,7 +31,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(data: object) -> Record | None:
-    """Of the ConfigMap's data; None for what is none."""
+    """Parses the ConfigMap's data, or returns None if it is invalid."""
     try:
         return msgspec.convert(data, Record)
     except msgspec.ValidationError:
@@ -41,7 +43,7 @@ def show(time: datetime.datetime) -> str:
 
 
 def seconds(text: str) -> float:
-    """Since the epoch; 0 for none."""
+    """Converts a recorded time to Unix seconds, or an empty one to 0."""
     return datetime.datetime.strptime(text, _TIME).replace(tzinfo=datetime.UTC).timestamp() if text else 0.0
 
 
@@ -50,11 +52,11 @@ def file_name(cluster: str, time: datetime.datetime) -> str:
 
 
 def own(cluster: str, names: Iterable[str]) -> list[str]:
-    """Those of the cluster, the oldest first."""
+    """Returns the cluster's backup file names, oldest first."""
     pattern = re.compile(rf"{re.escape(cluster)}-\d{{8}}-\d{{6}}\.tar")
     return sorted(name for name in names if pattern.fullmatch(name))
 
 
 def outdated(cluster: str, names: Iterable[str], keep: int) -> list[str]:
-    """Those of the cluster but for the newest ``keep``."""
+    """Returns the cluster's backup file names except the newest ``keep``."""
     return own(cluster, names)[:-keep]

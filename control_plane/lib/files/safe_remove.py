@@ -34,6 +34,8 @@ class MountPointError(OSError):
 
 
 class Kind(enum.Enum):
+    """The type of an entry found during a walk."""
+
     DIRECTORY = enum.auto()
     MOUNT_POINT = enum.auto()
     """A directory on which something is mounted. The walk does not enter it."""
@@ -41,7 +43,7 @@ class Kind(enum.Enum):
 
 
 class Entry(NamedTuple):
-    """``name`` in the directory ``parent``. Valid only until the walk continues."""
+    """The entry ``name`` in the directory ``parent``. It is valid only until the walk continues."""
 
     parent: int
     name: str

@@ -1,7 +1,7 @@
-"""Calls to one gRPC server, over one connection that is made when it is needed.
+"""A gRPC channel, which connects to one server on demand.
 
-A call fails with UNAVAILABLE when the server cannot be reached; it is not tried again here. Cancelling the
-future of a call tells the server.
+If the server is unreachable, a call fails with UNAVAILABLE and is not retried. Cancelling a call's future
+cancels it on the server.
 """
 
 from __future__ import annotations
@@ -23,14 +23,17 @@ from control_plane.lib.tls import openssl as tls_openssl
 from control_plane.lib.tls import trust as tls_trust
 
 CONNECT_TIMEOUT = 5.0
-#: A peer that says nothing to what is sent is given up by TCP after this time.
+#: TCP closes the connection if sent data stays unacknowledged for this long.
 _DEAD_PEER_MS = 15_000
 
 Metadata = tuple[tuple[str, str], ...]
 
 
 def client_context(ca: bytes | None, certificate_file: str = "", key_file: str = "") -> ssl.SSLContext:
-    """TLS as gRPC wants it. ``ca`` is PEM, None for the system's authorities. Raises OSError."""
+    """Returns a TLS context for gRPC. ``ca`` is PEM, or None for the system CAs.
+
+    Raises: OSError.
+    """
     context = tls_trust.context(cadata=ca.decode() if ca else None)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     tls_openssl.speed_up_handshakes(context)
@@ -63,7 +66,7 @@ class _Unary(Call):
 
 
 class Stream(Call):
-    """A call with messages both ways."""
+    """A bidirectional streaming call."""
 
     __slots__ = ("_channel", "_error", "_messages", "_over", "_size", "_waiter")
 
@@ -136,12 +139,13 @@ class _LimitedConnection(Connection):
 
 
 class Channel:
-    """``target`` is ``http://host:port``, ``https://host:port`` (with ``tls``), ``unix:///path`` or
-    ``unix:///@name`` for an abstract socket. ``receive_limit``: how many bytes an untrusted server may send
-    on one connection; 0 for no limit.
+    """Sends calls to one gRPC server.
 
-    Raises:
-        ValueError: another form of target.
+    ``target`` is ``http://host:port``, ``https://host:port`` (with ``tls``), ``unix:///path``, or
+    ``unix:///@name`` for an abstract socket. ``receive_limit`` caps the bytes per connection from an
+    untrusted server; 0 means no limit.
+
+    Raises: ValueError for an invalid target.
     """
 
     def __init__(
@@ -168,7 +172,7 @@ class Channel:
         self._authority = "localhost" if self._path else parts.netloc
         self._blocks: dict[tuple[str, Metadata], bytes] = {}
         self._connection: Connection | None = None
-        #: With those that finish what they carry, but take nothing new.
+        #: This includes draining connections.
         self._open_connections: set[Connection] = set()
         self._connecting: asyncio.Task[None] | None = None
         self._waiting: list[tuple[bytes, bytes, bool, Call]] = []
@@ -206,7 +210,7 @@ class Channel:
             self.forget(call)
 
     def _look_at(self, moment: float) -> None:
-        """One timer for all calls: nearly none is late, and one for each costs as much as sending it."""
+        """Sets the shared deadline timer. Few calls time out, and a timer each would double their cost."""
         if self._timer is not None:
             self._timer.cancel()
         self._next_look = moment
@@ -223,7 +227,7 @@ class Channel:
         self._look_at(first)
 
     def stream(self, method: str, message: bytes, metadata: Metadata = (), *, end: bool = False) -> Stream:
-        """Begins a call with its first message; ``end``: it is the only one."""
+        """Starts a streaming call with its first message. ``end`` closes the sending side."""
         stream = Stream(self)
         self._begin(method, message, metadata, end, stream)
         return stream
@@ -231,7 +235,7 @@ class Channel:
     def _begin(
         self, method: str, message: bytes, metadata: Metadata, end: bool, call: Call, more: bytes = b""
     ) -> None:
-        """``more``: further headers, encoded; those of method and metadata are kept for the next call."""
+        """Starts a call. Its encoded headers are cached, except for the per-call headers in ``more``."""
         block = self._blocks.get((method, metadata))
         if block is None:
             block = self._blocks[method, metadata] = self._headers(method, metadata)
@@ -315,7 +319,7 @@ class Channel:
             self._connection = None
 
     def forget(self, call: Call) -> None:
-        """The call is given up, wherever it is."""
+        """Cancels a call, whether it is queued or in flight."""
         if call.connection is not None:
             call.connection.cancel(call)
         else:

@@ -1,8 +1,8 @@
-"""One HTTP/2 connection that carries gRPC calls.
+"""An HTTP/2 client connection for gRPC calls.
 
-What many calls want to send in one turn of the loop goes out in one write: on TLS the write is the dearer
-part. Flow control holds in both directions: requests wait for the server's windows, and a stream's window is
-opened again as its reader takes messages, so that a slow reader holds up the server and not our memory.
+Frames from one loop iteration are batched, because TLS writes are expensive. Flow control works in both
+directions. A stream's window reopens only as its reader consumes messages, so a slow reader does not use
+unbounded memory.
 
 Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
 """
@@ -19,16 +19,16 @@ from urllib.parse import unquote
 from control_plane.lib.grpc import frames, hpack
 from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError, of_http, of_number, of_reset
 
-#: How often a call that the server refused unseen is sent again.
+#: The maximum number of retries after REFUSED_STREAM.
 _REFUSALS = 10
-#: Seconds before the first of these; doubled with each.
+#: Seconds before the first retry. The delay doubles each time.
 _PAUSE = 0.001
 #: Seconds until a ping is answered.
 _PING_PAUSE = 0.1
-#: What we let a server send ahead of us: on one stream, and on the connection.
+#: Our receive windows for a stream and for the connection.
 WINDOW = 1 << 24
 _CONNECTION_WINDOW = (1 << 31) - 1
-#: Frames that we take.
+#: The largest frame that we accept.
 FRAME_LIMIT = 1 << 20
 _HEADER_BLOCK_LIMIT = 1 << 16
 _ANY_SIZE = 1 << 32
@@ -36,7 +36,7 @@ _LAST_STREAM = (1 << 31) - 1
 
 
 class Call:
-    """What a connection tells of one stream; ``number`` is 0 until the stream has begun."""
+    """Receives the events of one stream. ``number`` is the stream ID, or 0 before it starts."""
 
     __slots__ = ("connection", "max_size", "number", "refusals")
 
@@ -49,23 +49,25 @@ class Call:
 
     @property
     def full(self) -> bool:
-        """Whether the server must wait until the reader has taken something."""
+        """Whether the receive buffer is full, so that the server must wait."""
         return False
 
     def message(self, data: bytes) -> None:
         raise NotImplementedError
 
     def ended(self, error: RpcError | None) -> None:
-        """Called once. None: the server said OK."""
+        """Called once when the call finishes, with None on success."""
         raise NotImplementedError
 
 
 class Stream:
+    """The buffers and flow control state of an open HTTP/2 stream."""
+
     __slots__ = ("buffer", "call", "headers", "needed", "owed", "request", "sending", "window")
 
     def __init__(self, call: Call, window: int, request: tuple[bytes, bytes, bool]) -> None:
         self.call = call
-        #: Header block, first message and whether it is the only one; None once there were more.
+        #: The headers, first message and end flag, kept for retries. None after a second message.
         self.request: tuple[bytes, bytes, bool] | None = request
         self.window = window
         self.owed = 0
@@ -73,7 +75,7 @@ class Stream:
         self.buffer = bytearray()
         self.needed = 0
         self.headers: hpack.Headers = ()
-        #: What waits for the server's window, and whether the stream ends with it.
+        #: The data that waits for the send window, and whether it ends the stream.
         self.sending: tuple[bytes | memoryview, bool] = (b"", False)
 
 
@@ -93,7 +95,7 @@ Gone = Callable[["Connection"], None]
 
 
 class Connection(asyncio.Protocol):
-    """``usable`` turns False when no call can begin here any more; ``gone`` is called when it has closed."""
+    """Multiplexes calls. ``usable`` says whether new ones can start; ``gone`` is called on close."""
 
     def __init__(self, gone: Gone) -> None:
         self.usable = True
@@ -114,7 +116,7 @@ class Connection(asyncio.Protocol):
         self._peer_frame = 16_384
         self._peer_streams = 1 << 31
         self._blocked: dict[int, Stream] = {}
-        #: The server refused a stream: nothing begins for a moment.
+        #: New streams are delayed briefly after the server refuses one.
         self._paused = False
 
     # -- transport
@@ -146,8 +148,11 @@ class Connection(asyncio.Protocol):
         self._out.append(data)
 
     def _answer_ping(self, payload: bytes) -> None:
-        """After a pause: Go's servers measure the line with a ping whenever the last one is answered and a
-        request comes, so that a busy connection would write twice as often."""
+        """Acknowledges a ping after a delay.
+
+        Go servers send a new bandwidth probe with the next request after each acknowledgement, which would
+        double the writes on a busy connection.
+        """
         self._loop.call_later(_PING_PAUSE, self._write, frames.frame(frames.PING, frames.ACK, 0, payload))
 
     def _flush(self) -> None:
@@ -158,7 +163,7 @@ class Connection(asyncio.Protocol):
     # -- calls
 
     def begin(self, headers: bytes, message: bytes, end: bool, call: Call) -> None:
-        """Sends a request with its first message, at once or when the server takes another stream."""
+        """Sends a request with its first message, or queues it until a stream is available."""
         call.connection = self
         if self._paused or len(self._streams) >= self._peer_streams:
             self._waiting.append((headers, message, end, call))
@@ -182,7 +187,7 @@ class Connection(asyncio.Protocol):
             self._send(call.number, stream, _prefixed(message), False)
 
     def cancel(self, call: Call) -> None:
-        """The call is given up: the server is told, nothing more is heard of it."""
+        """Resets the call's stream. No further events are delivered."""
         if not call.number:
             self._waiting = deque(entry for entry in self._waiting if entry[3] is not call)
         elif self._streams.pop(call.number, None) is not None:
@@ -191,7 +196,7 @@ class Connection(asyncio.Protocol):
             self._admit()
 
     def taken(self, call: Call) -> None:
-        """The call's reader has taken something: the server may send on."""
+        """Reopens the stream's window after its reader has consumed messages."""
         stream = self._streams.get(call.number)
         if stream is not None:
             self._open_window(call.number, stream)
@@ -331,7 +336,7 @@ class Connection(asyncio.Protocol):
             stream.buffer += data[at:]
 
     def _ended_with_data(self) -> RpcError | None:
-        """gRPC tells the outcome in trailers."""
+        """Returns the error for a stream that ended without gRPC's status trailers."""
         return RpcError(Code.INTERNAL, "the response has no status")
 
     def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
@@ -374,8 +379,10 @@ class Connection(asyncio.Protocol):
         self._end(number, None if code is Code.OK else RpcError(code, details))
 
     def _on_reset(self, number: int, error: int) -> None:
-        """A refused call was not begun and goes out again: a server at its limit of streams may count one
-        for a moment longer than we do (RFC 9113, 8.7)."""
+        """Handles RST_STREAM, and retries a refused stream, which was not processed (RFC 9113, 8.7).
+
+        A server at its stream limit may count a finished stream slightly longer than we do.
+        """
         stream = self._streams.get(number)
         if stream is None:
             return
@@ -423,7 +430,7 @@ class Connection(asyncio.Protocol):
         self._admit()
 
     def _on_goaway(self, payload: bytes) -> None:
-        """What the server has not begun may be tried elsewhere; what it has, it finishes."""
+        """Handles GOAWAY. Unprocessed calls fail with UNAVAILABLE, and the others may finish."""
         self.usable = False
         last = frames.U32.unpack_from(payload)[0] & _LAST_STREAM
         error = RpcError(Code.UNAVAILABLE, "the server is going away")

@@ -1,4 +1,4 @@
-"""HTTP/2's frames: their kinds, flags and settings, and how they are written. Pure.
+"""HTTP/2 frame types, flags, settings and encoding.
 
 Source: RFC 9113 (sections 4, 6 and 7).
 """
@@ -45,12 +45,12 @@ CANCEL: Final = 0x8
 COMPRESSION_ERROR: Final = 0x9
 ENHANCE_YOUR_CALM: Final = 0xB
 
-#: What both ends begin with.
+#: The initial settings of both peers.
 DEFAULT_WINDOW: Final = 65_535
 DEFAULT_FRAME_SIZE: Final = 16_384
 MAX_WINDOW: Final = (1 << 31) - 1
 MAX_STREAM: Final = (1 << 31) - 1
-#: A frame's head is nine bytes: length (in two parts), kind, flags, stream.
+#: The nine-byte frame header: length (in two parts), type, flags and stream ID.
 HEAD: Final = struct.Struct(">HBBBL")
 U32: Final = struct.Struct(">L")
 
@@ -60,7 +60,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def head(kind: int, flags: int, stream: int, size: int) -> bytes:
-    """Of a frame whose payload of ``size`` bytes is written apart."""
+    """Encodes the header of a frame whose payload is written separately."""
     return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream)
 
 
@@ -69,7 +69,10 @@ def settings(*pairs: tuple[int, int]) -> bytes:
 
 
 def unpadded(flags: int, payload: bytes) -> bytes:
-    """The payload of DATA or HEADERS without its padding and priority. Raises ValueError, IndexError."""
+    """Strips the padding from a DATA or HEADERS payload.
+
+    Raises: ValueError, IndexError.
+    """
     if flags & PADDED:
         end = len(payload) - payload[0]
         if end < 1:

@@ -1,9 +1,8 @@
-"""Header blocks of HTTP/2.
+"""HPACK, the header compression of HTTP/2.
 
-What we read as a client comes without a dynamic table, which our SETTINGS forbid: a block means the same
-whenever it comes, and answers that repeat are decoded once. Clients fill one before they have read a server's
-SETTINGS, so a server keeps a ``Decoder``. The library ``hpack`` decodes the same (tests compare), but its
-tables cost 4 MB of each process.
+Our clients disable the dynamic table, so decoded response blocks can be cached. A server needs a ``Decoder``,
+because clients use the table before they read its SETTINGS. The tests compare with the ``hpack`` library,
+whose tables would take 4 MB per process.
 
 Source: RFC 7541.
 """
@@ -34,7 +33,7 @@ STATIC: Headers = tuple(
 )
 
 _NUMBERS = {pair: index + 1 for index, pair in enumerate(STATIC)}
-#: What an entry counts beyond its text (RFC 7541, 4.1).
+#: The size overhead of a table entry (RFC 7541, 4.1).
 _OVERHEAD = 32
 #: Approximate memory for the blocks that one decoder caches.
 _CACHE_BYTES = 1 << 16
@@ -43,8 +42,8 @@ _SHARED_CACHE_ITEM_BYTES = 512
 #: ``Decoder.steps`` yields after about this much input.
 STEP_BYTES = 4096
 
-#: Length of each byte's Huffman code and of the end mark's, as a letter (A is 5 bits). The code is canonical:
-#: the lengths say it all.
+#: The Huffman code length of each byte and of EOS, as a letter (A is 5 bits). The code is canonical, so the
+#: lengths define it.
 _LENGTHS = (
     "ISXXXXXXXTZXXZXXXXXXXXZXXXXXXXXXBFFHIBDGFFDGDBBBAAABBBBBBBCDKBHFIBCCCCCCCCCCCCCCCCCCCCCCDCDIOIJBKABA"
     "BABBBACCBBBABCBAABCCCCCKGJIXPRPPRRRSRSSSSSTSTTRSTSSSSQRSRSSTRQPRRSSQSRRTQRSSQQRQSRSSPRRRSRRSVVPORSRU"
@@ -54,13 +53,16 @@ _END = 256
 
 
 class DecodeError(ValueError):
-    """A block that is no HPACK, or that leans on the dynamic table."""
+    """A header block is invalid, or uses a dynamic table that is not allowed."""
 
 
 @lru_cache(1)
 def _codes() -> tuple[tuple[tuple[int, int], ...], dict[tuple[int, int], int]]:
-    """For each byte the symbol and length of the code of up to 8 bits that begins it (length 0: none does),
-    and (length, code) → symbol for the longer ones."""
+    """Builds the Huffman decoding tables.
+
+    The first maps the next byte to (symbol, length) for codes of up to 8 bits, and has length 0 otherwise.
+    The second maps (length, code) to the symbol for longer codes.
+    """
     lengths = [ord(letter) - 60 for letter in _LENGTHS]
     short = [(0, 0)] * 256
     long: dict[tuple[int, int], int] = {}
@@ -116,7 +118,7 @@ def _huffman_end(out: bytearray, bits: int, size: int) -> str:
 
 
 def _integer(data: bytes, at: int, prefix: int) -> tuple[int, int]:
-    """The integer that begins in the low ``prefix`` bits of ``data[at]``, and where the next thing is."""
+    """Decodes the integer in the low ``prefix`` bits of ``data[at]``. Also returns the next offset."""
     most = (1 << prefix) - 1
     value = data[at] & most
     at += 1
@@ -149,10 +151,10 @@ def _string(data: bytes, at: int) -> Generator[None, None, tuple[str, int]]:
 
 
 class Decoder:
-    """Reads the header blocks of one connection, in their order.
+    """Decodes the header blocks of one connection, in order.
 
-    ``table``: bytes that the peer may make us remember; ``limit``: bytes that a block's headers may have,
-    since a block of one byte for each can mean a thousand times more.
+    ``table`` limits the dynamic table in bytes. ``limit`` caps a block's decoded size, because one byte can
+    expand a thousandfold.
     """
 
     __slots__ = ("_allowed", "_entries", "_limit", "_most", "_read", "_read_bytes", "_size", "decoded_size")
@@ -266,7 +268,7 @@ def _block(block: bytes) -> Headers:
 
 
 def encode(headers: Iterable[tuple[str, str]]) -> bytes:
-    """A block of literals, which no table needs to remember."""
+    """Encodes headers as literals without indexing."""
     return b"".join([_cached_fields[name, value] for name, value in headers])
 
 

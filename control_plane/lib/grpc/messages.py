@@ -1,4 +1,4 @@
-"""Messages of Protocol Buffers as peers send them. Apart from the rest, which does without that library.
+"""Decodes protobuf messages. It is separate so that the transport does not import protobuf.
 
 Source: github.com/grpc/grpc-go rpc_util.go (recv).
 """
@@ -15,7 +15,7 @@ _Message = TypeVar("_Message", bound=Message)
 
 
 def decode(kind: type[_Message], data: bytes) -> _Message:
-    """Raises RpcError: the call has failed if its answer is none."""
+    """Decodes a message. Raises: RpcError if it is malformed."""
     try:
         return kind.FromString(data)
     except DecodeError as error:

@@ -1,4 +1,4 @@
-"""A gRPC server on a unix socket, for calls with one message, and one or a stream of them in answer.
+"""A gRPC server on a Unix socket, for unary and server-streaming calls.
 
 Source: RFC 9113; github.com/grpc/grpc doc/PROTOCOL-HTTP2.md.
 """
@@ -20,9 +20,12 @@ from control_plane.lib.grpc.status import Code, RpcError
 log = logging.getLogger(__name__)
 
 Method = Callable[[bytes], Awaitable[bytes]]
-"""From the request's message to the answer's. Raises RpcError; anything else is told as UNKNOWN."""
+"""A unary handler. Exceptions other than RpcError are reported as UNKNOWN.
+
+Raises: RpcError; anything else is told as UNKNOWN.
+"""
 Stream = Callable[[bytes], AsyncGenerator[bytes]]
-"""The same with many messages in answer; closed when the client goes."""
+"""A server-streaming handler, which is closed when the client disconnects."""
 _MESSAGE_LIMIT: Final = 4 << 20
 _BLOCK_LIMIT: Final = 1 << 16
 _STREAMS: Final = 100
@@ -31,7 +34,7 @@ _HEADERS: Final = hpack.encode(((":status", "200"), ("content-type", "applicatio
 
 
 class Server:
-    """``methods`` and ``streams`` by their paths, as ``/package.Service/Method``."""
+    """Dispatches calls to ``methods`` and ``streams``, keyed by ``/package.Service/Method``."""
 
     def __init__(self, methods: Mapping[str, Method], streams: Mapping[str, Stream] | None = None) -> None:
         self.methods = methods
@@ -40,7 +43,10 @@ class Server:
         self._server: asyncio.Server | None = None
 
     async def start(self, path: str) -> None:
-        """What lies at ``path`` is replaced. Raises: OSError."""
+        """Listens on ``path``, replacing any existing file.
+
+        Raises: OSError.
+        """
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
         self._server = await asyncio.get_running_loop().create_unix_server(lambda: _Connection(self), path)
@@ -52,7 +58,10 @@ class Server:
             connection.abort()
 
     async def answer(self, path: str, body: bytes) -> AsyncGenerator[bytes]:
-        """Raises: RpcError."""
+        """Runs a request's handler and yields the response messages.
+
+        Raises: RpcError.
+        """
         method, stream = self.methods.get(path), self.streams.get(path)
         if method is None and stream is None:
             raise RpcError(Code.UNIMPLEMENTED, f"unknown method {path}")
@@ -141,7 +150,10 @@ class _Connection(asyncio.Protocol):
         self._received = data[at:]
 
     def _frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
-        """Raises: ValueError, IndexError, struct.error."""
+        """Handles one frame from the client.
+
+        Raises: ValueError, IndexError, struct.error.
+        """
         if self._block is not None and kind != frames.CONTINUATION:
             raise ValueError("a header block was interrupted")
         if kind == frames.HEADERS:
@@ -173,7 +185,7 @@ class _Connection(asyncio.Protocol):
             return
         self._block = None
         headers = dict(self._decoder.decode(block))
-        if number in self._calls:  # a client's trailers say nothing new
+        if number in self._calls:  # Client trailers are ignored.
             self._complete(number, first)
         elif len(self._calls) >= _STREAMS:
             refused = frames.U32.pack(frames.REFUSED_STREAM)
@@ -199,7 +211,7 @@ class _Connection(asyncio.Protocol):
         self._complete(number, flags)
 
     def _complete(self, number: int, flags: int) -> None:
-        """Begins to answer when the request is whole."""
+        """Starts the handler once the request is complete."""
         call = self._calls[number]
         if flags & frames.END_STREAM and call.task is None:
             call.task = asyncio.get_running_loop().create_task(self._run(number, call), name=call.path)
@@ -239,7 +251,7 @@ class _Connection(asyncio.Protocol):
         self._end(number, problem, begun=begun)
 
     async def _send(self, number: int, call: _Call, data: bytes) -> None:
-        """As fast as the client takes it."""
+        """Sends data as flow control permits."""
         while data:
             size = min(self._window, call.window, self._peer_frame, len(data))
             if size <= 0:
@@ -252,7 +264,7 @@ class _Connection(asyncio.Protocol):
             data = data[size:]
 
     def _end(self, number: int, error: RpcError | None, *, begun: bool = False) -> None:
-        """The call's last frame; unless the answer has ``begun`` it is the first one too."""
+        """Sends the trailers, or a trailers-only response if none has ``begun``."""
         fields = [] if begun else [(":status", "200"), ("content-type", "application/grpc")]
         fields.append(("grpc-status", str(int(error.code if error else Code.OK))))
         if error is not None:

@@ -9,6 +9,8 @@ import enum
 
 
 class Code(enum.IntEnum):
+    """The standard gRPC status codes."""
+
     OK = 0
     CANCELLED = 1
     UNKNOWN = 2
@@ -29,7 +31,7 @@ class Code(enum.IntEnum):
 
     @property
     def go_name(self) -> str:
-        """As Go's programs write it."""
+        """The code's name as grpc-go prints it."""
         return "Canceled" if self is Code.CANCELLED else self.name.title().replace("_", "")
 
 
@@ -43,7 +45,7 @@ class RpcError(Exception):
 
     @property
     def told(self) -> str:
-        """As Go's programs print it."""
+        """The error message as grpc-go prints it."""
         return f"rpc error: code = {self.code.go_name} desc = {self.details}"
 
 
@@ -82,7 +84,7 @@ def of_reset(error: int) -> Code:
 
 
 def of_http(status: int) -> Code:
-    """The code for an answer that is no gRPC."""
+    """Maps the status of a plain HTTP response to a gRPC code."""
     return _OF_HTTP.get(status, Code.UNKNOWN)
 
 

@@ -1,4 +1,4 @@
-"""A small client for S3-compatible object stores: files in and out, in parts that fit into memory.
+"""A small S3 client that transfers files in parts of bounded size.
 
-For both packages; cluster machines install nothing for it.
+Both packages use it, and it needs no extra dependencies on cluster machines.
 """

@@ -25,7 +25,7 @@ from control_plane.lib.s3 import signature
 from control_plane.lib.tls import trust as tls_trust
 
 PART: Final = 32 << 20
-"""Bytes in memory at a time; a store takes 10,000 parts."""
+"""The multipart upload size, held in memory. S3 allows 10,000 parts."""
 SCHEME: Final = "s3://"
 _CHUNK: Final = 1 << 20
 _TIMEOUT: Final = 60.0
@@ -36,17 +36,19 @@ _Answer = TypeVar("_Answer")
 
 
 class StoreError(Exception):
-    """The store cannot be reached, or refuses what is asked."""
+    """The object storage is unreachable or rejected a request."""
 
 
 class _Passing(StoreError):
-    """It may be better soon."""
+    """A transient error that is worth retrying."""
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """``url``: ``s3://bucket/prefix``. ``endpoint``: a URL, empty for AWS; ``ca``: its authority (PEM), empty
-    for those that the system trusts; ``path_style``: the bucket stands in the path, not in the host's
-    name."""
+    """A location in object storage (``s3://bucket/prefix``) and its connection settings.
+
+    ``endpoint`` is empty for AWS. ``ca`` is a PEM bundle, or empty for the system CAs. ``path_style`` puts
+    the bucket in the path instead of the hostname.
+    """
 
     url: str
     endpoint: str = ""
@@ -57,7 +59,10 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def split(url: str) -> tuple[str, str]:
-    """Bucket and prefix, the latter empty or with a slash at its end. Raises: ValueError."""
+    """Splits a URL into bucket and prefix. A non-empty prefix ends in a slash.
+
+    Raises: ValueError.
+    """
     match = _ADDRESS.fullmatch(url)
     if match is None:
         raise ValueError("write it as s3://bucket/prefix")
@@ -66,7 +71,7 @@ def split(url: str) -> tuple[str, str]:
 
 
 def address(place: Place) -> tuple[str, str, str]:
-    """Scheme, host, and the path that all keys follow."""
+    """Returns the scheme, host and base path for requests."""
     bucket, _ = split(place.url)
     endpoint = urlsplit(place.endpoint or f"https://s3.{place.region}.amazonaws.com")
     path = f"{endpoint.path.rstrip('/')}/"
@@ -76,7 +81,10 @@ def address(place: Place) -> tuple[str, str, str]:
 
 
 class Bucket:
-    """Names are those below the prefix. Each method raises StoreError, and tries thrice what may pass."""
+    """A client for the objects under a prefix, to which names are relative.
+
+    Methods make three attempts on transient errors. Raises: StoreError.
+    """
 
     def __init__(
         self, place: Place, *, part: int = PART, pause: Callable[[float], None] = time.sleep
@@ -101,7 +109,7 @@ class Bucket:
             query["continuation-token"] = more
 
     def put(self, file: Path, name: str) -> None:
-        """It has its name when it is whole."""
+        """Uploads a file. The object appears only when it is complete."""
         key = self._prefix + name
         with file.open("rb") as source:
             part = source.read(self._part)
@@ -115,12 +123,12 @@ class Bucket:
                     place = {"partNumber": str(len(tags) + 1), **upload}
                     tags.append(self._ask("PUT", key, place, part)[0]["etag"])
                     part = source.read(self._part)
-                # This one call may answer 200 and have failed all the same.
+                # This call can return 200 with an error in the body.
                 done = self._xml("POST", key, upload, _complete(tags))
                 if not done.tag.endswith("CompleteMultipartUploadResult"):
                     raise StoreError(f"{self.url(name)}: {_told(done)}")
             except BaseException:
-                with suppress(StoreError):  # the first fault counts
+                with suppress(StoreError):  # Report the original error.
                     self._ask("DELETE", key, upload)
                 raise
 
@@ -172,14 +180,14 @@ class Bucket:
     ) -> Iterator[http.client.HTTPResponse]:
         path, asked = signature.path_of(self._root + key), signature.query_of(query or {})
         given = {"host": self._host}
-        if body:  # buckets that lock their objects want it
+        if body:  # Buckets with Object Lock require this checksum.
             digest = hashlib.md5(body, usedforsecurity=False).digest()
             given["content-md5"] = base64.b64encode(digest).decode()
         now = datetime.datetime.now(datetime.UTC)
         place = self._place
         headers = signature.headers(method, path, asked, given, body, place.region, place.credentials, now)
         with closing(self._connection()) as connection:
-            with suppress(BrokenPipeError, ConnectionResetError):  # refused before all was sent
+            with suppress(BrokenPipeError, ConnectionResetError):  # The server rejected the request early.
                 connection.request(method, f"{path}?{asked}" if asked else path, body, headers)
             answer = connection.getresponse()
             if answer.status >= http.HTTPStatus.MULTIPLE_CHOICES:

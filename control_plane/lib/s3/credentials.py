@@ -1,4 +1,4 @@
-"""Credentials that nobody wrote down: of the environment, or of the role that an AWS machine has.
+"""Finds AWS credentials in the environment or from the EC2 instance's IAM role.
 
 Source: docs.aws.amazon.com/AWSEC2/latest/UserGuide/instance-metadata-security-credentials.html (IMDSv2).
 """
@@ -17,16 +17,16 @@ import msgspec
 from control_plane.lib.s3.signature import Credentials
 
 ENDPOINT: Final = "AWS_EC2_METADATA_SERVICE_ENDPOINT"
-"""Names another place for the metadata service, as with AWS' own libraries."""
+"""Overrides the metadata service endpoint, as in the AWS SDKs."""
 DISABLED: Final = "AWS_EC2_METADATA_DISABLED"
-"""``true``: nobody asks that service."""
+"""Setting this to ``true`` disables use of the metadata service."""
 _DEFAULT: Final = "http://169.254.169.254"
 _ROLES: Final = "/latest/meta-data/iam/security-credentials/"
 _TIMEOUT: Final = 5.0
 
 
 class NoCredentials(Exception):
-    """The machine has no role, or is none of AWS."""
+    """The machine has no IAM role or is not an EC2 instance."""
 
 
 class _Answer(msgspec.Struct, frozen=True, rename="pascal"):
@@ -36,7 +36,7 @@ class _Answer(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def of_environment(environment: Mapping[str, str] = os.environ) -> Credentials:
-    """As AWS' own tools take them; empty where there are none."""
+    """Reads the standard AWS environment variables. Missing values are empty."""
     return Credentials(
         access_key=environment.get("AWS_ACCESS_KEY_ID", ""),
         secret_key=environment.get("AWS_SECRET_ACCESS_KEY", ""),
@@ -45,7 +45,10 @@ def of_environment(environment: Mapping[str, str] = os.environ) -> Credentials:
 
 
 def of_machine(environment: Mapping[str, str] = os.environ) -> Credentials:
-    """Raises: NoCredentials."""
+    """Fetches the instance role's credentials through IMDSv2.
+
+    Raises: NoCredentials.
+    """
     if environment.get(DISABLED, "").lower() == "true":
         raise NoCredentials(f"there are no credentials, and {DISABLED} prevents using the machine's IAM role")
     place = urlsplit(environment.get(ENDPOINT) or _DEFAULT).netloc

@@ -1,4 +1,4 @@
-"""Signs requests as S3 wants it; pure.
+"""Signs S3 requests with AWS Signature Version 4.
 
 Source: docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html.
 """
@@ -18,7 +18,7 @@ _ALGORITHM: Final = "AWS4-HMAC-SHA256"
 
 
 class Credentials(msgspec.Struct, frozen=True, kw_only=True):
-    """``token`` comes with those that end soon."""
+    """An AWS access key. Temporary credentials also have a session ``token``."""
 
     access_key: str = ""
     secret_key: str = ""
@@ -45,8 +45,7 @@ def headers(
     credentials: Credentials,
     now: datetime.datetime,
 ) -> dict[str, str]:
-    """All headers of a request: those ``given``, which have ``host``, and the signature. ``path`` and
-    ``query`` as they are sent."""
+    """Adds the signature to ``given``, which must have ``host``. Pass ``path`` and ``query`` encoded."""
     moment, day = f"{now:%Y%m%dT%H%M%SZ}", f"{now:%Y%m%d}"
     digest = hashlib.sha256(body).hexdigest()
     signed = {**given, "x-amz-content-sha256": digest, "x-amz-date": moment}

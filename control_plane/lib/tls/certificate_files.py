@@ -1,6 +1,4 @@
-"""Certificates as they lie in `/etc/kubernetes` and in the operator's copy of it: beside their key, or in a
-kubeconfig.
-"""
+"""Finds and replaces the certificates in `/etc/kubernetes` or its copy on the admin host."""
 
 from __future__ import annotations
 
@@ -20,14 +18,14 @@ _END = b"-----END CERTIFICATE-----\n"
 
 
 class Held(msgspec.Struct, frozen=True):
-    """A certificate with its key; `path` is below the tree's top and names the certificate's file."""
+    """A key pair in PEM files or a kubeconfig. `path` is the certificate's file, relative to the tree."""
 
     path: str
     pair: certificates.Pair
 
     @property
     def files(self) -> tuple[str, ...]:
-        """What has it, in the order in which it is written."""
+        """The files that hold the pair, in write order."""
         return (
             (f"{self.path.removesuffix('.crt')}.key", self.path)
             if self.path.endswith(".crt")
@@ -40,17 +38,17 @@ class Held(msgspec.Struct, frozen=True):
 
     @property
     def chain(self) -> bytes:
-        """The certificates that follow it, by which others believe it."""
+        """The intermediate certificates after the leaf."""
         return self.pair.certificate.partition(_END)[2]
 
     def is_due(self, now: datetime.datetime, renew_before: datetime.timedelta) -> bool:
-        """Does it end soon, or was its renewal broken off between key and certificate?"""
+        """Whether it expires soon, or an interrupted renewal left a key that does not match."""
         fits = self.certificate.public_key() == certificates.load_key(self.pair.key).public_key()
         return not fits or self.certificate.not_valid_after_utc < now + renew_before
 
 
 def held(tree: Path) -> Iterator[Held]:
-    """Find all certificates but authorities'; kubeconfigs that name files or a token have none."""
+    """Yields all leaf certificates, including those embedded in kubeconfigs."""
     for path in sorted(tree.glob("pki/**/*.crt")):
         key = path.with_suffix(".key")
         if path.name.endswith("ca.crt") or not key.exists():
@@ -62,7 +60,7 @@ def held(tree: Path) -> Iterator[Held]:
 
 
 def replaced(tree: Path, one: Held, new: certificates.Pair) -> dict[str, bytes]:
-    """Return the files, in the order to write them, in which `new` has the place of a certificate."""
+    """Returns the file contents that replace a certificate with `new`, in write order."""
     if one.path.endswith(".crt"):
         return dict(zip(one.files, (new.key, new.certificate), strict=True))
     data = (tree / one.path).read_bytes()

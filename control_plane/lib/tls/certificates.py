@@ -1,7 +1,7 @@
-"""X.509 by `cryptography`: keys, CAs, leaves, and whether a certificate still is what it should be.
+"""Creates X.509 keys, CAs and leaf certificates, and decides when to reissue them.
 
-The operator's side makes a cluster's certificates with it, the machines renew them. Pure but for randomness:
-the clock is an argument.
+The admin host issues certificates with it, and the machines renew them. It does no I/O and takes the time as
+an argument.
 
 Source: RFC 5280; kubeadm's app/util/pkiutil for the usages each certificate carries.
 """
@@ -45,8 +45,7 @@ class Pair(msgspec.Struct, frozen=True):
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """A CA ready to sign. `pair` also has the certificates that are trusted beside its own, while one CA
-    takes another's place."""
+    """A CA that can sign. During a CA rotation, `pair` also has the other trusted certificates."""
 
     certificate: x509.Certificate
     key: PrivateKey
@@ -90,7 +89,10 @@ def public_pem(key: PrivateKey) -> bytes:
 
 
 def load_key(pem: bytes) -> PrivateKey:
-    """Raises: ValueError for anything but an EC or RSA key."""
+    """Loads a PEM private key.
+
+    Raises: ValueError for anything but an EC or RSA key.
+    """
     key = serialization.load_pem_private_key(pem, password=None)
     if not isinstance(key, (ec.EllipticCurvePrivateKey, rsa.RSAPrivateKey)):
         raise ValueError(f"keys of type {type(key).__name__} are not supported")
@@ -112,9 +114,9 @@ def make_authority(
 
 
 def load_authority(pair: Pair) -> Authority:
-    """Of several certificates, the one that the key belongs to signs.
+    """Loads a CA, using the certificate in the bundle that matches the key.
 
-    Raises: ValueError when the two do not parse or do not belong together.
+    Raises: ValueError if the pair is invalid or does not match.
     """
     key = load_key(pair.key)
     for certificate in x509.load_pem_x509_certificates(pair.certificate):
@@ -124,7 +126,7 @@ def load_authority(pair: Pair) -> Authority:
 
 
 def link(new: x509.Certificate, old: Authority) -> bytes:
-    """Return a certificate (PEM) by which those who trust the `old` CA alone believe the `new` one.
+    """Cross-signs the `new` CA, so that clients that trust only the `old` one accept it. Returns PEM.
 
     Source: RFC 4210, section 4.4, "new with old".
     """
@@ -146,7 +148,7 @@ def _authority(
     begin: datetime.datetime,
     end: datetime.datetime,
 ) -> x509.CertificateBuilder:
-    """What certificates of all CAs have in common."""
+    """Returns a builder with the fields that all CA certificates share."""
     return (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -210,7 +212,7 @@ def reason_to_replace(
     algorithm: str,
     renew_before: datetime.timedelta,
 ) -> str:
-    """Return why `pair` must be made (anew), or "" when it is right as it is."""
+    """Returns why `pair` must be issued or reissued, or an empty string."""
     if pair is None:
         return "missing"
     try:
@@ -241,7 +243,7 @@ def is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> 
 
 
 def signing_request(subject: Subject, key: PrivateKey) -> bytes:
-    """Return a request (PEM); the signer is told apart from it what the certificate is for."""
+    """Returns a PEM CSR. The usages are passed to the signer separately."""
     name = certificate_names.subject(subject.common_name, subject.organization)
     builder = x509.CertificateSigningRequestBuilder().subject_name(name)
     if subject.sans:

@@ -1,4 +1,4 @@
-"""Certificates and keys that a process has in memory, for ``ssl``, which reads them from files only."""
+"""Loads in-memory certificates and keys into ``ssl``, which reads them only from files."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ import ssl
 
 
 def load(context: ssl.SSLContext, pem: bytes) -> None:
-    """Through a file in memory that only this process sees. Without Linux's, or with /proc closed to this
-    process, through a private one that is gone at once.
+    """Loads a PEM chain and key through a memfd, or else through a private temporary file.
 
-    Raises: OSError, of which ssl.SSLError is a kind.
+    Raises: OSError, including ssl.SSLError.
     """
     if hasattr(os, "memfd_create"):
         with (

@@ -12,7 +12,7 @@ from typing import Any
 
 
 def enable(context: ssl.SSLContext) -> None:
-    """``context`` must only be used for one server."""
+    """Enables session resumption on a context that is used for only one server."""
     context.wrap_bio = _Resumer(context).wrap_bio  # type: ignore[method-assign]
 
 

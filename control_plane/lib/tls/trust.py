@@ -1,4 +1,4 @@
-"""Whom a client of TLS believes: the same on every Python."""
+"""TLS client verification that behaves the same on all Python versions."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import ssl
 
 
 def context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
-    """For servers of these authorities; without any, of the machine's. Raises: OSError.
+    """Returns a client context that trusts the given CAs, or else the system's.
 
-    Python 3.13 and later refuse what Go's programs take, an authority of `openssl req -x509` for instance,
-    which does not say what its key is for.
+    Strict verification is disabled. From Python 3.13 it rejects certificates that Go accepts, such as a CA
+    from `openssl req -x509` without key usage.
+
+    Raises: OSError.
     """
     made = ssl.create_default_context(cafile=cafile, cadata=cadata)  # noqa: TID251
     made.verify_flags &= ~ssl.VERIFY_X509_STRICT

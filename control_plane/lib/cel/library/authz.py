@@ -1,8 +1,8 @@
-"""Questions to the authorizer: `authorizer.group("apps").resource("deployments").check("create").allowed()`.
+"""The authorizer library: `authorizer.group("apps").resource("deployments").check("create")`.
 
-Expressions run at once and do no I/O, but an authorizer may have to be waited for. So a question that has no
-answer yet stops the expression (`Unanswered`); `answering` gets the answer and runs it again. Expressions
-ask very few questions, because each is reckoned with a third of the cost of one evaluation.
+Evaluation is synchronous, but authorization may need I/O. An uncached check therefore aborts the expression,
+which is run again once the decision is known. Reruns are few, because each check costs a third of the
+per-call limit.
 
 Source: k8s.io/apiserver/pkg/cel/library/authz.go.
 """
@@ -29,7 +29,7 @@ DECISION: Final = Type("struct", _PREFIX + "Decision")
 
 
 class Check(msgspec.Struct, frozen=True):
-    """One question. ``service_account``: (namespace, name) if it is not about the user of the request."""
+    """An authorization check, for the request's user or for ``service_account`` (namespace, name)."""
 
     verb: str
     path: str = ""
@@ -44,7 +44,7 @@ class Check(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """``error`` is empty when the authorizer could decide."""
+    """The result of a check. ``error`` is set if the authorizer failed."""
 
     allowed: bool
     reason: str = ""
@@ -52,7 +52,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Unanswered(Exception):
-    """An expression asks something that nobody has answered yet; && and || do not hide it."""
+    """Aborts evaluation because a check has no result yet. && and || do not absorb it."""
 
     def __init__(self, check: Check) -> None:
         super().__init__(check)
@@ -60,7 +60,7 @@ class Unanswered(Exception):
 
 
 class Answers:
-    """What has been answered during one request."""
+    """Caches the check results of one request."""
 
     def __init__(self) -> None:
         self.known: dict[Check, Answer] = {}
@@ -75,7 +75,7 @@ class Answers:
 async def answering(
     run: Callable[[], T], answers: Answers, authorize: Callable[[Check], Awaitable[Answer]]
 ) -> T:
-    """Runs until every question that `run` asks of `answers` has been answered."""
+    """Repeats `run`, authorizing each pending check, until it completes."""
     while True:
         try:
             return run()
@@ -84,7 +84,7 @@ async def answering(
 
 
 class Authorizer(values.Opaque):
-    """The variable `authorizer`; `ask` answers at once or raises."""
+    """The variable `authorizer`. `ask` returns a cached result or raises."""
 
     __slots__ = ("ask", "service_account")
     cel_type = AUTHORIZER
@@ -101,6 +101,8 @@ class Authorizer(values.Opaque):
 
 
 class PathCheck(values.Opaque):
+    """A check of a non-resource path, as returned by `authorizer.path()`."""
+
     __slots__ = ("authorizer", "path")
     cel_type = PATH_CHECK
 
@@ -110,6 +112,8 @@ class PathCheck(values.Opaque):
 
 
 class GroupCheck(values.Opaque):
+    """A partial check of an API group, as returned by `authorizer.group()`."""
+
     __slots__ = ("authorizer", "group")
     cel_type = GROUP_CHECK
 
@@ -119,6 +123,8 @@ class GroupCheck(values.Opaque):
 
 
 class ResourceCheck(values.Opaque):
+    """A resource check, which can be narrowed further before `check()` runs it."""
+
     __slots__ = ("authorizer", "check")
     cel_type = RESOURCE_CHECK
 
@@ -128,6 +134,8 @@ class ResourceCheck(values.Opaque):
 
 
 class Decision(values.Opaque):
+    """The CEL value that `check()` returns."""
+
     __slots__ = ("answer",)
     cel_type = DECISION
 

@@ -1,4 +1,4 @@
-"""Formats with names, which texts are validated against.
+"""The format library, which validates strings against named formats.
 
 Source: k8s.io/apiserver/pkg/cel/library/format.go.
 """
@@ -24,7 +24,7 @@ _Validate = Callable[[str], list[str]]
 
 
 class Format(values.Opaque):
-    """``max_regex_size``: what a validation is reckoned with."""
+    """A named format. ``max_regex_size`` determines the cost of a validation."""
 
     __slots__ = ("max_regex_size", "name", "validate")
     cel_type = _FORMAT
@@ -42,7 +42,7 @@ class Format(values.Opaque):
 
 
 def _name(validate: Callable[[str, bool], list[str]], prefix: bool = False) -> _Validate:
-    """A prefix is a name that something will be appended to: it may end in a dash."""
+    """Wraps a name validator. With ``prefix``, the name may end in a dash."""
     return lambda text: validate(text, prefix)
 
 

@@ -106,7 +106,7 @@ def _map(value: dict[Any, Any]) -> str:
 
 
 def _literal(value: Any) -> str:
-    """As the expression that makes it."""
+    """Formats a value as a CEL literal."""
     kind = type(value)
     if kind is str:
         return go_quote(value)
@@ -213,8 +213,7 @@ _SAMPLES: Final[dict[str, Any]] = {
 
 
 def check_template(template: str, args: list[Type]) -> tuple[str, int | None] | None:
-    """What is wrong with a format whose arguments have these types, and with which argument (None: the
-    call)."""
+    """Checks a format string against argument types. Returns an error and its argument index, if any."""
     position, used = 0, 0
     while (percent := template.find("%", position)) >= 0:
         if template[percent + 1 : percent + 2] == "%":

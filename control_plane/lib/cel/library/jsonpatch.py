@@ -1,7 +1,7 @@
-"""What mutations construct: `JSONPatch{...}` operations and `Object{...}` configurations.
+"""The types that mutations construct: `JSONPatch{...}` and `Object{...}`.
 
-`Object`, `Object.spec`, `Object.spec.containers` and so on are types named by the path of the field they
-stand for; their fields are dynamic, and `check_names` sees to it that objects stand where their names say.
+Types such as `Object.spec.containers` are named after their field path and have dynamic fields. `check_names`
+verifies that each object is at the path in its name.
 
 Source: k8s.io/apiserver/pkg/cel/library/jsonpatch.go, pkg/cel/mutation.
 """
@@ -48,7 +48,7 @@ OBJECT: Final = Type("struct", OBJECT_NAME, fields=_AnyField())
 
 
 def check_names(value: Any, path: str = OBJECT_NAME) -> str | None:
-    """What is wrong with the names of the objects in a configuration, or None."""
+    """Returns an error if an object's type name does not match its field path."""
     if isinstance(value, values.ObjectValue) and value.type.name != path:
         return (
             f'unexpected type name "{value.type.name}", expected "{path}", '

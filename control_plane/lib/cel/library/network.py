@@ -19,6 +19,8 @@ _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class IP(values.Opaque):
+    """An IPv4 or IPv6 address as a CEL value."""
+
     __slots__ = ("address",)
     cel_type = _IP
 
@@ -68,7 +70,10 @@ class CIDR(values.Opaque):
 
 
 def _address(text: str) -> _Address:
-    """Raises: ValueError."""
+    """Parses an IP address, with upstream's error messages.
+
+    Raises: ValueError.
+    """
     if "%" in text:
         ipaddress.ip_address(text.partition("%")[0])
         raise ValueError(f"IP address {go_quote(text)} with zone value is not allowed")
@@ -100,7 +105,10 @@ def _is_ip(text: str) -> bool:
 
 
 def _network(text: str) -> CIDR:
-    """Raises: ValueError."""
+    """Parses a CIDR, with upstream's error messages.
+
+    Raises: ValueError.
+    """
     failed = f"network address parse error during conversion from string: netip.ParsePrefix({go_quote(text)})"
     address, slash, bits = text.rpartition("/")
     if not slash:

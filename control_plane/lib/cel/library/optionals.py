@@ -1,4 +1,4 @@
-"""Values that may be absent.
+"""The functions for optional values.
 
 Source: cel-go cel/library.go.
 """

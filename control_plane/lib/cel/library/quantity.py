@@ -1,4 +1,4 @@
-"""Amounts of resources.
+"""The functions for resource quantities.
 
 Source: k8s.io/apiserver/pkg/cel/library/quantity.go.
 """
@@ -17,6 +17,8 @@ QUANTITY: Final = types.Type("struct", "kubernetes.Quantity")
 
 
 class Quantity(values.Opaque):
+    """A resource quantity, held as an exact fraction."""
+
     __slots__ = ("amount",)
     cel_type = QUANTITY
 

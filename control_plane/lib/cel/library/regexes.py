@@ -1,4 +1,4 @@
-"""Parts of texts that match a regular expression.
+"""The regular expression functions `find` and `findAll`.
 
 Source: k8s.io/apiserver/pkg/cel/library/regex.go.
 """

@@ -19,7 +19,7 @@ _DIGITS: Final = re.compile(r"[0-9]+", re.ASCII)
 
 
 class Semver(values.Opaque):
-    """``pre``: the identifiers of the pre-release; build metadata does not count in comparisons."""
+    """A semantic version. ``pre`` has the pre-release identifiers. Comparisons ignore build metadata."""
 
     __slots__ = ("build", "numbers", "pre")
     cel_type = _SEMVER
@@ -62,7 +62,10 @@ def _number(text: str, what: str) -> int:
 
 
 def parse(text: str) -> Semver:
-    """Raises: EvaluationError."""
+    """Strictly parses a semantic version.
+
+    Raises: EvaluationError.
+    """
     if not text:
         raise EvaluationError("Version string empty")
     parts = text.split(".", 2)
@@ -96,7 +99,7 @@ def parse(text: str) -> Semver:
 
 
 def _normalized(text: str) -> str:
-    """Without a leading v and leading zeros, and with all three numbers."""
+    """Removes a leading v and leading zeros, and adds missing minor and patch numbers."""
     parts = text.removeprefix("v").split(".", 2)
     for index, part in enumerate(parts):
         if len(part) > 1:

@@ -1,4 +1,4 @@
-"""The language's own functions: conversions, sizes, texts, times.
+"""CEL's standard functions for conversions, sizes, strings and times.
 
 Source: cel-go common/stdlib/standard.go, cel/library.go (time zones), common/types.
 """
@@ -164,7 +164,7 @@ def _unconvertible(target: Type) -> EvaluationError:
 
 
 def go_quote(text: str) -> str:
-    """As Go's %q."""
+    """Quotes a string like Go's %q."""
     out = []
     for char in text:
         code = ord(char)
@@ -236,7 +236,7 @@ def _string_to_duration(text: str) -> Duration:
 
 
 def to_text(value: Any) -> str:
-    """What string(value) is."""
+    """Implements string(value)."""
     if type(value) is bytes:
         return _bytes_to_string(value)
     return operators.show(value)

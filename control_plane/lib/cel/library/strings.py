@@ -1,4 +1,4 @@
-"""Texts: split, join, replace, search, quote; and format, in `formatting`.
+"""The string functions, such as split, join, replace and quote. See `formatting` for format.
 
 Source: cel-go ext/strings.go (version 2).
 """
@@ -26,7 +26,7 @@ def _out_of_range(index: int) -> EvaluationError:
 
 
 def _check_size(length: int) -> None:
-    """Before a text is made that is much longer than those it is made of."""
+    """Rejects an oversized result before it is allocated."""
     if length > limits.MAX_TEXT:
         raise CostLimitExceeded
 

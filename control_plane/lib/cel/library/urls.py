@@ -1,4 +1,4 @@
-"""URLs, read as Go reads the URI of a request: absolute, or a path.
+"""The URL functions. Like Go's ParseRequestURI, they accept an absolute URL or path.
 
 Source: k8s.io/apiserver/pkg/cel/library/urls.go, Go's net/url.
 """
@@ -17,12 +17,12 @@ from control_plane.lib.cel.types import BOOL, STRING, list_of, map_of
 _URL: Final = types.Type("struct", "kubernetes.URL")
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*):", re.ASCII)
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
-#: What Go leaves as it is in a path.
+#: The characters that Go does not escape in a path.
 _PATH_SAFE: Final = "/:@&=+$,;~-_.!*'()%"
 
 
 class URL(values.Opaque):
-    """``host``: with the port."""
+    """A parsed URL. ``host`` includes the port."""
 
     __slots__ = ("host", "path", "query", "scheme", "text")
     cel_type = _URL
@@ -45,7 +45,10 @@ class URL(values.Opaque):
 
 
 def parse(text: str) -> URL:
-    """Raises: ValueError with Go's wording."""
+    """Parses a request URI.
+
+    Raises: ValueError with Go's wording.
+    """
     failed = f"parse {go_quote(text)}: "
     if any(ord(char) < 0x20 or ord(char) == 0x7F for char in text):
         raise ValueError(f"{failed}net/url: invalid control character in URL")
