@@ -1,10 +1,7 @@
-"""Ranges of addresses as people write them: ``10.0.0.10-10.0.0.20``, ``10.0.0.32/28`` or one address, of
-either IP family.
+"""Parses IP address ranges: ``10.0.0.10-10.0.0.20``, ``10.0.0.32/28`` or a single address.
 
-Addresses are numbers here. Those of IPv6 are above all of IPv4: nobody gives out the lowest ones of IPv6.
-
-Shared by those who read such settings: the address pools of the cloud-controller-manager's provider
-``metal``, the announcements of kube-network, and the installer.
+The ``metal`` cloud provider, kube-network and the installer share it. Addresses of both families are
+integers. They do not collide, because the lowest IPv6 addresses are never assigned.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ _IPV6: Final = 1 << 32
 
 
 class AddressRange(msgspec.Struct, frozen=True):
-    """From ``first`` to ``last``, both included."""
+    """An inclusive range of addresses."""
 
     first: int
     last: int
@@ -52,13 +49,13 @@ def to_text(address: int) -> str:
 
 
 def parse(text: str) -> AddressRange:
-    """Raises ValueError with what is wrong."""
+    """Parses a range, a CIDR or a single address. Raises: ValueError."""
     try:
         if "/" in text:
             network = ipaddress.ip_network(text)
             first, last = network.network_address, network.broadcast_address
             if network.version == 6 and first != last:
-                first += 1  # Every router of an IPv6 network answers to its lowest address.
+                first += 1  # The lowest address is the subnet-router anycast address.
         else:
             low, dash, high = (part.strip() for part in text.partition("-"))
             first, last = ipaddress.ip_address(low), ipaddress.ip_address(high if dash else low)
@@ -78,7 +75,7 @@ def parse(text: str) -> AddressRange:
 
 
 def parse_all(texts: Iterable[str]) -> tuple[AddressRange, ...]:
-    """In the order given. Raises ValueError, also for two that overlap."""
+    """Parses ranges in order. Raises: ValueError, also if two overlap."""
     ranges: list[AddressRange] = []
     for text in texts:
         one = parse(text)

@@ -1,7 +1,7 @@
-"""The rules of an aggregated ClusterRole, for the API server and the controller, which both keep them.
+"""Computes the rules of aggregated ClusterRoles, for the API server and the controller.
 
-Rules that somebody wrote into such a role hold until its selectors find any: upstream's controller applies
-what it finds, and an apply of nothing takes away only what the same manager brought.
+Manually written rules stay until the selectors find some. Upstream's controller uses server-side apply, where
+an empty apply removes only that manager's own fields.
 
 Source: k8s.io/kubernetes/pkg/controller/clusterroleaggregation.
 """
@@ -19,7 +19,7 @@ _RULES: Final = "f:rules"
 
 
 def rules_of(role: Object, roles: Iterable[Object]) -> list[Object]:
-    """Those of all selected roles; each once, in the order of the roles' names within each selector."""
+    """Returns the distinct rules of the selected roles, ordered by selector and then by role name."""
     rules: list[Object] = []
     ordered = sorted(roles, key=meta.name_of)
     for given in (role.get("aggregationRule") or {}).get("clusterRoleSelectors") or ():
@@ -31,8 +31,10 @@ def rules_of(role: Object, roles: Iterable[Object]) -> list[Object]:
 
 
 def with_rules(role: Object, rules: list[Object]) -> Object:
-    """The role once ``rules`` are found for it; itself where nothing changes. Who wrote the rules before owns
-    them no more, or those that are found would stay when their roles have gone."""
+    """Returns the role with the aggregated rules, or the same object if nothing changes.
+
+    Previous managers lose ownership. Otherwise aggregated rules would stay after their roles are deleted.
+    """
     entries = role["metadata"].get("managedFields") or ()
     if not any(map(_is_by_hand, entries)):
         return role if rules == (role.get("rules") or []) else {**role, "rules": rules}

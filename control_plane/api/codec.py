@@ -1,12 +1,11 @@
-"""The API server's border: bytes become type-checked, pruned plain dicts here, and objects become bytes
-again.
+"""Decodes request bodies into type-checked, pruned dicts, and encodes objects.
 
-Two paths give the same result. The fast one decodes into a msgspec struct that refuses anything unusual and
-turns it into a dict. Whatever it refuses goes through the walker below, which follows the definitions field
-by field, gathers unknown and duplicate fields, prunes them, and words type errors as Go's decoder does.
+The fast path decodes into a strict msgspec struct. Anything that it rejects goes through
+``typecheck.Walker``, which gives the same result but also reports unknown and duplicate fields, and type
+errors in Go's wording.
 
-Normalised on the way, as upstream's types do it: a field has its zero or is left out as its tag says,
-quantities are canonical, times in UTC. So two objects that say the same are equal, whoever wrote them.
+Both normalize as upstream's types do: zero values follow the JSON tags, quantities are canonical and times
+are in UTC. Equivalent objects therefore compare equal.
 
 Source: sigs.k8s.io/json, kubernetes/apimachinery pkg/runtime/serializer/json/json.go, apiserver
 pkg/endpoints/handlers/{create,rest}.go (wording).
@@ -25,28 +24,28 @@ from control_plane.api import errors, jsontext, meta, nesting, schema, typecheck
 JSON: Final = "application/json"
 YAML: Final = "application/yaml"
 ACCEPTED: Final = (JSON, YAML)
-#: Read elsewhere, for kinds that are built in.
+#: The ``protobuf`` module decodes this for built-in kinds.
 _PROTOBUF: Final = "application/vnd.kubernetes.protobuf"
 
 _MAX_STRICT_ERRORS: Final = 100
 _LARGE: Final = 32 * 1024
 _SHOWN_BODY: Final = 30
 _NO_KIND: Final = "couldn't get version/kind; json parse error: "
-#: The Go type that only knows what an object says of its kind.
+#: The Go type into which upstream first decodes apiVersion and kind.
 _HEAD: Final = (
     r'struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }'
 )
 _SCHEME: Final = "k8s.io/kubernetes/pkg/api/legacyscheme/scheme.go:30"
 _OPTIONS_SCHEME: Final = "k8s.io/apimachinery/pkg/apis/meta/internalversion/scheme/register.go:33"
-#: Versions that upstream still reads after they are served no more.
+#: Versions that upstream still decodes although they are no longer served.
 _EARLY: Final = re.compile(r"^v\d+(alpha|beta)\d+$")
 
 
 class Decoded(msgspec.Struct, frozen=True):
-    """A body's object; the fields it should not have are named by path and are not in `obj`.
+    """A decoded object and the paths of its unknown and duplicate fields.
 
-    `repeated_keys`: of a YAML body, as `yamltext` tells them; `told`: the messages about fields in the order
-    of the text, where that is known; `off`: fields of features that are off, which `obj` does not have.
+    `repeated_keys` has the duplicate key messages of a YAML body. `told` has the field messages in document
+    order, if that is known. `off` has the dropped fields of disabled features.
     """
 
     obj: meta.Object
@@ -58,7 +57,7 @@ class Decoded(msgspec.Struct, frozen=True):
 
     @property
     def strict_errors(self) -> tuple[str, ...]:
-        """One message each, as they stand in warnings."""
+        """The strict decoding errors as separate warning messages."""
         return (*self.repeated_keys, *self._of_fields)
 
     @property
@@ -71,7 +70,7 @@ class Decoded(msgspec.Struct, frozen=True):
 
     @property
     def strict_error(self) -> str:
-        """All in one, as strict field validation refuses them."""
+        """The combined error message for strict field validation."""
         of_text = (yamltext.unmarshal_error(self.repeated_keys),) if self.repeated_keys else ()
         return ", ".join((*of_text, *self._of_fields))
 
@@ -113,7 +112,7 @@ def decode(
         raise _unrecognized(data, kind, str(error)) from error
     if schema.definition_of(kind) is None:
         _check_stated(value, data, kind)
-    # Upstream makes JSON of it, too, and there the keys are in order.
+    # Upstream also converts YAML to JSON, with sorted keys.
     decoded = _decode(_sorted.encode(value), kind, False)
     if not repeated or not check_duplicates:
         return decoded
@@ -168,7 +167,7 @@ def check(obj: meta.Object, kind: meta.GroupVersionKind) -> Decoded:
 
 
 def strict_error(decoded: Decoded, kind: meta.GroupVersionKind) -> errors.StatusError:
-    """The refusal of a body with unknown or duplicate fields when the client asked for strict validation."""
+    """Returns the error for unknown or duplicate fields under strict validation."""
     return _cannot_be_handled(kind, kind, f"strict decoding error: {decoded.strict_error}")
 
 
@@ -190,8 +189,8 @@ def _decode_fast(data: bytes, definition: str, check_duplicates: bool) -> meta.O
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     if check_duplicates:
-        # A duplicate key leaves fewer keys than stood in the text, and fewer keys are fewer colons. So does a
-        # zero that is left out, which is why one counts again without the struct when the numbers differ.
+        # A duplicate key leaves fewer colons in the output than in the input. So does an omitted zero value,
+        # so a mismatch is checked again without the struct.
         kept = _encoder.encode(value).count(b":") - schema.filled.count
         if data.count(b":") != kept and _repeats_keys(data):
             return None
@@ -200,7 +199,7 @@ def _decode_fast(data: bytes, definition: str, check_duplicates: bool) -> meta.O
 
 
 def _repeats_keys(data: bytes) -> bool:
-    """Whether a JSON text may have a key twice; escaped colons are taken for one."""
+    """Whether JSON text may have a duplicate key. Escaped colons cause false positives."""
     return data.count(b":") != _encoder.encode(_decoder.decode(data)).count(b":")
 
 
@@ -244,7 +243,10 @@ def _walk_object(raw: Any, kind: meta.GroupVersionKind, definition: str | None, 
 
 
 def _check_head(raw: Any, kind: meta.GroupVersionKind) -> None:
-    """What is looked at before the type is known. Raises: StatusError 400."""
+    """Checks the types of the document, apiVersion and kind.
+
+    Raises: StatusError 400.
+    """
     if not isinstance(raw, dict):
         detail = f"json: cannot unmarshal {typecheck.go_kind(raw)} into Go value of type {_HEAD}"
         raise _unrecognized(encode(raw), kind, _NO_KIND + detail)
@@ -256,7 +258,10 @@ def _check_head(raw: Any, kind: meta.GroupVersionKind) -> None:
 
 
 def _check_stated(raw: Any, data: bytes, kind: meta.GroupVersionKind) -> None:
-    """Custom resources must say what they are. Raises: StatusError 400."""
+    """Requires apiVersion and kind in a custom resource.
+
+    Raises: StatusError 400.
+    """
     if raw is None or (isinstance(raw, dict) and not raw.get("kind")):
         text = data.decode(errors="replace")
         raise _unrecognized(data, kind, f"Object 'Kind' is missing in '{text}'")
@@ -267,7 +272,7 @@ def _check_stated(raw: Any, data: bytes, kind: meta.GroupVersionKind) -> None:
 def _of_kind(
     decoded: Decoded, kind: meta.GroupVersionKind, definition: str | None, data: bytes = b""
 ) -> Decoded:
-    """The same, with apiVersion and kind filled in if the body (``data``) said nothing."""
+    """Checks the object's apiVersion and kind, and fills them in if they are missing."""
     obj = decoded.obj
     stated_version, stated_kind = obj.get("apiVersion"), obj.get("kind")
     if stated_kind == kind.kind and stated_version == kind.api_version:
@@ -281,7 +286,7 @@ def _of_kind(
             raise _unrecognized(data or encode(obj), kind, detail)
         stated = meta.GroupVersionKind(group, version, stated_kind or kind.kind)
         known = definition is not None and (
-            # Each group has its own, also those of custom resources, and so has meta.k8s.io.
+            # DeleteOptions exists in every group, including custom groups and meta.k8s.io.
             (stated.kind == kind.kind and definition == schema.DELETE_OPTIONS)
             or stated in schema.kinds_of(definition)
         )

@@ -20,7 +20,7 @@ _CONDITIONS: Final = _ANNOTATION + "conditions"
 _BEHAVIOR: Final = _ANNOTATION + "behavior"
 _SCALER: Final = meta.GroupVersionKind("autoscaling", "v2", "HorizontalPodAutoscaler")
 
-#: Where version 1 of autoscalers keeps what it has no fields for; no other version shows them.
+#: The annotations in which autoscaling/v1 stores v2 fields. Other versions do not show them.
 AUTOSCALER_ANNOTATIONS: Final = frozenset((AUTOSCALER_METRICS, _CURRENT_METRICS, _CONDITIONS, _BEHAVIOR))
 
 _EVENT_TO_CORE: Final = {
@@ -60,8 +60,10 @@ def from_storage(obj: meta.Object, resource: scheme.Resource) -> meta.Object:
 
 
 def normalizer(resource: scheme.Resource) -> Callable[[meta.Object], meta.Object | None]:
-    """Makes objects that another server has stored in another version ones of the version that is stored
-    here; None: nothing is to be done."""
+    """Returns a function that converts objects stored by another server to our storage version.
+
+    That function returns None if no conversion is needed.
+    """
     target, kind = resource.storage_version, resource.kind
 
     def normalize(obj: meta.Object) -> meta.Object | None:
@@ -79,7 +81,7 @@ def _convert(obj: meta.Object, source: str, target: str, kind: str) -> meta.Obje
 
 
 def _default_autoscaler(scaler: meta.Object) -> meta.Object:
-    """Stored objects are read as v2, whose default this is."""
+    """Applies the default CPU metric of autoscaling/v2, the storage version."""
     spec = scaler.get("spec") or {}
     if spec.get("metrics"):
         return scaler
@@ -93,7 +95,7 @@ def _event_to_core(event: meta.Object) -> meta.Object:
 
 
 def _event_from_core(event: meta.Object) -> meta.Object:
-    # Core events always name a controller, though it may have no name.
+    # Core Events always have a controller field, even if it is empty.
     return _renamed({name: value for name, value in event.items() if value != ""}, _EVENT_FROM_CORE)
 
 
@@ -120,7 +122,7 @@ def _autoscaler_to_v2(scaler: meta.Object) -> meta.Object:
     current = _each(_current_to_v2, _taken(annotations, _CURRENT_METRICS))
     current = _fitting("status", "currentMetrics", current) or []
     utilization = status.pop("currentCPUUtilizationPercentage", None)
-    if utilization is not None and not current:  # the annotation says more
+    if utilization is not None and not current:  # The annotation is more complete.
         resource = {"name": "cpu", "current": {"averageUtilization": utilization}}
         current = [{"type": "Resource", "resource": resource}]
     if current:
@@ -180,7 +182,7 @@ def _with_parts(
 
 
 def _cpu_utilization(metric: meta.Object, part: str) -> int | None:
-    """What version 1 has a field for."""
+    """Returns a metric's CPU utilization, the only metric with a field in v1."""
     resource = metric.get("resource") or {}
     if metric.get("type") != "Resource" or resource.get("name") != "cpu":
         return None
@@ -198,7 +200,7 @@ def _taken(annotations: dict[str, str], key: str) -> Any:
 
 
 def _by_wire_names(value: Any) -> Any:
-    """Upstream writes this one annotation by the names of Go's fields, and reads both."""
+    """Converts Go field names to JSON names. Upstream writes the former here and reads both."""
     if isinstance(value, dict):
         return {key[:1].lower() + key[1:]: _by_wire_names(item) for key, item in value.items()}
     return [_by_wire_names(item) for item in value] if isinstance(value, list) else value
@@ -209,8 +211,7 @@ def _each(convert: Callable[[Any], Any], items: Any) -> list[Any]:
 
 
 def _fitting(part: str, field: str, value: Any) -> Any:
-    """The value as that field of version 2 holds it, or None when it does not fit there: anybody may have
-    written the annotation it is from."""
+    """Type-checks an untrusted annotation value as a v2 field. Returns None if it is invalid."""
     if not value:
         return None
     try:
@@ -304,7 +305,7 @@ def _current_to_v1(metric: meta.Object) -> meta.Object:
 
 
 def _spread(metric: Any, table: Mapping[str, Mapping[str, tuple[str, ...]]]) -> Any:
-    """Version 1's metric as version 2's; what is none stays as it is."""
+    """Converts a v1 metric to v2, leaving an invalid one unchanged."""
     if not isinstance(metric, dict):
         return metric
     result = {key: value for key, value in metric.items() if key not in table}

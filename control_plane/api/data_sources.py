@@ -1,6 +1,6 @@
-"""What a claim's volume is to begin with: another claim's volume, or a snapshot. Pure.
+"""Validates a PVC's data source, which is another PVC or a VolumeSnapshot.
 
-For who makes the volume, and who brings the claim to the node where the data is.
+The provisioner shares it with the code that places a PVC on the node that has the data.
 
 Source: github.com/kubernetes-csi/external-provisioner/pkg/controller/controller.go (dataSource, getPVCSource,
 getSnapshotSource).
@@ -25,14 +25,14 @@ SNAPSHOT_CLASSES: Final = GroupVersionResource(
 MANAGED_BY: Final = "snapshot.storage.kubernetes.io/managed-by"
 """Label of a VolumeSnapshotContent: the node whose driver has the snapshot."""
 CONTENT_BOUND: Final = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection"
-"""Finalizer of a VolumeSnapshotContent, which stands for its data."""
+"""The finalizer that protects a VolumeSnapshotContent until its data is deleted."""
 AS_SOURCE: Final = "snapshot.storage.kubernetes.io/volumesnapshot-as-source-protection"
 _MODE_MAY_CHANGE: Final = "snapshot.storage.kubernetes.io/allow-volume-mode-change"
 _INVALID: Final = "claim in dataSource not bound or invalid"
 
 
 class Source(NamedTuple):
-    """In the claim's own namespace. ``group`` is empty for kinds of the core."""
+    """A data source in the PVC's namespace. ``group`` is empty for the core group."""
 
     group: str
     kind: str
@@ -55,7 +55,7 @@ def source_of(claim: Object) -> Source | None:
 
 
 def why_no_clone(claim: Object, source: Object, volume: Object | None, driver: str) -> str:
-    """Why the claim's volume cannot begin as the one of ``source``; empty when it can."""
+    """Returns why the PVC cannot be cloned from ``source``, or an empty string."""
     name = name_of(source)
     phase = (source.get("status") or {}).get("phase") or "Pending"
     if phase != "Bound":
@@ -85,8 +85,7 @@ def why_no_clone(claim: Object, source: Object, volume: Object | None, driver: s
 
 
 def why_no_restore(claim: Object, snapshot: Object, content: Object | None, driver: str) -> str:
-    """Why the claim's volume cannot begin as ``snapshot``; empty when it can. ``content`` is the one that its
-    status names."""
+    """Returns why the PVC cannot be restored from the snapshot and its bound content, if it cannot."""
     name = name_of(snapshot)
     status = snapshot.get("status") or {}
     if is_deleting(snapshot) and AS_SOURCE not in (metadata(snapshot).get("finalizers") or ()):
@@ -123,7 +122,7 @@ def why_no_restore(claim: Object, snapshot: Object, content: Object | None, driv
 
 
 def is_bound_to(content: Object, snapshot: Object) -> bool:
-    """The content names this very snapshot."""
+    """Whether the content references this snapshot, including its UID."""
     reference = content["spec"]["volumeSnapshotRef"]
     return (reference.get("namespace"), reference.get("name"), reference.get("uid")) == (
         namespace_of(snapshot),

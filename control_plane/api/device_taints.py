@@ -1,4 +1,4 @@
-"""Which devices a DeviceTaintRule taints: one rule for the scheduler and the eviction of pods.
+"""Matches DeviceTaintRules to devices, for the scheduler and the eviction controller.
 
 Source: kubernetes pkg/controller/devicetainteviction (ruleMatchesDevice).
 """
@@ -9,7 +9,7 @@ from control_plane.api.meta import Object
 
 
 def selects(rule: Object, driver: str, pool: str, device: str) -> bool:
-    """Without a selector a rule is about no device."""
+    """Whether a rule selects the device. A rule without a selector matches nothing."""
     selector = rule["spec"].get("deviceSelector")
     return selector is not None and all(
         selector.get(field) in (None, value)

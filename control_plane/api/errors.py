@@ -20,7 +20,7 @@ from control_plane.api import limits
 from control_plane.api.meta import Object
 
 _ESCAPES: Final = {ord(letter): f"\\u{ord(letter):04x}" for letter in "<>&\u2028\u2029"}
-#: Codes whose errors have details, though there may be nothing in them.
+#: Errors with these codes always have ``details``, even if it is empty.
 _DETAILED: Final = frozenset((403, 404, 405, 422))
 #: Characters of an invalid string that an error repeats.
 _LONGEST_SHOWN: Final = 64 * 1024
@@ -97,7 +97,7 @@ def _show(value: object) -> str:
 
 
 def go_json(value: object) -> str:
-    """As Go writes it, which hides from HTML what means something there."""
+    """Encodes JSON with Go's HTML escaping."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     return text.translate(_ESCAPES)
 
@@ -114,7 +114,7 @@ def field_invalid(field: str, value: object, detail: str) -> FieldError:
 
 
 def field_invalid_hidden(field: str, detail: str) -> FieldError:
-    """The message does not show the value."""
+    """Returns an Invalid error that does not show the value."""
     return FieldError("FieldValueInvalid", field, f"Invalid value: {detail}")
 
 
@@ -149,9 +149,9 @@ def field_type_invalid(field: str, value: object, detail: str) -> FieldError:
 
 
 class StatusError(Exception):
-    """An API failure: HTTP ``code``, machine-readable ``reason``, human ``message`` and ``details``.
+    """An API failure with its HTTP ``code``, ``reason``, ``message`` and ``details``.
 
-    ``routed``: upstream's router refuses it, whose errors have details, though there is nothing in them.
+    ``routed`` marks errors that come from upstream's router, which always include ``details``.
     """
 
     def __init__(
@@ -201,7 +201,7 @@ class StatusError(Exception):
 
 
 def qualified(resource: str, group: str) -> str:
-    """``deployments.apps``, or ``pods`` in the core group."""
+    """Returns a name such as ``deployments.apps``, or ``pods`` in the core group."""
     return f"{resource}.{group}" if group else resource
 
 

@@ -1,5 +1,4 @@
-"""What upstream's Go types say of each field: its protobuf number, when JSON leaves it out, and what errors
-call its type and its place.
+"""Field metadata from upstream's Go types: protobuf numbers, JSON tags and type names.
 
 Source: `data/protobuf.json.gz` and `data/go_names.json.gz`, made by `control_plane.api.generate_protobuf`.
 """
@@ -21,14 +20,14 @@ INLINE: Final = -1
 
 @cache
 def numbers() -> dict[str, dict[str, tuple[str, int]]]:
-    """By definition and number: a field's JSON name and flags, or the definition of an inlined struct."""
+    """Returns each field's JSON name (or inlined definition) and flags, by definition and number."""
     content: dict[str, dict[str, tuple[str, int]]] = _read("protobuf")
     return content
 
 
 @cache
 def type_names() -> dict[str, dict[str, str]]:
-    """By definition and JSON name: `v1.PodPhase` for what is a string in JSON."""
+    """Returns Go type names such as `v1.PodPhase`, by definition and JSON name."""
     content: dict[str, dict[str, str]] = _read("go_names")
     return content
 
@@ -49,7 +48,7 @@ def flags(definition: str) -> dict[str, int]:
 
 @cache
 def named_types(definition: str) -> dict[str, str]:
-    """`type_names` of a definition's fields, inlined ones among them."""
+    """Returns the Go type names of a definition's fields, including inlined ones."""
     found = dict(type_names().get(definition, {}))
     for name, value in numbers().get(definition, {}).values():
         if value == INLINE:

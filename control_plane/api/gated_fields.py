@@ -1,7 +1,7 @@
-"""Fields that a feature gate keeps off: what clients send in them is checked, and dropped without a word.
+"""The fields of disabled feature gates, which are type-checked and then silently dropped.
 
-By definition, without its `io.k8s.api.` prefix. A field leaves this table when its gate is on by default, or
-where `switch_on` says so.
+They are listed by definition, without the `io.k8s.api.` prefix. A field is kept once its gate is on by
+default or is passed to `switch_on`.
 
 Source: kubernetes/kubernetes pkg/features/kube_features.go (1.37), the strategies' dropDisabledFields.
 """
@@ -77,13 +77,13 @@ _on: set[str] = set()
 
 
 def switch_on(gates: Iterable[str]) -> None:
-    """For this process, before it reads its first object."""
+    """Enables gates for this process. Call it before decoding any object."""
     _on.update(gates)
     _table.cache_clear()
 
 
 def is_on(gate: str) -> bool:
-    """Whether `switch_on` was told of it."""
+    """Whether `switch_on` enabled the gate."""
     return gate in _on
 
 
@@ -99,5 +99,5 @@ def _table() -> frozenset[tuple[str, str]]:
 
 
 def is_off(definition: str, name: str) -> bool:
-    """Whether what is sent in that field is dropped."""
+    """Whether the field is dropped because its gate is disabled."""
     return (definition, name) in _table()

@@ -23,7 +23,7 @@ DATA: Final = Path(__file__).parent / "data"
 
 _PRERELEASE: Final = re.compile(r"\.v[0-9]+(alpha|beta)[0-9]+\.")
 _REFERENCE: Final = "#/$defs/"
-#: Beta kinds that have no released form and can be switched on.
+#: Beta kinds without a GA version that can be enabled.
 _BETA: Final = tuple(
     f"io.k8s.api.scheduling.v1beta1.{name}"
     for name in ("PodGroup", "PodGroupList", "Workload", "WorkloadList")
@@ -56,7 +56,7 @@ def _reachable(everything: dict[str, Any]) -> set[str]:
 
 
 def _bare(schema: Any) -> Any:
-    """A schema without prose; every field may be null on the wire, so that is not said each time."""
+    """Strips descriptions from a schema, and nullability, which applies to every field."""
     if isinstance(schema, list):
         return [_bare(item) for item in schema]
     if not isinstance(schema, dict):
@@ -89,7 +89,7 @@ def _without_kind_enums(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 def _descriptions(schema: dict[str, Any]) -> list[Any]:
-    """`[description of the type, {field: description}]`."""
+    """Returns `[type description, {field: description}]`."""
     fields = {
         name: field["description"]
         for name, field in schema.get("properties", {}).items()

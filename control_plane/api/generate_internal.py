@@ -1,11 +1,9 @@
-"""Makes the table of upstream's internal types that `internal_types` reads; run by developers when the
-Kubernetes version moves.
+"""Generates the table for `internal_types`. Run it when the Kubernetes version changes.
 
     python -m control_plane.api.generate_internal <upstream's kube-apiserver>
 
-Messages print these types, and no document says what they look like: the order of their fields, their names
-and which are pointers. The program itself carries that (see `go_types`), and the versioned types beside them,
-whose tags tell what a field is called on the wire.
+Error messages print upstream's internal types, whose field order, names and pointers are undocumented. They
+are read from the binary with `go_types`. The tags of the versioned types provide the JSON names.
 
 Source: kubernetes/kubernetes pkg/apis/*/types.go as linked into kube-apiserver.
 """
@@ -28,7 +26,7 @@ _API: Final = "k8s.io/api/"
 _MACHINERY: Final = "k8s.io/apimachinery/pkg/"
 _META: Final = _MACHINERY + "apis/meta/v1."
 _VERSIONS: Final = ("v2", "v1", "v1beta1", "v1alpha3")
-#: What has a form of its own in JSON.
+#: Types with custom JSON encoding.
 _OWN_FORM: Final = {
     _MACHINERY + "api/resource.Quantity": "quantity",
     _MACHINERY + "util/intstr.IntOrString": "int",
@@ -39,8 +37,7 @@ _OWN_FORM: Final = {
     _META + "FieldsV1": "any",
 }
 
-#: The name that messages show, the one on the wire ("": in the parent's place; "-": none), the shape, and
-#: whether a zero is left out.
+#: The printed name, the JSON name ("" if inlined, "-" if absent), the shape and omitempty.
 Row = tuple[str, str, str, bool]
 
 
@@ -77,7 +74,7 @@ def _json(field: go_types.GoField) -> tuple[str, bool]:
 
 
 def _versioned(name: str, known: Collection[str]) -> str:
-    """The type of the newest version for an internal one; others are their own."""
+    """Returns the newest versioned type for an internal type, and other types unchanged."""
     if not name.startswith(_INTERNAL):
         return name
     group, _, kind = name.removeprefix(_INTERNAL).partition(".")
@@ -86,7 +83,7 @@ def _versioned(name: str, known: Collection[str]) -> str:
 
 
 def _short(name: str) -> str:
-    """`core.Pod`, `v1.ObjectMeta`: as Go writes it."""
+    """Returns a short Go name such as `core.Pod` or `v1.ObjectMeta`."""
     return name.rpartition("/")[2]
 
 

@@ -1,11 +1,10 @@
-"""Makes the tables of protobuf field numbers and named types that `field_tags` reads; run by developers when
-the Kubernetes version moves.
+"""Generates the tables for `field_tags`. Run it when the Kubernetes version changes.
 
     python -m control_plane.api.generate_protobuf .cache/bin/kubectl-1.37
 
-The numbers stand in the tags of the Go types, which kubectl of that version carries (see `go_types`), and so
-does what .proto files do not say: whether a field is a pointer, and so whether its zero means anything.
-Groups that kubectl does not have stand in `FURTHER`. Fields without a number are listed, not guessed.
+`go_types` reads the field numbers from the struct tags in kubectl. Unlike .proto files, these types also show
+which fields are pointers, whose zero values matter. `FURTHER` covers the groups that kubectl lacks. Fields
+without a number are reported, never guessed.
 
 Source: k8s.io/api and k8s.io/apimachinery as linked into kubectl; apiextensions-apiserver and
 kube-aggregator, types.go (facts of the wire only).
@@ -26,7 +25,7 @@ NAMES = Path(__file__).parent / "data" / "go_names.json.gz"
 
 _EXTENSIONS = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1."
 _AGGREGATOR = "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1."
-_VERSION = "io.k8s.apimachinery.pkg.version.Info"  # of /version, JSON alone
+_VERSION = "io.k8s.apimachinery.pkg.version.Info"  # /version is served only as JSON.
 #: `name=number`, followed by `*` for a pointer and `?` for omitempty.
 FURTHER = {
     _EXTENSIONS + "CustomResourceColumnDefinition": (
@@ -69,7 +68,7 @@ FURTHER = {
         "x-kubernetes-int-or-string=40? x-kubernetes-list-map-keys=41? x-kubernetes-list-type=42*? "
         "x-kubernetes-map-type=43*? x-kubernetes-validations=44?"
     ),
-    # A schema or something else: JSON has the one or the other in the same place, protobuf numbers them.
+    # Unions, which are one value in JSON and separate fields in protobuf.
     _EXTENSIONS + "JSONSchemaPropsOrArray": "schema=1*? schemas=2?",
     _EXTENSIONS + "JSONSchemaPropsOrBool": "allows=1 schema=2*?",
     _EXTENSIONS + "JSONSchemaPropsOrStringArray": "schema=1*? property=2?",
@@ -91,7 +90,7 @@ FURTHER = {
     _AGGREGATOR + "ServiceReference": "namespace=1? name=2? port=3*?",
 }  # fmt: skip
 
-#: Plain fields whose types have names, of the same groups.
+#: The named Go types of scalar fields in these groups.
 FURTHER_NAMES = {
     _EXTENSIONS + "CustomResourceConversion": {"strategy": "v1.ConversionStrategyType"},
     _EXTENSIONS + "CustomResourceDefinitionCondition": {
@@ -112,7 +111,7 @@ FURTHER_NAMES = {
     },
 }
 
-#: number → (JSON name, flags) or, for a struct whose fields stand in its parent's place, (definition, -1)
+#: (JSON name, flags), or (definition, -1) for an inlined struct.
 Row = tuple[str, int]
 
 
@@ -134,7 +133,7 @@ _PLAIN = re.compile(r"\*?(\[\]|\{\}(\[\])?)?(string|int|bool)")
 
 
 def names(kubectl: Path) -> dict[str, dict[str, str]]:
-    """The Go types of fields where they have names: of plain scalars, lists and maps of them, and of keys."""
+    """Returns the named Go types of scalar fields, their lists and maps, and map keys."""
     table = {definition: dict(found) for definition, found in FURTHER_NAMES.items()}
     known = numbers(kubectl)
     for found in go_types.GoProgram(kubectl).structs():
@@ -178,7 +177,7 @@ def _further(text: str) -> dict[int, Row]:
 
 
 def _definition(package: str, name: str) -> str:
-    """`k8s.io/api/core/v1` and `Pod` → `io.k8s.api.core.v1.Pod`, as OpenAPI names it."""
+    """Converts a Go package and type to an OpenAPI name such as `io.k8s.api.core.v1.Pod`."""
     return "io.k8s." + package.removeprefix("k8s.io/").replace("/", ".") + "." + name
 
 

@@ -1,5 +1,6 @@
-"""Numbers in texts, as Go reads and writes them: Python's ``int`` also takes blanks, underscores and the
-digits of other scripts, and numbers of any size.
+"""Parses and formats numbers as Go does.
+
+Python's ``int`` also accepts whitespace, underscores, non-ASCII digits and numbers of any size.
 
 Source: Go's strconv (ParseInt) and fmt.
 """
@@ -16,7 +17,7 @@ _EXPONENT_FROM: Final = 1e21
 
 
 def parse(text: str, bits: int = 64) -> int:
-    """Raises: ValueError, with Go's words."""
+    """Parses a decimal integer like strconv.ParseInt. Raises: ValueError with Go's message."""
     if not _INTEGER.fullmatch(text):
         raise ValueError(f"strconv.ParseInt: parsing {json.dumps(text, ensure_ascii=False)}: invalid syntax")
     short = len(text.lstrip("+-").lstrip("0")) <= _MOST_DIGITS

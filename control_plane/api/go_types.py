@@ -1,8 +1,7 @@
-"""Struct types of a Go program, out of the type information that every Go binary carries for reflection.
+"""Reads struct types and their tags from a Go binary's reflection data.
 
-Kubernetes' clients are released as binaries; their types' tags hold what the wire looks like. Only what
-generators of data need is read. Go promises nothing about this layout, which is that of Go 1.26: a program
-that looks different is refused.
+The data generators use it to learn the wire format from released Kubernetes binaries. The layout is that of
+Go 1.26 and is not stable, so a binary with another layout is rejected.
 
 Source: internal/abi/type.go (the records), runtime/symtab.go (moduledata), the ELF specification.
 """
@@ -26,15 +25,19 @@ _SCALARS: Final = {1: "bool", 24: "string"} | dict.fromkeys(range(2, 13), "int")
 
 
 class GoField(msgspec.Struct, frozen=True):
+    """A struct field with its tag and type."""
+
     name: str
     embedded: bool
     tag: str
     type: str  # as Go writes it, with the package's last part: `*v1.Probe`
     package: str  # of a named type, empty otherwise
-    shape: str  # without the names of what is no struct: `*string`, `[]k8s.io/api/core/v1.Volume`, `{}int`
+    shape: str  # Only structs are named: `*string`, `[]k8s.io/api/core/v1.Volume`, `{}int`
 
 
 class GoStruct(msgspec.Struct, frozen=True):
+    """A struct type and its fields in declaration order."""
+
     package: str  # `k8s.io/api/core/v1`
     name: str
     fields: tuple[GoField, ...]
@@ -44,7 +47,7 @@ class GoProgram:
     """A statically linked 64-bit little-endian ELF program."""
 
     def __init__(self, path: Path) -> None:
-        """Raises ValueError when the program's types cannot be found."""
+        """Loads a binary. Raises: ValueError if it has no recognizable type information."""
         self._data = path.read_bytes()
         programs, sections = struct.unpack_from("<QQ", self._data, 32)
         program_size, program_count, section_size, section_count, names = struct.unpack_from(
@@ -147,7 +150,7 @@ class GoProgram:
         return self._data[offset + _KIND] & 31 if offset >= 0 else -1
 
     def _name(self, at: int) -> tuple[str, str]:
-        """A name record: its flags, the name and, where the flags say so, a tag; each after its length."""
+        """Reads a name record: flags, then the length-prefixed name and optional tag."""
         offset = self._offset(at)
         name, end = self._sized(offset + 1)
         return name, self._sized(end)[0] if self._data[offset] & 2 else ""
@@ -166,7 +169,7 @@ class GoProgram:
         return self._name(self._base + offset)[0]
 
     def _type_name(self, at: int) -> str:
-        # One string serves a type and the pointer to it; a flag says that the star is not this type's.
+        # A type shares its name string with its pointer type. A flag says to drop the star.
         name = self._linked_name(at + _NAME)
         return name[1:] if self._data[self._offset(at) + _FLAGS] & 2 else name
 

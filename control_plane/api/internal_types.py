@@ -22,22 +22,22 @@ from control_plane.api import errors
 from control_plane.api.meta import Object
 
 DATA: Final = Path(__file__).parent / "data" / "internal.json.gz"
-#: What stands for nothing where Go has no pointer.
+#: The zero values of non-pointer types.
 _ZEROES: Final = {"string": "", "int": 0, "bool": False, "float": 0, "quantity": "0"}
-#: Longer values are not compared: that takes their length squared, and everybody else would wait.
+#: Longer values are not diffed, because the quadratic cost would stall other requests.
 _MOST_LINES: Final = 2000
 _FEWEST_LINES: Final = 3  # of a struct
 
 
 @cache
 def _types() -> dict[str, list[tuple[str, str, str, bool]]]:
-    """By name the fields: as shown, on the wire, what it is, and whether a zero is left out."""
+    """Returns each type's fields as (printed name, JSON name, shape, omitempty)."""
     rows = dict[str, list[tuple[str, str, str, bool]]]
     return msgspec.json.decode(gzip.decompress(DATA.read_bytes()), type=rows)
 
 
 def shown(kind: str, value: Any) -> Any:
-    """A value of the wire, ready to be written as JSON."""
+    """Converts a wire value to its internal form, ready for JSON encoding."""
     if kind in _types():
         return _struct(kind, value or {})
     if value is None:
@@ -67,7 +67,7 @@ def invalid(path: str, kind: str, value: Any, detail: str) -> errors.FieldError:
 
 
 def difference(kind: str, old: Any, new: Any) -> str:
-    """Both values' lines that differ, with three around them; nothing of long values."""
+    """Returns a unified diff of two values, or an empty string if they are too long."""
     if any(json.dumps(value).count("{") * _FEWEST_LINES > _MOST_LINES for value in (old, new)):
         return ""
     before, after = (_lines(shown(kind, value)) for value in (old, new))

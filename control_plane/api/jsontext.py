@@ -1,5 +1,4 @@
-"""Handles text that a JSON decoder has rejected: repairs what Go's decoder accepts, and reports the first
-syntax error in Go's words.
+"""Repairs invalid JSON that Go accepts, and reports syntax errors in Go's wording.
 
 Source: encoding/json scanner.go.
 """
@@ -31,7 +30,7 @@ _KEY: Final = "looking for beginning of object key string"
 
 
 class _Fault(Exception):
-    """At a place; what was expected there."""
+    """A syntax error with its offset and parser context."""
 
     def __init__(self, at: int, why: str) -> None:
         super().__init__(why)
@@ -102,7 +101,10 @@ def _skip(text: bytes, at: int) -> int:
 
 
 def _document(text: bytes) -> None:
-    """Raises: _Fault."""
+    """Scans a whole document.
+
+    Raises: _Fault.
+    """
     closers: list[int] = []
     at = _skip(text, 0)
     while True:
@@ -134,7 +136,7 @@ def _at(text: bytes, at: int) -> int:
 
 
 def _value(text: bytes, at: int, closers: list[int]) -> tuple[int, bool]:
-    """The place behind a value, or inside one that has members, which is told by the second part."""
+    """Scans a value or opens a container. Returns the next offset and whether one was opened."""
     byte = _at(text, at)
     if byte == ord("{") or byte == ord("["):
         closer = ord("}") if byte == ord("{") else ord("]")
@@ -153,7 +155,7 @@ def _value(text: bytes, at: int, closers: list[int]) -> tuple[int, bool]:
 
 
 def _key(text: bytes, at: int) -> int:
-    """The place of the value behind a key."""
+    """Scans an object key and returns the offset of its value."""
     if _at(text, at) != ord('"'):
         raise _Fault(at, _KEY)
     at = _skip(text, _string(text, at + 1))
@@ -203,7 +205,7 @@ def _number(text: bytes, at: int) -> int:
     return at
 
 
-#: What a blank cannot stand in, so that the text's end is told as one.
+#: Contexts that allow no space. In them, the end of input is reported as an invalid space.
 _WITHIN: Final = frozenset(
     (
         "in numeric literal",

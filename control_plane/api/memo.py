@@ -1,7 +1,7 @@
-"""Answers that are remembered under texts which clients choose.
+"""Caches with client-controlled keys, bounded by both entry count and key size.
 
-A bound on their number alone is none on memory: a label of 3 MB is refused, but why would be kept, for each
-of thousands. So the texts are counted too, when an answer is added, and finding one costs nothing more.
+A count alone would not bound memory, because thousands of keys could each be a rejected 3 MB label. Key sizes
+are counted on insertion, so lookups cost nothing extra.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar, cast
 
-#: Characters that the keys of one memo may have: for each entry that it has room for, and in all.
+#: The limits on key characters in one cache: per allowed entry, and in total.
 _EACH: Final = 1024
 _ALL: Final = 4 << 20
 
@@ -36,7 +36,7 @@ def clear_all() -> None:
 
 
 def length_of(parts: Iterable[object]) -> int:
-    """Of all texts among ``parts`` and in tuples of them."""
+    """Returns the total length of the strings and bytes in ``parts`` and in nested tuples."""
     length = 0
     for part in parts:
         if isinstance(part, (str, bytes)):
@@ -47,7 +47,7 @@ def length_of(parts: Iterable[object]) -> int:
 
 
 class Memo(dict[K, V]):
-    """A dict that begins anew when it has ``most`` entries, or too much text in its keys."""
+    """A dict that clears itself when it has ``most`` entries or its keys are too large."""
 
     __slots__ = ("__weakref__", "_length", "_most")
 
@@ -57,7 +57,7 @@ class Memo(dict[K, V]):
         register(self)
 
     def keep(self, key: K, value: V) -> V:
-        """Returns ``value``."""
+        """Stores and returns ``value``, clearing the cache first if it is full."""
         length = length_of((key,))
         if len(self) >= self._most or self._length + length > min(self._most * _EACH, _ALL):
             self.clear()
@@ -74,7 +74,7 @@ class Memo(dict[K, V]):
 
 
 def remembered(most: int) -> Callable[[F], F]:
-    """``functools.lru_cache`` with the bounds of a ``Memo``."""
+    """Works like ``functools.lru_cache``, with the bounds of a ``Memo``."""
 
     def decorate(function: F) -> F:
         held = 0

@@ -40,7 +40,7 @@ class ObjectKey(NamedTuple):
 
 
 class GroupVersionKind(NamedTuple):
-    """``group`` is empty for the core group."""
+    """Identifies an API type. ``group`` is empty for the core group."""
 
     group: str
     version: str
@@ -52,7 +52,7 @@ class GroupVersionKind(NamedTuple):
 
 
 def gvk_of(obj: Mapping[str, Any]) -> GroupVersionKind:
-    """Group, version and kind an object states of itself; empty strings where it says nothing."""
+    """Returns an object's group, version and kind. Missing parts are empty."""
     group, _, version = str(obj.get("apiVersion", "")).rpartition("/")
     return GroupVersionKind(group, version, str(obj.get("kind", "")))
 
@@ -67,8 +67,7 @@ def _is_empty(value: Any) -> bool:
 
 
 def equivalent(one: Any, other: Any) -> bool:
-    """Whether two values say the same, whichever zeros and empty fields they name: the API server writes or
-    leaves those out as their types say, so that what it answers may not equal what was sent."""
+    """Compares two values, ignoring zero and empty fields, which the API server may add or omit."""
     if isinstance(one, list) and isinstance(other, list):
         return len(one) == len(other) and all(map(equivalent, one, other))
     if one == other:
@@ -198,12 +197,12 @@ def format_time(moment: datetime) -> str:
 @memo.register
 @lru_cache(64)
 def _second(timestamp: float) -> str:
-    """A busy server writes the same second a thousand times."""
+    """Formats a whole second. It is cached because a busy server formats each one many times."""
     return datetime.fromtimestamp(timestamp, UTC).isoformat(timespec="seconds")[:19] + "Z"
 
 
 def new_uid() -> str:
-    """A random UUID (version 4), as ``uuid.uuid4`` gives in three times the time."""
+    """Returns a random version 4 UUID, three times as fast as ``uuid.uuid4``."""
     digits = os.urandom(16).hex()
     variant = "89ab"[int(digits[16], 16) & 3]
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
@@ -216,10 +215,6 @@ def format_micro_time(moment: datetime) -> str:
 
 
 def parse_time(text: str) -> datetime:
-    """Reads metav1.Time and MicroTime.
-
-    Raises:
-        ValueError: the text is no RFC 3339 time.
-    """
+    """Parses a metav1.Time or MicroTime. Raises: ValueError if it is not RFC 3339."""
     moment = datetime.fromisoformat(text)
     return moment if moment.tzinfo else moment.replace(tzinfo=UTC)

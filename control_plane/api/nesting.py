@@ -57,7 +57,7 @@ def too_many() -> Exceeded:
 
 @contextlib.contextmanager
 def allowing(shape: Shape) -> Iterator[None]:
-    """Raises the limits to `shape` within the block. It never lowers them."""
+    """Increases the limits to `shape` within the block. It never lowers them."""
     token = _allowed.set(Shape(max(shape.depth, LIMIT.depth), max(shape.containers, LIMIT.containers)))
     try:
         yield
@@ -66,7 +66,7 @@ def allowing(shape: Shape) -> Iterator[None]:
 
 
 def check(data: bytes) -> None:
-    """Raises: Exceeded if the JSON text, which need not be valid, is beyond the limits."""
+    """Checks JSON text, which need not be valid, against the limits. Raises: Exceeded."""
     if len(data) <= limits.NESTING_DEPTH:
         return
     opened = len(data.translate(None, _NOT_OPENING))
@@ -104,5 +104,5 @@ def without_escapes(data: bytes) -> bytes:
 
 
 def support_stored_depth() -> None:
-    """Raises the interpreter's recursion limit, so that this process can handle every stored object."""
+    """Increases the interpreter's recursion limit, so that every stored object can be handled."""
     sys.setrecursionlimit(max(sys.getrecursionlimit(), _RECURSION_LIMIT))

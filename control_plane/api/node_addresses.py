@@ -1,5 +1,4 @@
-"""What a Node says of its addresses and its pods', of each IP family at most one, the cluster's first family
-first."""
+"""Reads a Node's IPs and pod CIDRs: at most one per IP family, with the primary family first."""
 
 from __future__ import annotations
 
@@ -7,13 +6,13 @@ from collections.abc import Mapping
 from typing import Any
 
 WIREGUARD_KEY = "kubeforge.io/wireguard-public-key"
-"""The annotation by which others send to its pods encrypted."""
+"""The annotation with a node's WireGuard public key."""
 IPSEC = "kubeforge.io/ipsec"
-"""That where it is done by IPsec; "true"."""
+"""The annotation that is "true" on nodes with IPsec enabled."""
 
 
 def pod_cidrs(node: Mapping[str, Any]) -> tuple[str, ...]:
-    """Clients that know of one network only leave the list out."""
+    """Returns ``podCIDRs``, or ``podCIDR`` if a single-stack client set only that."""
     spec = node.get("spec") or {}
     return tuple(spec.get("podCIDRs") or ([spec["podCIDR"]] if spec.get("podCIDR") else ()))
 

@@ -1,5 +1,4 @@
-"""Whether a node is one that a pod's node selector and node affinity ask for: one rule for the scheduler,
-kubelets and controllers.
+"""Matches node selectors and node affinity, for the scheduler, kubelet and controllers.
 
 Source: k8s.io/component-helpers/scheduling/corev1/nodeaffinity.
 """
@@ -21,7 +20,7 @@ def matches_expression(expression: Object, labels: Mapping[str, str]) -> bool:
 
 
 def matches_term(term: Mapping[str, Any], node: Mapping[str, Any]) -> bool:
-    """A NodeSelectorTerm; an empty one matches nothing."""
+    """Whether a node matches a NodeSelectorTerm. An empty term matches nothing."""
     expressions, fields = term.get("matchExpressions") or (), term.get("matchFields") or ()
     if not expressions and not fields:
         return False
@@ -32,7 +31,7 @@ def matches_term(term: Mapping[str, Any], node: Mapping[str, Any]) -> bool:
 
 
 def matches(spec: Mapping[str, Any], node: Mapping[str, Any]) -> bool:
-    """Node selector and required node affinity of a pod's ``spec``."""
+    """Whether a node satisfies a pod spec's node selector and required node affinity."""
     labels = labels_of(node)
     if any(labels.get(key) != value for key, value in (spec.get("nodeSelector") or {}).items()):
         return False

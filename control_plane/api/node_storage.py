@@ -1,4 +1,4 @@
-"""Names of the volumes on the nodes' own disks, for those who make them and those who take nodes away."""
+"""The names that the local storage driver shares with the code that removes nodes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ from typing import Final
 
 DRIVER: Final = "node-storage.kubeforge.io"
 NODE_LABEL: Final = f"{DRIVER}/node"
-"""Of a Node, by which volumes are tied to it; volumes carry it too, so that a node need not know others'."""
+"""The Node label for volume affinity. Volumes have it too, so each node watches only its own."""
 FINALIZER: Final = "external-provisioner.volume.kubernetes.io/finalizer"
-"""Upstream's, which a volume has until its data is removed."""
+"""Upstream's finalizer, which keeps a PersistentVolume until its data is deleted."""

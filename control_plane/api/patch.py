@@ -21,7 +21,7 @@ APPLY_PATCH: Final = "application/apply-patch+yaml"
 
 MAX_JSON_PATCH_OPERATIONS: Final = limits.JSON_PATCH_OPERATIONS
 MAX_COPIED_BYTES: Final = limits.JSON_PATCH_COPIED_BYTES
-#: Digits of what a position can be in Go, and Python turns into a number at once.
+#: The digits of a Go int. The limit also keeps Python's conversion fast.
 _LONGEST_INDEX: Final = 19
 
 
@@ -81,11 +81,10 @@ def _too_deep() -> errors.StatusError:
 
 
 class _Own:
-    """Maps and lists that this patch has made, and may change in place: each is copied once, however many
-    operations change it."""
+    """Tracks the containers that this patch has copied, so that each is copied only once."""
 
     def __init__(self) -> None:
-        # Held by the values, or an id could be another's later.
+        # Keeping references prevents their IDs from being reused.
         self._made: dict[int, Any] = {}
 
     def copy(self, container: Any) -> Any:
@@ -149,7 +148,7 @@ def _whole(document: Any, value: Any, name: str) -> Any:
 
 
 def _missing(name: str, path: str) -> str:
-    """What is said of a path whose map or list is not there; the library does so in four ways."""
+    """Returns upstream's message for a missing parent, which depends on the operation."""
     if name == "test":
         return f"test operation does not apply: is missing path: {path}"
     kind = "destination path" if name in ("move", "copy") else "path"
@@ -158,7 +157,7 @@ def _missing(name: str, path: str) -> str:
 
 
 def _pointer(operation: meta.Object, field: str, name: str) -> tuple[str, ...]:
-    """The tokens of a path; what stands before its first slash does not count."""
+    """Splits a JSON pointer into tokens, ignoring any text before the first slash."""
     path = operation.get(field)
     if not isinstance(path, str):
         raise _Unprocessable(f"{name} operation failed to decode {field}: missing value")
@@ -185,7 +184,7 @@ def _index(token: str, length: int) -> int:
 
 
 def _get(parent: Any, key: str, failing: str, whole: bool = False) -> Any:
-    """A member; a map's missing one is null. `whole`: `failing` says all there is to say."""
+    """Returns a member, or None for a missing map key. With `whole`, `failing` is the full error."""
     if isinstance(parent, dict):
         return parent.get(key)
     try:
@@ -212,7 +211,7 @@ def _changed(
     failing: str,
     own: _Own,
 ) -> Any:
-    """The document with a changed map or list where the last token's member is."""
+    """Applies `change` to the parent of the last token, copying the containers along the path."""
     if not isinstance(document, (dict, list)):
         raise _Unprocessable(f"{missing}: missing value")
     head, rest = tokens[0], tokens[1:]
@@ -296,7 +295,7 @@ def _merge(target: Any, patch: Any) -> Any:
 
 
 def _without_nulls(patch: Any) -> Any:
-    """What a patch makes where there was nothing to merge with; lists keep their nulls, maps do not."""
+    """Removes nulls from the maps of a patch that has no target. Lists keep theirs."""
     if isinstance(patch, dict):
         return {key: _without_nulls(value) for key, value in patch.items() if value is not None}
     if isinstance(patch, list):

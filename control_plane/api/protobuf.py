@@ -1,8 +1,7 @@
-"""Kubernetes' protobuf form of built-in kinds: the envelope, and objects and lists in it.
+"""The Kubernetes protobuf envelope for built-in objects, lists and watch events.
 
-Plain objects (the dicts of their JSON form) go in and come out; messages themselves are made by
-`protobuf_encoder` and read by `protobuf_decoder` from the field numbers of `protobuf_table`. Fields that it
-does not have are passed over on both ways, as upstream does.
+Objects are plain dicts. `protobuf_encoder` and `protobuf_decoder` convert them with the field numbers from
+`protobuf_table`. As upstream, unknown fields are skipped in both directions.
 
 Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, protobuf.dev/programming-guides/encoding.
 """
@@ -30,7 +29,7 @@ from control_plane.api import (
 
 MEDIA_TYPE: Final = "application/vnd.kubernetes.protobuf"
 MAGIC: Final = b"k8s\x00"
-#: No content encoding and no content type of the raw bytes: protobuf.
+#: An empty content encoding and content type, which mean protobuf.
 ENVELOPE_TAIL: Final = b"\x1a\x00\x22\x00"
 _EVENT_TYPES: Final = ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 
@@ -45,7 +44,7 @@ def served(kind: meta.GroupVersionKind) -> bool:
 
 
 def encode(obj: meta.Object) -> bytes:
-    """An object that says its kind, in its envelope. Raises KeyError for kinds without a protobuf form."""
+    """Encodes an object in its envelope. Raises: KeyError if its kind has no protobuf form."""
     group, _, version = str(obj["apiVersion"]).rpartition("/")
     kind = meta.GroupVersionKind(group, version, obj["kind"])
     return envelope(kind.api_version, kind.kind, message(obj, kind))
@@ -64,7 +63,7 @@ def envelope(api_version: str, kind: str, raw: bytes) -> bytes:
 
 
 def envelope_head(api_version: str, kind: str, size: int) -> bytes:
-    """What stands before `size` bytes of raw message; `ENVELOPE_TAIL` stands behind them."""
+    """Returns the bytes before a message of `size` bytes. `ENVELOPE_TAIL` follows the message."""
     return envelope_lead(api_version, kind) + protobuf_encoder.length(size)
 
 
@@ -96,8 +95,7 @@ _EVENT_LEADS: Final = {
 
 
 def event_head(event_type: str, size: int) -> bytes:
-    """What stands before an enveloped object of `size` bytes in a frame of a watch: the frame's length, the
-    event's type and the tags that lead to the object."""
+    """Returns the start of a watch frame for an enveloped object of `size` bytes."""
     extension = b"\x0a" + protobuf_encoder.length(size)
     lead = _EVENT_LEADS[event_type] + protobuf_encoder.length(len(extension) + size)
     return struct.pack(">I", len(lead) + len(extension) + size) + lead + extension
@@ -129,7 +127,7 @@ def decode(data: bytes, kind: meta.GroupVersionKind) -> meta.Object:
     """
 
     def find(stated: meta.GroupVersionKind) -> str | None:
-        # Each group has its own DeleteOptions, and so has meta.k8s.io.
+        # DeleteOptions exists in every group, including meta.k8s.io.
         shared = stated.kind == kind.kind == "DeleteOptions"
         return schema.definition_of(kind if shared else stated)
 
@@ -156,8 +154,7 @@ def stored_kind(data: bytes) -> meta.GroupVersionKind:
 
 
 def stored_definition(kind: meta.GroupVersionKind) -> str | None:
-    """The definition of a kind; of a version that is not served any more (or not yet), that of another
-    version: numbers stay when a kind moves on."""
+    """Returns a kind's definition. An unserved version uses another's, as field numbers are stable."""
     if kind == meta.GroupVersionKind("", "v1", "RangeAllocation"):
         return protobuf_table.RANGE_ALLOCATION
     definition = schema.definition_of(kind)

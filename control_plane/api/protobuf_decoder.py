@@ -1,7 +1,7 @@
-"""Protobuf messages as plain objects, by readers that are made once for each message type.
+"""Decodes protobuf messages into plain objects, with one cached reader per message type.
 
-Readers work on one buffer with positions and copy only leaves. Go writes zeros of fields that are no
-pointers; JSON leaves those out that are `omitempty`, and so does this.
+Readers use offsets into one buffer and copy only leaf values. Go encodes the zero values of non-pointer
+fields. They are dropped if the field is `omitempty`, as in JSON.
 
 Source: protobuf.dev/programming-guides/encoding; k8s.io/apimachinery and k8s.io/api, generated.pb.go.
 """
@@ -20,9 +20,9 @@ import msgspec
 
 from control_plane.api import errors, jsontext, meta, nesting, protobuf_table, schema
 
-#: Reads the bytes between two positions (and the depth) as a value.
+#: Decodes a value, given the data, start, end and depth.
 Read = Callable[[bytes, int, int, int], Any]
-#: Puts a field into the object: the object, then as `Read`, or the object and a number.
+#: Stores a field in an object, given the arguments of `Read` or a number.
 _PutBytes = Callable[[meta.Object, bytes, int, int, int], None]
 _PutNumber = Callable[[meta.Object, int], None]
 
@@ -32,7 +32,7 @@ _from_json: Final = msgspec.json.Decoder().decode
 
 
 class Malformed(ValueError):
-    """The bytes are no such message."""
+    """The data is not a valid message of this type."""
 
 
 class _Budget:
@@ -114,7 +114,7 @@ class _Reader:
 
     def __init__(self, definition: str) -> None:
         self.definition = definition
-        #: What JSON has even where nothing was sent: an empty list, or what another writer than Go left out.
+        #: The fields that JSON always has, even if the message lacks them.
         self.always: tuple[tuple[str, Callable[[], Any]], ...] = ()
         self.of_bytes: dict[int, _PutBytes] = {}
         self.of_numbers: dict[int, _PutNumber] = {}
@@ -179,8 +179,7 @@ class _Reader:
             raise Malformed("a field extends past the end of its message")
 
     def _skip(self, key: int) -> None:
-        """Fields of other versions are passed over, as upstream's readers do: clients before 1.24 always send
-        ObjectMeta's clusterName."""
+        """Skips an unknown field, as upstream does. Clients before 1.24 always send clusterName."""
         number, wire = key >> 3, key & 7
         if number in self.known:
             raise Malformed(f"field {number} of {schema.go_name(self.definition)} has wire type {wire}")
@@ -188,7 +187,7 @@ class _Reader:
 
 @cache
 def message(definition: str) -> Read:
-    """What reads messages of a definition, without an envelope; KeyError if it has no protobuf form."""
+    """Returns the decoder for a bare message. Raises: KeyError if the type has no protobuf form."""
     return _reader(definition, protobuf_table.layout(definition)).read
 
 
@@ -216,7 +215,7 @@ def _putters(row: protobuf_table.Row) -> tuple[_PutBytes | None, _PutNumber | No
     if type_.form == "map":
         assert type_.element is not None
         return _map_putter(row.name, type_.element), None
-    # Go's JSON has structs in any case: `omitempty` means nothing for them.
+    # `omitempty` has no effect on Go structs.
     drop = row.omitempty and not row.pointer and type_.form != "object"
     if type_.form in _NUMBERS:
         return None, _number_putter(row.name, type_.form, drop)
@@ -403,7 +402,7 @@ def _int_or_string(data: bytes, position: int, end: int, depth: int) -> int | st
 
 
 def _moment(data: bytes, position: int, end: int) -> datetime | None:
-    """Go writes its zero time as no bytes."""
+    """Decodes a timestamp, or returns None for an empty message, which is Go's zero time."""
     if position == end:
         return None
     seconds = nanos = 0

@@ -1,10 +1,8 @@
-"""Plain objects as protobuf messages, by closures that are made once for each message type.
+"""Encodes plain objects as protobuf, with cached closures for each message type.
 
-A message is a loop over the object's keys; each key has a function that gives the whole field: tag, length
-and value. Leaves (strings, numbers, times, quantities) are dictionaries that make what they miss and keep a
-few of it: the strings of Kubernetes objects repeat, and a hit costs no Python call.
-
-What has no field number is left out (see `protobuf_table`). Nothing is checked: objects come from the store.
+Each key has a function that returns the field's tag, length and value. Leaf encoders are small caching dicts,
+because values repeat and a hit needs no Python call. Fields without a number are omitted. Objects come from
+storage, so they are not validated.
 
 Source: protobuf.dev/programming-guides/encoding; k8s.io/apimachinery and k8s.io/api, generated.pb.go.
 """
@@ -82,13 +80,12 @@ class _Leaf(dict[Any, bytes]):
 
 
 class NoNumber(Exception):
-    """An object has fields that have no number."""
+    """An object has fields without a protobuf field number."""
 
 
 @cache
 def message(definition: str, strict: bool = False) -> Encode:
-    """What encodes objects of a definition, without an envelope. `strict`: it raises NoNumber in place of
-    leaving fields out."""
+    """Returns the encoder for a bare message. With `strict`, unnumbered fields raise NoNumber."""
     layout = protobuf_table.layout(definition)
     encode = _of_layout(layout, strict)
     return _checked(encode, _names(layout)) if strict else encode
@@ -134,7 +131,7 @@ def of_fields(fields: dict[str, Encode]) -> Encode:
 
 
 def with_inlined(fields: dict[str, Encode], inlined: list[tuple[bytes, frozenset[str], Encode]]) -> Encode:
-    """Fields of the structs in `inlined` stand among the object's own."""
+    """Returns an encoder for an object whose JSON includes the fields of `inlined` structs."""
     encode_own = of_fields(fields)
 
     def encode(obj: Any) -> bytes:
@@ -148,7 +145,7 @@ def with_inlined(fields: dict[str, Encode], inlined: list[tuple[bytes, frozenset
 
 
 def field(number: int, type_: schema.Type, strict: bool) -> Encode:
-    """What gives a field whole."""
+    """Returns the encoder for one field, including its tag."""
     if type_.form == "list":
         assert type_.element is not None
         return _list(field(number, type_.element, strict))
@@ -196,7 +193,7 @@ def _list(put: Encode) -> Encode:
 def _object(lead: bytes, definition: str, strict: bool) -> Encode:
     if definition in schema.SCHEMA_OR:
         return _schema_or(lead, definition, strict)
-    # Made when the first value comes: recursive types find themselves, and rare fields cost nothing.
+    # Built on first use, which allows recursive types and skips unused fields.
     encode: Encode | None = None
 
     def put(value: Any) -> bytes:
@@ -211,7 +208,7 @@ def _object(lead: bytes, definition: str, strict: bool) -> Encode:
 
 
 def _unknown(strict: bool) -> Encode:
-    """A type newer than the number table, in a field that has a number."""
+    """Returns the encoder for a numbered field whose type is missing from the table."""
 
     def encode(obj: Any) -> bytes:
         if strict and obj:

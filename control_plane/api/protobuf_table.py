@@ -1,7 +1,6 @@
-"""Layouts of protobuf messages: field numbers (`field_tags`) joined with the types of `schema`.
+"""Protobuf message layouts, which join the numbers from `field_tags` with the types from `schema`.
 
-Every field of 1.37 has its number. One that the table did not have would have no protobuf form: requests
-that use it are refused by number, answers leave it out.
+Every field of 1.37 has a number. A field without one would have no protobuf form.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from control_plane.api import field_tags, schema
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One field. `pointer`: its zero is a value; `omitempty`: JSON leaves its zero out otherwise."""
+    """A message field. A `pointer` keeps its zero value; otherwise `omitempty` drops it from JSON."""
 
     number: int
     name: str
@@ -25,7 +24,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """A message's own fields, and by number the structs whose fields JSON has in the parent's place."""
+    """A message's own fields, and its inlined structs by field number."""
 
     rows: tuple[Row, ...]
     inlined: dict[int, Layout]
@@ -52,7 +51,10 @@ def known(definition: str) -> bool:
 
 @cache
 def layout(definition: str) -> Layout:
-    """Raises KeyError for a definition that is not `known`."""
+    """Returns a definition's layout.
+
+    Raises: KeyError for a definition that is not `known`.
+    """
     if definition in _UNSERVED:
         return _UNSERVED[definition]
     return _layout(definition, schema.fields(definition))

@@ -56,7 +56,7 @@ class _Fragments:
         self.size = 0
 
     def cached(self, encode: Encode) -> Encode:
-        """`encode` for the JSON text of a value."""
+        """Wraps `encode` with a cache that is keyed by the value's JSON text."""
         known: dict[bytes, bytes] = {}
         self.caches.append(known)
 

@@ -1,4 +1,4 @@
-"""Which volume fits a claim, and how the two refer to one another. Pure; for the binder and the scheduler.
+"""Matches and binds PersistentVolumes to PVCs, for the binder and the scheduler.
 
 Source: k8s.io/component-helpers/storage/volume.
 """
@@ -42,7 +42,7 @@ def capacity(volume: Object) -> str:
 
 
 def is_claimed_by(volume: Object, claim: Object) -> bool:
-    """The volume names this claim; a reservation may leave the UID open."""
+    """Whether the volume's claimRef names this PVC. A pre-bound volume may omit the UID."""
     reference = volume["spec"].get("claimRef") or {}
     return (
         reference.get("name") == name_of(claim)
@@ -52,12 +52,12 @@ def is_claimed_by(volume: Object, claim: Object) -> bool:
 
 
 def fits(volume: Object, claim: Object) -> bool:
-    """Size, modes and class; selectors are looked at for free volumes only."""
+    """Whether size, modes and class match. ``free_volumes`` checks the selector."""
     return class_of(volume) == class_of(claim) and can_hold(volume, claim)
 
 
 def can_hold(volume: Object, claim: Object) -> bool:
-    """All but the class, which does not matter to a volume that is reserved for the claim."""
+    """Like ``fits``, but ignores the class, which does not matter for a pre-bound volume."""
 
     def same(field: str, default: str) -> bool:
         return (volume["spec"].get(field) or default) == (claim["spec"].get(field) or default)
@@ -72,7 +72,7 @@ def can_hold(volume: Object, claim: Object) -> bool:
 
 
 def free_volumes(claim: Object, volumes: Iterable[Object]) -> Iterator[Object]:
-    """Those that fit and belong to nobody yet."""
+    """Yields the available, unclaimed volumes that match the PVC."""
     selector_object = claim["spec"].get("selector")
     selector = selectors.from_object(selector_object) if selector_object else None
     for volume in volumes:
@@ -86,7 +86,10 @@ def by_size(volume: Object) -> tuple[int, str]:
 
 
 def best_volume(claim: Object, volumes: Iterable[Object]) -> Object | None:
-    """One reserved for the claim, else the smallest free one that fits. Source: findMatchingVolume."""
+    """Returns a pre-bound volume, or else the smallest available one that matches.
+
+    Source: findMatchingVolume.
+    """
     known = sorted(volumes, key=name_of)
     for volume in known:
         if is_claimed_by(volume, claim) and can_hold(volume, claim):

@@ -1,4 +1,4 @@
-"""A pod's class of service, by the CPU and memory that it asks for; pure.
+"""Computes a pod's QoS class from its CPU and memory requests and limits.
 
 Source: kubernetes/pkg/apis/core/v1/helper/qos.
 """
@@ -29,7 +29,7 @@ def counted(spec: Mapping[str, Any]) -> list[Object]:
 
 
 def of_resources(all_resources: list[Object]) -> str:
-    """Guaranteed where each has both limits and the requests add up to them; zero counts as nothing."""
+    """Returns the QoS class. Guaranteed needs all limits set and equal requests; zero means unset."""
     is_set = is_open = False
     for name in ("cpu", "memory"):
         spare = 0

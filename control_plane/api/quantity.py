@@ -25,7 +25,7 @@ SUFFIX_ERROR: Final = "unable to parse quantity's suffix"
 _CACHE_SIZE: Final = 16_384
 _MAX_INT64: Final = 2**63 - 1
 _FAST_PATH_DIGITS: Final = 18
-#: Python converts no longer text to an integer, because the cost is quadratic.
+#: Python refuses to parse longer integers, because the cost is quadratic.
 _MAX_DIGITS: Final = 4300
 _NANO: Final = 10**9
 
@@ -68,15 +68,15 @@ def milli_value(text: str | int | float) -> int:
 
 
 def is_whole(text: str) -> bool:
-    """Whether it is a whole number of thousandths, and of 64 bits: no other passes for an integer."""
+    """Whether the quantity, rounded to thousandths, is an integer that fits in 64 bits."""
     return milli_value(text) % 1000 == 0 and abs(value(text)) <= _MAX_INT64
 
 
 def canonical(text: str | int | float) -> str:
-    """The one form in which the API shows this quantity: no fraction, the largest exact suffix.
+    """Returns the API's canonical form, with no fraction and the largest exact suffix.
 
-    Objects are read with this, and blanks around a quantity in an object are none of it; those in flags and
-    annotations, which ``parse`` reads, are faults.
+    Surrounding whitespace is ignored, as it is in objects. ``parse``, which reads flags and annotations,
+    rejects it.
     """
     return _canonical(text if type(text) is str else _number_text(text))
 

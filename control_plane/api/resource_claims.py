@@ -1,7 +1,7 @@
-"""Claims of devices, as pods name them: what the scheduler, the controller and kubelets have to agree on.
+"""Resolves a pod's ResourceClaims, for the scheduler, controller and kubelet.
 
-An entry of a pod's ``spec.resourceClaims`` names a claim, or a template out of which one is made for the pod;
-the name of that one stands in the pod's status.
+An entry of ``spec.resourceClaims`` names a claim or a template. The name of a claim generated from a template
+is in the pod's status.
 
 Source: k8s.io/dynamic-resource-allocation/resourceclaim.
 """
@@ -14,18 +14,18 @@ from typing import Any
 from control_plane.api import validation_names
 from control_plane.api.meta import Object, is_controlled_by, key_of, name_of, uid_of
 
-#: On claims that have devices.
+#: The finalizer on allocated claims.
 FINALIZER = "resource.kubernetes.io/delete-protection"
-#: On claims out of templates: for which entry of the pod.
+#: On a generated claim, the name of the pod's entry.
 ENTRY_ANNOTATION = "resource.kubernetes.io/pod-claim-name"
 #: On claims that the scheduler makes for a pod's extended resources.
 EXTENDED_ANNOTATION = "resource.kubernetes.io/extended-resource-claim"
-#: With a DeviceClass' name behind it, this too is a resource that the class stands for.
+#: This prefix and a DeviceClass name form the class's implicit extended resource.
 CLASS_PREFIX = "deviceclass.resource.kubernetes.io/"
 
 
 def may_be_claimed(resource: str) -> bool:
-    """Whether a DeviceClass can stand for a resource that containers ask for."""
+    """Whether a DeviceClass can provide this container resource."""
     return resource.startswith(CLASS_PREFIX) or validation_names.is_extended_resource(resource)
 
 
@@ -34,7 +34,7 @@ def entries(pod: Mapping[str, Any]) -> list[Object]:
 
 
 def claim_name(pod: Mapping[str, Any], entry: Mapping[str, Any]) -> str | None:
-    """The claim of an entry: None while it is not made yet, empty if the entry needs none."""
+    """Returns an entry's claim name: None if it is not created yet, and empty if none is needed."""
     if entry.get("resourceClaimName") is not None:
         return str(entry["resourceClaimName"])
     for status in (pod.get("status") or {}).get("resourceClaimStatuses") or ():
@@ -44,13 +44,13 @@ def claim_name(pod: Mapping[str, Any], entry: Mapping[str, Any]) -> str | None:
 
 
 def extended_claim_name(pod: Mapping[str, Any]) -> str:
-    """The claim that stands for the pod's extended resources; empty if devices of no driver do."""
+    """Returns the claim for the pod's extended resources, or an empty string."""
     status = (pod.get("status") or {}).get("extendedResourceClaimStatus") or {}
     return str(status.get("resourceClaimName") or "")
 
 
 def claimed_resources(pod: Mapping[str, Any], container: str) -> dict[str, list[str]]:
-    """Extended resources of a container that are devices of a claim, each with its requests in there."""
+    """Maps a container's DRA-backed extended resources to their request names in the claim."""
     found: dict[str, list[str]] = {}
     status = (pod.get("status") or {}).get("extendedResourceClaimStatus") or {}
     for one in status.get("requestMappings") or ():
@@ -60,7 +60,7 @@ def claimed_resources(pod: Mapping[str, Any], container: str) -> dict[str, list[
 
 
 def named(pod: Mapping[str, Any]) -> Iterator[tuple[str, bool]]:
-    """All claims that a pod has by now, and whether each was made for it alone."""
+    """Yields each of the pod's claim names, and whether the claim was generated for it."""
     for entry in entries(pod):
         if name := claim_name(pod, entry):
             yield name, entry.get("resourceClaimName") is None
@@ -73,7 +73,7 @@ def claim_names(pod: Mapping[str, Any]) -> Iterator[str]:
 
 
 def ownership_problem(pod: Mapping[str, Any], entry: Mapping[str, Any], claim: Object) -> str:
-    """Why a claim is not the pod's; empty if it is. One that the pod names itself may be anybody's."""
+    """Returns an error if the pod does not own a generated claim. Named claims can have any owner."""
     if entry.get("resourceClaimName") is not None or is_controlled_by(claim, pod):
         return ""
     return f"ResourceClaim {key_of(claim)} was not created for pod {key_of(pod)} (pod is not owner)"

@@ -1,12 +1,11 @@
-"""The types of the API: OpenAPI definitions, read as Go types, and msgspec structs made from them on demand.
+"""The API's OpenAPI definitions as Go-like types, and the msgspec structs built from them.
 
-`fields(definition)` tells for every field what it holds, when Go's JSON leaves it out and how patches merge
-it; the codec, strategic merge patch, server-side apply and validation all read that one table.
-`struct(definition)` is the fast decoder's type. Nothing is made before it is first asked for: a process pays
-for the kinds it handles.
+`fields` gives each field's type, omission rules and merge strategy to the codec, patches, server-side apply
+and validation. `struct` gives the fast decoder's type. Both are built on first use, so a process pays only
+for the kinds that it handles.
 
-Definitions are named as in OpenAPI, for instance `io.k8s.api.core.v1.Pod`. No field is required in decoding:
-upstream reports what is missing in validation, with a path (`required_fields` says what that is).
+Definitions have OpenAPI names such as `io.k8s.api.core.v1.Pod`. As upstream, `required_fields` are checked in
+validation, not in decoding.
 
 Source: kubernetes/kubernetes api/openapi-spec; the data files are made by `control_plane.api.generate`.
 """
@@ -44,7 +43,7 @@ JSON_SCHEMA_PROPS: Final = _EXTENSIONS + "JSONSchemaProps"
 
 
 class Type(msgspec.Struct, frozen=True):
-    """What a value is: `definition` for objects, `element` for lists and maps, `go` for Go's errors."""
+    """A value's type, with `definition` for objects, `element` for lists and maps, and its `go` name."""
 
     form: Form
     go: str
@@ -53,10 +52,10 @@ class Type(msgspec.Struct, frozen=True):
 
 
 class Field(msgspec.Struct, frozen=True):
-    """One field of a definition and how lists and maps in it merge.
+    """A field of a definition, with its serialization and merge rules.
 
-    `omitted`: where nothing is given, nothing is written. `keeps_zero`: a zero that is given is written.
-    `off`: whatever is given is dropped.
+    `omitted` means that it is left out when unset, and `keeps_zero` that an explicit zero is kept. `off`
+    means that its feature gate is disabled.
     """
 
     name: str
@@ -131,9 +130,9 @@ _PYTHON_TYPES: Final[dict[str, Any]] = {
 }
 
 
-#: What Go has a struct for.
+#: The forms that are structs in Go.
 _STRUCTS: Final = frozenset(("object", "time", "micro_time", "quantity", "int_or_string", "any"))
-#: Zeros that are written where nothing is given and nothing is left out; null for all other forms.
+#: The values written for unset fields that are never omitted. Other forms use null.
 _ZEROS: Final[dict[str, Callable[[], Any]]] = {
     "string": str, "bytes": lambda: None, "int32": int, "int64": int, "double": int, "bool": bool,
     "quantity": lambda: "0", "int_or_string": int,
@@ -165,7 +164,7 @@ def definition_of(kind: meta.GroupVersionKind) -> str | None:
     return _by_kind().get(kind)
 
 
-#: Versions that are served no more, but still read where clients send them.
+#: Versions that are no longer served but are still accepted in request bodies.
 _BODIES_ONLY: Final = {
     "io.k8s.api.policy.v1.Eviction": (meta.GroupVersionKind("policy", "v1beta1", "Eviction"),),
 }
@@ -222,7 +221,7 @@ def _field(definition: str, name: str, schema: dict[str, Any], flags: int) -> Fi
 
 
 def _called(type_: Type, named: str) -> Type:
-    """The same type by the name that upstream's errors have for it."""
+    """Returns the type with the Go name that upstream's errors use."""
     inner = named.partition("]")[2]
     element = type_.element and msgspec.structs.replace(type_.element, go=inner or type_.element.go)
     return msgspec.structs.replace(type_, go=named, element=element)
@@ -282,7 +281,7 @@ def is_recursive(definition: str) -> bool:
 
 
 class _Filled(threading.local):
-    """How many fields this thread's structs were given that the text did not have."""
+    """Counts, per thread, the missing fields that decoding filled with zero values."""
 
     count = 0
 
@@ -292,14 +291,13 @@ filled: Final = _Filled()
 
 @cache
 def struct(definition: str) -> type[msgspec.Struct]:
-    """The struct that decodes and type-checks objects of a definition and, written as JSON or turned into a
-    dict, has the fields that upstream's type would have; unknown fields are refused.
+    """Returns a strict struct for a definition, which serializes like upstream's type.
 
-    `omit_defaults` leaves out what is the default itself, and what equals an empty list or dict where that is
-    the default's type. Other default factories make what is always written; they count in `filled`.
+    `omit_defaults` drops default values, including empty lists and dicts. Other default factories produce the
+    fields that are always written, and are counted in `filled`.
 
-    Python names are made up (`f0`, ...), because wire names may be keywords or hold dashes; only
-    `msgspec.to_builtins` ever reads them, by wire name.
+    Attributes are named `f0`, `f1` and so on, because JSON names can be keywords or contain dashes. Only
+    `msgspec.to_builtins` reads them.
     """
     members: list[tuple[str, Any, Any]] = []
     # Upstream writes these three first; everything else follows by name.
@@ -320,8 +318,11 @@ def struct(definition: str) -> type[msgspec.Struct]:
 
 
 def _member(field: Field) -> tuple[Any, Any]:
-    """A field's Python type and default. Values that would have to become others (a null to a zero, an empty
-    list to null) are refused and so left to the codec's walker."""
+    """Returns a field's Python type and default.
+
+    The type rejects values that need conversion (null to zero, an empty list to null), which leaves them to
+    the walker.
+    """
     if field.off:
         return Off | None, msgspec.field(default=None, name=field.name)
     type_, form = _python_type(field.type), field.type.form
@@ -348,7 +349,7 @@ def _counted(make: Callable[[], Any]) -> Callable[[], Any]:
 
 
 def zero_of(field: Field) -> Callable[[], Any]:
-    """Makes what is written for a field that is never omitted when nothing is given for it."""
+    """Returns a factory for the zero value of a field that is never omitted."""
     if not field.pointer:
         if field.type.form == "object":
             return lambda: zero(field.type.definition)
@@ -359,12 +360,12 @@ def zero_of(field: Field) -> Callable[[], Any]:
 
 @cache
 def always_written(definition: str) -> tuple[tuple[str, Callable[[], Any]], ...]:
-    """The fields that are never omitted, with what makes their zeros."""
+    """Returns the fields that are never omitted, with their zero value factories."""
     return tuple((field.name, zero_of(field)) for field in fields(definition).values() if not field.omitted)
 
 
 def zero(definition: str) -> meta.Object:
-    """What is written for an object of which nothing is given."""
+    """Returns the JSON form of a definition's zero value."""
     return {name: make() for name, make in always_written(definition)}
 
 

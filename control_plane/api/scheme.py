@@ -1,14 +1,10 @@
-"""The table of everything the API server serves: each resource of each group and version, with its
-subresources.
+"""The table of all resources and subresources that the API server serves.
 
-It says what discovery shows (names, scope, verbs, categories), where an object lives in etcd
-(`storage_prefix`) and in which version it is stored. Two resources may share one storage: `events` of core
-and of events.k8s.io, and both versions of horizontalpodautoscalers; `control_plane.api.conversion` turns the
-one form into the other.
+It has the discovery data, the etcd prefix and the storage version. Both Event APIs share storage, as do both
+HorizontalPodAutoscaler versions; `control_plane.api.conversion` converts between them.
 
-Served is what Kubernetes 1.37 serves with no `--runtime-config`: all GA versions; no beta is on by default.
-`SWITCHED` has the beta versions that can be switched on: those whose objects have the form of the GA version,
-and `BETA_ALONE`.
+As in Kubernetes 1.37, only GA versions are served by default. `SWITCHED` has the beta versions that
+`--runtime-config` can enable: those with the same form as the GA version, and `BETA_ALONE`.
 
 Source: kubernetes/kubernetes api/discovery/*.json (names, verbs, hashes),
 pkg/kubeapiserver/default_storage_factory_builder.go (storage prefixes and versions),
@@ -32,7 +28,7 @@ STREAM_VERBS: Final = ("create", "get")
 
 
 class Subresource(msgspec.Struct, frozen=True):
-    """`status`, `scale`, ... of a resource; `kind` is what its body is, which may be of another group."""
+    """A subresource such as `status` or `scale`. Its body's `kind` may be in another group."""
 
     name: str
     kind: meta.GroupVersionKind
@@ -75,7 +71,7 @@ class Resource(msgspec.Struct, frozen=True):
 
     @property
     def group_resource(self) -> str:
-        """`deployments.apps`, `pods`: as errors and RBAC messages name it."""
+        """The name used in errors and RBAC messages, such as `deployments.apps` or `pods`."""
         return f"{self.resource}.{self.group}" if self.group else self.resource
 
     @property
@@ -140,7 +136,7 @@ class _Group:
         )  # fmt: skip
 
     def review(self, resource: str, kind: str, namespaced: bool = False) -> Resource:
-        """A question that is answered on create and never stored."""
+        """Builds a create-only resource that is never stored."""
         return self(resource, kind, namespaced=namespaced, verbs=CREATE_ONLY, prefix="")
 
 
@@ -397,7 +393,7 @@ SWITCHED: Final[tuple[Resource, ...]] = (
     ),
     *BETA_ALONE,
 )
-"""What is only served where `--runtime-config` says so."""
+"""The resources that are served only if `--runtime-config` enables them."""
 
 _STORING: Final = {(r.group, r.version, r.kind): r for r in (*RESOURCES, *BETA_ALONE)}
 _BY_RESOURCE: Final = {(r.group, r.version, r.resource): r for r in (*RESOURCES, *SWITCHED)}

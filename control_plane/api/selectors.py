@@ -130,7 +130,7 @@ def _integer(text: str) -> int | None:
 
 
 class LabelSelector:
-    """All requirements must hold; without requirements it matches everything, unless it is `NOTHING`."""
+    """Matches labels against all requirements. An empty one matches everything, except for `NOTHING`."""
 
     __slots__ = ("_equal", "_index", "_nothing", "_rest", "requirements")
 
@@ -380,7 +380,7 @@ class FieldRequirement(msgspec.Struct, frozen=True):
 
 
 class FieldSelector:
-    """All requirements must hold; an absent field counts as the empty string."""
+    """Matches fields against all requirements. A missing field counts as an empty string."""
 
     __slots__ = ("requirements",)
 
@@ -435,7 +435,10 @@ def parse_fields(text: str) -> FieldSelector:
 
 
 def _unescape(text: str) -> str:
-    """Raises: SelectorError for an escape of anything but backslash, comma and equals sign."""
+    """Unescapes a field selector value.
+
+    Raises: SelectorError for an escape of anything but backslash, comma and equals sign.
+    """
     if "\\" not in text:
         if "=" in text or "," in text:
             bad = "=" if "=" in text else ","

@@ -72,7 +72,7 @@ def _merge_value(original: Any, value: Any, field: schema.Field | None) -> Any:
 
 
 def _field(type_: schema.Type | None, key: str) -> schema.Field | None:
-    """What is known of a member; None where the type is free-form."""
+    """Returns a member's field definition, or None if the type is free-form."""
     if type_ is None:
         return None
     if type_.form == "object":
@@ -123,7 +123,7 @@ def _merge_ordered_lists(result: meta.Object, patch: meta.Object, type_: schema.
 
 
 def _check_order(patched: list[Any], order: list[Any], merge_key: str) -> None:
-    """The client's elements must stand in its order list, in that order."""
+    """Checks that the patch's elements appear in `$setElementOrder`, in the same order."""
     identity = _identity(merge_key)
     wanted = [
         identity(item)
@@ -218,7 +218,7 @@ def _in_order(merged: list[Any], order: list[Any], server: list[Any], merge_key:
 
 
 def _identity(merge_key: str) -> Callable[[Any], Any]:
-    """What tells an element from others: its merge key's value, or its own value and type."""
+    """Returns a function that identifies an element by its merge key, or by its value and type."""
 
     def identity(item: Any) -> Any:
         value = item.get(merge_key) if isinstance(item, dict) else item
@@ -235,7 +235,7 @@ def _positions(items: list[Any], identity: Callable[[Any], Any]) -> dict[Any, in
 
 
 def _without_directives(value: Any) -> Any:
-    """A patch's value as it stands alone: no nulls in maps, no directives, nothing that is to be deleted."""
+    """Strips directives, deletions and null map values from a patch value."""
     if isinstance(value, dict):
         return {
             key: _without_directives(item)
@@ -258,5 +258,5 @@ def _bad_patch(message: str) -> errors.StatusError:
 
 
 def _failed(message: str) -> errors.StatusError:
-    """Upstream has a code of its own for few of the things that can be wrong; the others are 500."""
+    """Returns a 500 error, which upstream uses for most invalid patches."""
     return errors.StatusError(500, "", message)

@@ -1,4 +1,4 @@
-"""What somebody may have meant."""
+"""Suggests corrections for misspelled names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """Empty when none is like it."""
-    import difflib  # only now: services that were started without a mistake never need it
+    """Returns the closest known word, or an empty string."""
+    import difflib  # Imported lazily, because it is needed only for errors.
 
     return next(iter(difflib.get_close_matches(word, known, n=1)), "")

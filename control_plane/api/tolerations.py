@@ -1,4 +1,4 @@
-"""Whether tolerations bear a taint: one rule for the scheduler, kubelets and controllers.
+"""Matches tolerations to taints, for the scheduler, kubelet and controllers.
 
 Source: k8s.io/api/core/v1/toleration.go (ToleratesTaint).
 """
@@ -14,7 +14,7 @@ _INT64 = 1 << 63
 
 
 def tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
-    """An empty effect or key stands for all of them; ``Gt`` and ``Lt`` compare values as numbers."""
+    """Whether a toleration matches. An empty effect or key matches all; ``Gt`` and ``Lt`` are numeric."""
     if toleration.get("effect") and toleration["effect"] != taint.get("effect"):
         return False
     if toleration.get("key") and toleration["key"] != taint.get("key"):

@@ -1,8 +1,7 @@
-"""Follows the definitions through one decoded object: the thorough path of the codec.
+"""The codec's slow path, which checks a decoded object against its definition field by field.
 
-It gathers unknown and duplicate fields by path and prunes them, words type errors as Go's decoder does, and
-normalises what upstream's types normalise: zeros are left out or written as their fields' tags say,
-quantities canonical, times in UTC. The normalisers serve the codec's fast path, too.
+It reports and prunes unknown and duplicate fields, and words type errors as Go does. Its normalization of
+zero values, quantities and times matches upstream's, and the fast path shares the normalizers.
 
 Source: sigs.k8s.io/json; kubernetes/apimachinery pkg/apis/meta/v1/{time,micro_time}.go.
 """
@@ -15,7 +14,7 @@ from typing import Any, Final
 
 from control_plane.api import field_tags, limits, memo, meta, quantity, schema
 
-#: Upstream's layouts in pieces: how Go names each, and what it takes for it.
+#: The parts of upstream's time layouts, each with Go's name and a matching pattern.
 _SECONDS: Final = (
     *(("2006", r"\d{4}"), ("-", "-"), ("01", r"\d\d"), ("-", "-"), ("02", r"\d\d"), ("T", "T")),
     *(("15", r"\d\d"), (":", ":"), ("04", r"\d\d"), (":", ":"), ("05", r"\d\d(?:\.\d+)?")),
@@ -62,7 +61,7 @@ def normalize(type_: type, value: Any) -> Any:
 def _base64(value: Any) -> str:
     if not isinstance(value, str):
         raise ValueError("expected base64 text")
-    # Wrapped lines, as ``base64`` prints them, are one text; the stored form has none.
+    # Line breaks, which ``base64`` prints, are accepted but not stored.
     plain = value.replace("\n", "").replace("\r", "")
     try:
         decoded = base64.b64decode(plain, validate=True)
@@ -86,7 +85,7 @@ def _parsed_time(value: Any, layout: Sequence[tuple[str, str]]) -> datetime:
 
 @memo.remembered(256)
 def _moment(value: str, layout: Sequence[tuple[str, str]]) -> datetime:
-    """An object has the same times again and again."""
+    """Parses a time. It is cached because timestamps repeat within objects."""
     rest = value
     for name, pattern in layout:
         found = re.match(pattern, rest, re.ASCII)
@@ -122,7 +121,7 @@ def _micro_time(value: Any) -> str:
 
 
 class Pairs(dict[str, Any]):
-    """A decoded JSON object that remembers its members as they stood in the text if one stood there twice."""
+    """A decoded JSON object that keeps its original members if it has duplicate keys."""
 
     __slots__ = ("members",)
 
@@ -131,7 +130,7 @@ class Pairs(dict[str, Any]):
         self.members: list[tuple[str, Any]] | None = pairs if len(self) != len(pairs) else None
 
 
-#: An object, the name of a field that it does not get, and its value.
+#: An object, and the name and value of a feature-gated field that was dropped from it.
 Off = tuple[meta.Object, str, Any]
 
 
@@ -140,8 +139,11 @@ class Mismatch(Exception):
 
 
 class Walker:
-    """Follows the definitions through one object; `unknown` and `duplicate` gather paths, `told` the messages
-    about both in the order of the text, `off` what was given for fields of features that are off."""
+    """Type-checks and prunes one object.
+
+    `unknown` and `duplicate` collect field paths, and `told` their messages in document order. `off` collects
+    the fields of disabled features.
+    """
 
     def __init__(self) -> None:
         self.unknown: list[str] = []
@@ -201,7 +203,7 @@ class Walker:
         if not isinstance(value, dict):
             raise _mismatch(value, schema.type_of(definition), path, owner)
         if definition in schema.SCHEMA_OR:
-            # Upstream reads these by themselves, where nobody minds unknown fields.
+            # Upstream decodes these separately and ignores unknown fields in them.
             return Walker().object(value, schema.JSON_SCHEMA_PROPS, path, owner)
         fields = schema.fields(definition)
         struct, way = schema.go_name(definition).partition(".")[2], owner.partition(".")[2]
@@ -222,14 +224,14 @@ class Walker:
                 if field.off:
                     self.off.append((result, key, found))
                 elif found or (field.keeps_zero and (found is not None or item == [])):
-                    result[key] = found  # of a list without schemas a null is left, of a text nothing
+                    result[key] = found  # An empty schema list leaves a null, and a string leaves nothing.
         for name, make in schema.always_written(definition):
             if name not in result:
                 result[name] = make()
         return result
 
     def tell(self, path: str, *, known: bool) -> None:
-        """Of a field that stands twice, or that the type does not have."""
+        """Records a duplicate or unknown field."""
         if len(self.told) >= limits.REPORTED_ERRORS:
             return
         path = path[:LONGEST_PATH]
@@ -237,8 +239,10 @@ class Walker:
         self.told.append(f'{"duplicate" if known else "unknown"} field "{path}"')
 
     def schema_or(self, value: Any, definition: str, owner: str) -> Any:
-        """What else may stand in the place of a schema: a boolean, a list of schemas or one of property
-        names. Where it is a list, upstream takes anything else for nothing."""
+        """Decodes the alternative to a schema: a boolean, or a list of schemas or property names.
+
+        Where a list is expected, upstream treats any other value as unset.
+        """
         if definition.endswith("OrBool"):
             if isinstance(value, bool):
                 return value
@@ -278,7 +282,7 @@ _TEXT: Final = schema.Type("string", "string")
 
 
 def _members(value: Mapping[str, Any]) -> Iterator[tuple[str, Any, bool]]:
-    """Each with whether its key has stood before."""
+    """Yields each key and value, and whether the key is a duplicate."""
     members = value.members if isinstance(value, Pairs) else None
     if members is None:
         for key, item in value.items():
@@ -315,7 +319,7 @@ def _zero(type_: schema.Type) -> Any:
 
 
 def duplicates(value: Any, path: str = "") -> list[str]:
-    """Paths of the keys that stand more than once in the objects of a free-form value."""
+    """Returns the paths of duplicate keys in a free-form value."""
     found: list[str] = []
     if isinstance(value, Pairs):
         for key, item, again in _members(value):

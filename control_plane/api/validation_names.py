@@ -71,7 +71,7 @@ _LONGEST_MATCHED: Final = 4096
 
 
 def max_length_error(length: int, unit: str = "characters") -> str:
-    """Upstream counts bytes everywhere, and says so of labels alone."""
+    """Returns the length error. Upstream always counts bytes, but says so only for labels."""
     return f"must be no more than {length} {unit}"
 
 
@@ -164,7 +164,7 @@ def _subdomain_errors(text: str, unit: str) -> list[str]:
 
 
 def is_dns1123_subdomain_caseless(text: str) -> list[str]:
-    """Capitals are taken too, as upstream's types declare it of drivers' names."""
+    """Validates a subdomain that may have capitals, as upstream allows in driver names."""
     errors = []
     if _longer(text, DNS1123_SUBDOMAIN_MAX_LENGTH):
         errors.append(max_length_error(DNS1123_SUBDOMAIN_MAX_LENGTH, "bytes"))
@@ -175,7 +175,7 @@ def is_dns1123_subdomain_caseless(text: str) -> list[str]:
 
 
 def is_dns1123_subdomain_with_underscore(text: str) -> list[str]:
-    """As a search path of DNS may be."""
+    """Validates a DNS search domain, which may contain underscores."""
     errors = []
     if _longer(text, DNS1123_SUBDOMAIN_MAX_LENGTH):
         errors.append(max_length_error(DNS1123_SUBDOMAIN_MAX_LENGTH))
@@ -230,7 +230,7 @@ def is_fully_qualified_domain_name(text: str) -> list[str]:
 
 
 def is_domain_prefixed_path(text: str) -> list[str]:
-    """`example.com/path`, as finalizers and signer names use it."""
+    """Validates a name like `example.com/path`, as used by finalizers and signers."""
     if not text:
         return [empty_error()]
     host, slash, path = text.partition("/")
@@ -327,7 +327,7 @@ def is_percent(text: str) -> list[str]:
 
 
 def is_ip(text: str) -> list[str]:
-    """For fields that once took any spelling; what is stored keeps it (``validation.common.only_new``)."""
+    """Validates a legacy IP field. Stored values are exempt (``validation.common.only_new``)."""
     address = parse_ip(text)
     if address is None:
         return ["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]
@@ -337,7 +337,7 @@ def is_ip(text: str) -> list[str]:
 
 
 def is_canonical_ip(text: str) -> list[str]:
-    """For newer fields, where an address has one spelling."""
+    """Validates an IP in a newer field, which requires canonical form."""
     errors = is_ip(text)
     if errors or text == str(parse_ip(text)):
         return errors
@@ -345,7 +345,7 @@ def is_canonical_ip(text: str) -> list[str]:
 
 
 def is_cidr(text: str) -> list[str]:
-    """For fields that once took any spelling; what is stored keeps it (``validation.common.only_new``)."""
+    """Validates a legacy CIDR field. Stored values are exempt (``validation.common.only_new``)."""
     network = parse_cidr(text)
     if network is None:
         return ["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"]
@@ -361,7 +361,7 @@ def is_cidr(text: str) -> list[str]:
 
 
 def is_canonical_cidr(text: str) -> list[str]:
-    """For newer fields, where a network has one spelling."""
+    """Validates a CIDR in a newer field, which requires canonical form."""
     errors = is_cidr(text)
     if errors or text == str(parse_cidr(text)):
         return errors
@@ -376,15 +376,15 @@ def _is_mapped(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     return isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None
 
 
-#: Before digits of a part in dotted decimal notation.
+#: Leading zeros in a dotted decimal octet.
 _LEADING_ZERO: Final = re.compile(r"(?:^|(?<=[.:]))0{1,64}(?=[0-9]{1,64}\.)|(?<=\.)0{1,64}(?=[0-9])")
 
 
 @memo.remembered(1024)
 def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The address, or None if the text is none; zones are refused as upstream does.
+    """Parses an IP address, or returns None. As upstream, zones are rejected.
 
-    Leading zeros were allowed once, of decimal numbers: addresses that are stored may have them.
+    Leading zeros are read as decimal, because stored addresses may still have them.
     """
     try:
         return None if "%" in text else ipaddress.ip_address(text)
@@ -400,7 +400,7 @@ def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 @memo.remembered(1024)
 def parse_cidr(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
-    """The network, host bits cleared, or None if the text is none."""
+    """Parses a CIDR and clears its host bits, or returns None."""
     if not re.fullmatch(r"[0-9a-fA-F:.]+/[0-9]+", text):
         return None
     host, _, bits = text.partition("/")
@@ -411,7 +411,7 @@ def parse_cidr(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | Non
 
 
 def is_decimal_integer(text: str) -> list[str]:
-    """As a taint's value that is compared has to be: no plus, no leading zeros."""
+    """Validates a numeric taint value, which has no plus sign or leading zeros."""
     if not text:
         return [empty_error()]
     return [] if _INTEGER.fullmatch(text) else ["must be a valid decimal integer in canonical form"]
@@ -421,7 +421,7 @@ _INTEGER: Final = re.compile("0|-?[1-9][0-9]*")
 
 
 def is_path_segment_name(text: str) -> list[str]:
-    """A name that may stand in a URL path, as RBAC roles have."""
+    """Validates a name that only has to be a safe URL path segment, as RBAC names do."""
     if text in (".", ".."):
         return [f"may not be '{text}'"]
     return [f"may not contain '{character}'" for character in ("/", "%") if character in text]
@@ -433,7 +433,7 @@ def name_is_dns_subdomain(name: str, prefix: bool) -> list[str]:
 
 
 def name_is_long(name: str, prefix: bool) -> list[str]:
-    """A DNS subdomain, as upstream's newer checks word it: of a generated name only the result counts."""
+    """Validates a subdomain name with upstream's newer messages. generateName is not checked."""
     found = [] if prefix else is_dns1123_subdomain(name)
     return [text.replace("253 characters", "253 bytes") for text in found]
 
@@ -451,7 +451,7 @@ def _mask_trailing_dash(name: str) -> str:
 
 
 def is_extended_resource(name: str) -> bool:
-    """Whether somebody else than Kubernetes provides a resource: its name has a domain of its own."""
+    """Whether a resource name has a domain outside kubernetes.io."""
     domain, slash, _ = name.partition("/")
     if not slash or name.startswith("requests."):
         return False

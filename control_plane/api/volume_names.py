@@ -1,4 +1,4 @@
-"""Names by which components speak of one attached volume without asking one another.
+"""The names of an attached CSI volume, which each component computes independently.
 
 Source: kubernetes pkg/volume/csi/csi_attacher.go (getAttachmentName), pkg/volume/util/util.go
 (GetUniqueVolumeName).
@@ -10,10 +10,10 @@ import hashlib
 
 
 def unique(driver: str, handle: str) -> str:
-    """In a node's status: ``volumesInUse`` and ``volumesAttached``."""
+    """Returns the name used in a Node's ``volumesInUse`` and ``volumesAttached``."""
     return f"kubernetes.io/csi/{driver}^{handle}"
 
 
 def attachment(driver: str, handle: str, node: str) -> str:
-    """Of the VolumeAttachment."""
+    """Returns the name of the VolumeAttachment."""
     return f"csi-{hashlib.sha256(f'{handle}{driver}{node}'.encode()).hexdigest()}"

@@ -1,4 +1,4 @@
-"""What a YAML scalar is: text, number, truth value or nothing.
+"""Resolves YAML scalars to strings, numbers, booleans and null, as upstream does.
 
 Source: go.yaml.in/yaml/v2 resolve.go, sigs.k8s.io/yaml (convertToJSONableObject, for keys).
 """
@@ -15,7 +15,7 @@ _TAG: Final = "tag:yaml.org,2002:"
 MERGE: Final = _TAG + "merge"
 _BINARY: Final = _TAG + "binary"
 _NAMES: Final = {str: "str", bool: "bool", int: "int", float: "float", type(None): "null"}
-#: Tags of scalars that say what the text has to be; others leave it a text.
+#: The tags that require a type. A scalar with another tag is a string.
 _TYPES: Final = {_TAG + name: name for name in ("str", "bool", "int", "float", "null", "timestamp")}
 
 _WORDS: Final[dict[str, Any]] = {
@@ -26,7 +26,7 @@ _WORDS: Final[dict[str, Any]] = {
     **dict.fromkeys((".inf", ".Inf", ".INF", "+.inf", "+.Inf", "+.INF"), math.inf),
     **dict.fromkeys(("-.inf", "-.Inf", "-.INF"), -math.inf),
 }
-#: Only texts that begin so can be anything but text.
+#: Only scalars that start with these characters can be non-strings.
 _HINTS: Final = frozenset("+-.0123456789yYnNtTfFoO~")
 _INTEGER: Final = re.compile(
     r"([+-]?)(?:0[xX]([0-9a-fA-F]+)|0[bB]([01]+)|0[oO]([0-7]+)|(0[0-7]*)|([1-9][0-9]*))"
@@ -121,7 +121,7 @@ def key(value: Any) -> str:
 
 
 def _short(value: float) -> str:
-    """With as many digits as tell 32-bit floats apart, as Go's %g."""
+    """Formats a number like Go's %g with 32-bit precision."""
     try:
         single = struct.pack("f", value)
     except OverflowError:

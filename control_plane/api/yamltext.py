@@ -1,8 +1,7 @@
-"""YAML texts as JSON values, by upstream's reading of YAML 1.1: `yes` is true and `0o17` is 15, but `12:30`
-and dates are text.
+"""Parses YAML into JSON values, following upstream's dialect of YAML 1.1.
 
-One pass over the parser's events makes the values; what stands twice in a map is only looked up by line when
-that pass has met it.
+`yes` is true and `0o17` is 15, but `12:30` and dates are strings. One pass builds the values. A second runs
+only to find the line numbers of duplicate keys.
 
 Source: sigs.k8s.io/yaml (YAMLToJSON, YAMLToJSONStrict), go.yaml.in/yaml/v2 (decode.go, resolve.go).
 """
@@ -16,7 +15,7 @@ import yaml
 from control_plane.api import limits, nesting, yamlscalar
 
 _MAX_NODES: Final = 2_000_000
-#: Nodes of a document up to which 99 % may come from aliases, and from which on 10 %.
+#: Aliases may produce 99% of the nodes up to the first count, and 10% from the second.
 _FREE_ALIASES: Final = 400_000
 _FEW_ALIASES: Final = 4_000_000
 _SHOWN_KEY: Final = 4096
@@ -25,7 +24,7 @@ _NO_KEY: Final = object()
 
 
 class Loader(yaml.CSafeLoader):
-    """The events and nodes of a text; nothing is constructed by it."""
+    """The libyaml parser, used only for its events and never to construct objects."""
 
 
 class _Exceeded(ValueError):
@@ -186,7 +185,7 @@ def _allowed_aliases(count: int) -> float:
 
 
 def _merged(value: Any) -> list[dict[str, Any]]:
-    """The maps to take over; of several the first one wins."""
+    """Returns the maps of a merge key in reverse, so that the first takes precedence."""
     parts = value[::-1] if isinstance(value, list) else [value]
     if not all(isinstance(part, dict) for part in parts):
         raise ValueError("yaml: map merge requires map or sequence of maps as the value")
@@ -194,7 +193,10 @@ def _merged(value: Any) -> list[dict[str, Any]]:
 
 
 def _documents(data: bytes) -> Iterator[tuple[Any, bool]]:
-    """The value of each document, and whether a key stands twice in one of its maps. Raises: ValueError."""
+    """Yields each document's value and whether it has duplicate keys.
+
+    Raises: ValueError.
+    """
     try:
         loader = Loader(data)
         try:
@@ -209,7 +211,7 @@ def _documents(data: bytes) -> Iterator[tuple[Any, bool]]:
 
 
 def _syntax_error(error: yaml.YAMLError) -> str:
-    """As Go's parser words it: its lines count from 0 but for what the scanner finds."""
+    """Formats an error as Go does, with lines counted from 0 except in scanner errors."""
     if not isinstance(error, yaml.MarkedYAMLError):
         return f"yaml: {getattr(error, 'reason', error)}"
     line = 0
@@ -222,7 +224,7 @@ def _syntax_error(error: yaml.YAMLError) -> str:
 
 
 def parse(data: bytes) -> tuple[Any, list[str]]:
-    """The first document of a YAML (or JSON) text as JSON values, and what strict decoding says of it.
+    """Returns the first document as JSON values, and its duplicate key messages.
 
     Raises: ValueError.
     """
@@ -250,8 +252,7 @@ def load_all(data: bytes) -> list[Any]:
 
 
 def repeated_keys(data: bytes) -> list[str]:
-    """What strict decoding says of keys that stand more than once in a map, by line; also of several
-    documents. Texts that cannot be read have none."""
+    """Returns the duplicate key messages of all documents, or none if the YAML is invalid."""
     try:
         if not any(repeated for _, repeated in _documents(data)):
             return []
@@ -261,7 +262,7 @@ def repeated_keys(data: bytes) -> list[str]:
 
 
 def _repeated(data: bytes) -> Iterator[list[str]]:
-    """For each document."""
+    """Yields the duplicate key messages of each document."""
     loader = Loader(data)
     try:
         loader.get_event()
@@ -306,7 +307,7 @@ def _compose(loader: Loader, anchors: dict[str, Any], *, is_key: bool = False) -
 
 def _note_repeated(node: Any, found: list[str], known: set[int]) -> None:
     if id(node) in known:
-        # An alias: what it stands for has been looked at.
+        # This is an alias of a node that was already checked.
         return
     known.add(id(node))
     if isinstance(node, yaml.SequenceNode):

@@ -1,4 +1,4 @@
-"""Where the API server is and how to prove who we are: kubeconfig files.
+"""Loads the API server address and credentials from kubeconfig files.
 
 Source: k8s.io/client-go/tools/clientcmd/api/v1.
 """
@@ -24,9 +24,7 @@ class ConfigError(Exception):
 
 
 class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """PEM contents are bytes; ``*_file`` win over them, so that rotated files are read anew on
-    ``ssl_context``.
-    """
+    """Connection settings. ``*_file`` paths override inline PEM, so ``ssl_context`` sees rotated files."""
 
     server: str
     ca: bytes = b""
@@ -72,10 +70,9 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load_kubeconfig(path: str, context: str = "") -> ClientConfig:
-    """Reads one context (the current one by default) of a kubeconfig file.
+    """Reads one context of a kubeconfig file, by default the current one.
 
-    Raises:
-        ConfigError: unreadable, not a kubeconfig, or a reference that leads nowhere.
+    Raises: ConfigError if the file is unreadable, invalid or has a dangling reference.
     """
     try:
         with open(path, "rb") as file:

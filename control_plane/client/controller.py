@@ -1,4 +1,4 @@
-"""The harness of a level-triggered controller: keys in, ``reconcile(key)``, back-off on failure.
+"""Runs a level-triggered controller: a work queue of keys, workers and retries with backoff.
 
 Source: controller-runtime's pkg/internal/controller, client-go's work-queue pattern.
 """
@@ -17,7 +17,7 @@ from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 
-#: Returns seconds after which the key is to be looked at again, or None. Raising means retry with back-off.
+#: Returns the seconds after which to requeue the key, or None. An exception causes a retry with backoff.
 Reconcile = Callable[[Key], Awaitable[float | None]]
 
 
@@ -62,14 +62,12 @@ class Controller(Generic[Key]):
                 self.queue.done(key)
 
     async def process(self, key: Key) -> None:
-        """One reconciliation with its bookkeeping. A failure is logged and retried, it never ends the
-        worker.
-        """
+        """Reconciles one key. A failure is logged and retried, and never stops the worker."""
         try:
             after = await self._reconcile(key)
         except (StatusError, Unavailable, TimeoutError) as error:
             if is_conflict(error) or is_not_found(error):
-                # The cache lags behind: the next look sees the newer object, or none.
+                # The cache is stale. The retry will see the update or deletion.
                 log.debug("%s: %s: retrying: %s", self.name, key, error)
             else:
                 log.warning("%s: %s: %s, retrying", self.name, key, error)

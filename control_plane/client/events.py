@@ -1,6 +1,7 @@
-"""Recording Events: what happened to an object, for people. Equal events are counted, floods are damped.
+"""Records Events, with deduplication and rate limiting.
 
-Recording never blocks and never fails the caller: events wait in a bounded queue for ``run``.
+Recording never blocks or fails. Events wait in a bounded queue until ``run`` writes them.
+
 Source: k8s.io/client-go/tools/record (event.go, events_cache.go).
 """
 
@@ -31,7 +32,7 @@ _AGGREGATE_WINDOW = 600.0
 
 
 class _Known(msgspec.Struct):
-    """An event already stored: what to count up."""
+    """A stored Event whose count is incremented on repeats."""
 
     name: str
     namespace: str
@@ -49,8 +50,7 @@ class _Similar(msgspec.Struct):
 
 
 class EventRecorder:
-    """One per component; ``source`` is its name, ``host`` the node's for node components. ``limit``: how many
-    events may wait to be written."""
+    """Records the Events of the component ``source`` on the node ``host``. ``limit`` is the queue size."""
 
     def __init__(
         self, client: Client, source: str, *, host: str = "", clock: Clock | None = None, limit: int = _QUEUE
@@ -76,9 +76,9 @@ class EventRecorder:
         annotations: Mapping[str, str] | None = None,
         host: str = "",
     ) -> None:
-        """Queues an event about ``obj`` (which must carry apiVersion and kind, or be a reference).
+        """Queues an Event for ``obj``, which must have apiVersion and kind or be a reference.
 
-        ``host``: of this event, where the recorder is that of several nodes.
+        ``host`` overrides the recorder's, for recorders that several nodes share.
         """
         reference = reference_to(obj)
         if field_path:

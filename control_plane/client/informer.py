@@ -29,7 +29,7 @@ _MAX_BACKOFF = 10.0
 #: Upstream's older API servers, which may run instead of ours, lack these. They then count as empty, because
 #: waiting for them would stop the scheduler and all controllers.
 _MAY_BE_MISSING = frozenset({"clustertrustbundles", "devicetaintrules", "podcertificaterequests"})
-#: A watch that ends sooner and has told nothing failed, whatever the server says.
+#: A watch that closes within this many seconds without any event counts as failed.
 _SHORT_WATCH = 1.0
 _PAGE = 500
 
@@ -46,6 +46,8 @@ def drop_managed_fields(obj: ObjectT) -> ObjectT:
 
 
 class Handler(NamedTuple):
+    """The event callbacks of one informer subscriber."""
+
     on_add: Callable[[Any], object] | None
     on_update: Callable[[Any, Any], object] | None
     on_delete: Callable[[Any], object] | None
@@ -86,7 +88,7 @@ class Lister(Generic[ObjectT]):
         return len(self._indexes[index].get(value, ()))
 
     def add_index(self, name: str, function: IndexFunction[ObjectT]) -> None:
-        """Adding the same index twice is fine."""
+        """Adds an index, unless one with that name exists."""
         if name in self._index_functions:
             return
         self._index_functions[name] = function
@@ -132,9 +134,10 @@ class Lister(Generic[ObjectT]):
 
 
 class Informer(Generic[ObjectT]):
-    """One resource (optionally narrowed by namespace or selectors). ``run`` until cancelled.
+    """Caches one resource through list and watch, optionally filtered by namespace or selectors.
 
-    ``skip_routine``: as for ``Client.watch``."""
+    See ``Client.watch`` for ``skip_routine``.
+    """
 
     def __init__(
         self,
@@ -168,7 +171,7 @@ class Informer(Generic[ObjectT]):
         on_update: Callable[[ObjectT, ObjectT], object] | None = None,
         on_delete: Callable[[ObjectT], object] | None = None,
     ) -> None:
-        """Registers callbacks; present objects are told as added at once."""
+        """Registers callbacks, and immediately calls ``on_add`` for the cached objects."""
         self._handlers.append(Handler(on_add, on_update, on_delete))
         if on_add is not None:
             for obj in self.lister.list():
@@ -187,7 +190,7 @@ class Informer(Generic[ObjectT]):
 
     @property
     def resource_version(self) -> str:
-        """How far this copy has come."""
+        """The last resourceVersion that the cache has seen."""
         return self._resource_version
 
     async def wait_for_sync(self) -> None:
@@ -269,8 +272,11 @@ class Informer(Generic[ObjectT]):
         self._resource_version = resource_version_of(obj)
 
     def learn(self, obj: ObjectT) -> None:
-        """Takes in the answer to a write of ours before the watch tells of it, so that the next look at the
-        cache sees it. What the watch has passed already is ignored: the object may be gone since."""
+        """Caches the result of our own write before the watch delivers it.
+
+        A version that the watch has already passed is ignored, because the object may have been deleted
+        since.
+        """
         if _is_newer(resource_version_of(obj), self._resource_version):
             self._put(self._transform({**obj, "metadata": dict(obj["metadata"])}))
 
@@ -283,7 +289,7 @@ class Informer(Generic[ObjectT]):
                 return
         old = self.lister.put(obj)
         if old is not None and uid_of(old) != uid_of(obj):
-            # Another object of that name: the end of the first one went unseen.
+            # The object was recreated, and we missed its deletion.
             gone = old
             self._tell(lambda handler: handler.on_delete and handler.on_delete(gone))
             old = None
@@ -312,8 +318,9 @@ def _is_newer(version: str, than: str) -> bool:
 
 
 class SharedInformerFactory:
-    """Hands out one informer per resource and runs them all. Informers asked for while running start at
-    once. ``made`` is told of each.
+    """Creates and runs shared informers. One that is requested later starts immediately.
+
+    ``made`` is called with each new informer.
     """
 
     def __init__(
@@ -335,7 +342,7 @@ class SharedInformerFactory:
         transform: Transform = drop_managed_fields,
         skip_routine: bool = False,
     ) -> Informer[ObjectT]:
-        """The first caller's ``transform`` and ``skip_routine`` count."""
+        """Returns a shared informer, with the first caller's ``transform`` and ``skip_routine``."""
         key = (resource, namespace, label_selector, field_selector)
         found = self._informers.get(key)
         if found is None:
@@ -371,7 +378,7 @@ class SharedInformerFactory:
             self._group = None
 
     async def wait_for_sync(self, timeout: float | None = None) -> None:
-        """Raises ``TimeoutError`` naming what is missing."""
+        """Waits for all informers to sync. Raises: TimeoutError, which names those that have not."""
         try:
             async with asyncio.timeout(timeout):
                 for informer in list(self._informers.values()):

@@ -29,7 +29,7 @@ from control_plane.lib.clock import Clock, RealClock
 log = logging.getLogger(__name__)
 
 
-#: Seconds until the second try where the first found nobody who could answer it; doubled with each more.
+#: Seconds before the first retry while the API is unavailable. The delay doubles each time.
 _FIRST_PAUSE = 0.1
 
 
@@ -38,7 +38,7 @@ class LostLeadership(Exception):
 
 
 class LeaderElectionConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Durations in seconds; upstream's defaults."""
+    """The Lease and candidate identity, with upstream's default timings in seconds."""
 
     namespace: str = "kube-system"
     name: str
@@ -49,7 +49,7 @@ class LeaderElectionConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LeaderElector:
-    """``run`` returns when the work ends; it raises ``LostLeadership`` when the lease is lost."""
+    """Acquires and renews a Lease. ``run`` raises ``LostLeadership`` if it is lost."""
 
     def __init__(
         self,
@@ -83,8 +83,9 @@ class LeaderElector:
         return str(self._observed.get("holderIdentity") or "")
 
     def problem(self, tolerated: float) -> str:
-        """What is wrong with a leader whose lease ended more than ``tolerated`` seconds ago: it should have
-        stopped by itself. Who does not lead is well."""
+        """Returns a health error if this process still leads ``tolerated`` seconds after its lease
+        expired.
+        """
         held = self._clock.monotonic() - self._observed_at
         if self.is_leader and held > self._config.lease_duration + tolerated:
             return f"failed election to renew leadership on lease {self._config.name}"
@@ -114,7 +115,7 @@ class LeaderElector:
         soon = _FIRST_PAUSE
         while not await self._try():
             pause = self._config.retry_period
-            if self._lease is None:  # nobody has it: the API, or the namespace, is only just coming up
+            if self._lease is None:  # No Lease was seen: the API or the namespace is not up yet.
                 pause, soon = min(soon, pause), soon * 2
             await self._clock.sleep(pause * random.uniform(1.0, 1.2))
         self._set_leader(True)

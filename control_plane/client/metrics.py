@@ -1,4 +1,4 @@
-"""What every component tells of its work queues, its requests, its informers and its lease.
+"""Metrics for work queues, API requests, informers and leader election.
 
 Source: k8s.io/component-base/metrics/prometheus (workqueue, restclient, clientgo).
 """
@@ -75,7 +75,7 @@ def request(host: str, method: str, code: str, seconds: float | None) -> None:
 
 
 def informers_of(component: str) -> Callable[[Informer], None]:
-    """For a factory's ``made``: how far each of its informers has come is told under this name."""
+    """Returns a factory ``made`` callback that exports each informer's resourceVersion."""
 
     def made(informer: Informer) -> None:
         what = informer.resource
@@ -86,12 +86,12 @@ def informers_of(component: str) -> Callable[[Informer], None]:
 
 
 def _digits(version: str) -> int:
-    """As many as a float holds."""
+    """Returns the last 15 digits of a resourceVersion, which a float holds exactly."""
     return int(version[-15:]) if version.isdecimal() else 0
 
 
 class QueueMetrics:
-    """Of one work queue, which calls this as its keys go through."""
+    """Records the depth, latency and retries of one work queue."""
 
     def __init__(self, name: str, clock: Clock) -> None:
         self._now = clock.monotonic

@@ -1,4 +1,4 @@
-"""What an API server answers, as values and errors."""
+"""Decodes API server responses into values and errors."""
 
 from __future__ import annotations
 
@@ -26,14 +26,15 @@ class ObjectList(msgspec.Struct, frozen=True):
 
 
 class WatchEvent(msgspec.Struct, frozen=True):
-    """``type``: ADDED, MODIFIED, DELETED, BOOKMARK (ERROR is raised as StatusError)."""
+    """An ADDED, MODIFIED, DELETED or BOOKMARK event. ERROR events are raised as StatusError."""
 
     type: str
     object: Object
 
 
 class _List(msgspec.Struct, frozen=True):
-    #: Must be there: what is no list, taken for an empty one, would be the end of all that is.
+    #: Required, because mistaking another response for an empty list would look as if all objects were
+    #: deleted.
     items: list[Object] | None
     metadata: Object | None = None
 
@@ -44,7 +45,7 @@ EVENT: Final = msgspec.json.Decoder(WatchEvent)
 
 
 def decoded(decoder: msgspec.json.Decoder[T], data: bytes, request: str) -> T:
-    """Raises: Unavailable."""
+    """Decodes a response body. Raises: Unavailable if it is not a Kubernetes response."""
     try:
         return decoder.decode(data)
     except msgspec.DecodeError as error:
@@ -52,7 +53,7 @@ def decoded(decoder: msgspec.json.Decoder[T], data: bytes, request: str) -> T:
 
 
 def error_of(code: int, data: bytes) -> StatusError:
-    """The StatusError in an answer's body, or one made of its text."""
+    """Builds a StatusError from a response's Status object, or else from its text."""
     with contextlib.suppress(msgspec.DecodeError):
         status = msgspec.json.decode(data)
         if isinstance(status, dict) and status.get("kind") == "Status":

@@ -1,8 +1,8 @@
-"""A Kubernetes API client: verbs on plain JSON objects, errors as ``StatusError``.
+"""A Kubernetes API client that works with plain JSON objects.
 
-Connection faults raise ``Unavailable``; 429 answers are retried after the server's ``Retry-After``, as
-client-go does. Answers are not asked for in compressed form: on a cluster's network the server's CPU is
-dearer than bytes.
+API errors raise ``StatusError``, and connection errors ``Unavailable``. Like client-go, it retries 429
+responses after ``Retry-After``. It does not request compression, because server CPU is scarcer than bandwidth
+in a cluster.
 
 Source: k8s.io/client-go/rest.
 """
@@ -47,34 +47,34 @@ _REQUEST_TIMEOUT = 34.0
 #: The timeout restarts after this many bytes of a response, so that a large list on a slow link completes.
 _PROGRESS = 1 << 20
 _METADATA_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
-#: Seconds without a word after which a watch is given up: twice the time between a server's bookmarks. A load
-#: balancer that was reloaded may hold on to connections of a dead server; TCP keep-alive proves only that the
-#: balancer lives.
+#: The idle timeout of a watch in seconds, twice the bookmark interval. A reloaded load balancer may keep
+#: connections to a dead server open, and TCP keepalive reaches only the load balancer.
 WATCH_SILENCE = 150.0
-#: What may stand in a request target as it is (RFC 3986), with what is encoded already.
+#: The characters that need no escaping in a request target (RFC 3986), including existing escapes.
 _TARGET = "/:@!$&'()*+,;=~%?"
 
 Parameters = Mapping[str, str]
 Observer = Callable[[str, str, str, float | None], None]
-"""(host, method, status or ``<error>``, seconds). No seconds: it failed, or was a watch."""
+"""Takes the host, method, status or ``<error>``, and seconds (None for failures and watches)."""
 
 observers: list[Observer] = []
-"""Told of every answer: the metrics of components, which an operator's command does without."""
+"""Called after each request. Components register their metrics here, and the CLI does not."""
 
 
 class TokenSource(Protocol):
-    """Bearer tokens that expire: ``get`` answers from memory while it can."""
+    """Provides expiring bearer tokens. ``get`` returns a cached one while it is valid."""
 
     async def get(self) -> str: ...
 
     def reject(self, token: str) -> None:
-        """The server did not accept it: the next ``get`` fetches another."""
+        """Discards a token that the server rejected, so that ``get`` fetches a new one."""
 
 
 class Client:
-    """One connection pool to one API address. Use as ``async with Client(...)`` or call ``close``.
+    """A connection pool for one API server address. Use ``async with`` or call ``close``.
 
-    ``dial``: how a server of this process is reached, which then knows by it who asks."""
+    ``dial`` connects to an in-process server, which identifies the caller by that connection.
+    """
 
     def __init__(
         self, config: ClientConfig, user_agent: str = "kubeforge", *, dial: Dial | None = None
@@ -135,8 +135,7 @@ class Client:
     async def stream(
         self, path: str, params: Parameters | None = None
     ) -> AsyncIterator[Connection | streams.Answer]:
-        """A GET whose answer goes on: beside others on one connection where the server can. Its head must
-        come as soon as any other answer.
+        """Starts a streaming GET, over HTTP/2 if possible. The request timeout covers only the headers.
 
         Raises: OSError.
         """
@@ -162,8 +161,7 @@ class Client:
             answer.cancel()
 
     def with_tokens(self, tokens: TokenSource, user_agent: str) -> Client:
-        """A client of the same server under another identity. All that are made here share one connection
-        pool, which this client closes."""
+        """Returns a client with another identity. All such clients share a pool that this one closes."""
         if self._without_identity is None:
             blank = msgspec.structs.replace(
                 self._config,
@@ -185,7 +183,7 @@ class Client:
         return self._config.bearer_token()
 
     def _rejected(self, token: str) -> bool:
-        """Whether another token can be had after this one was refused."""
+        """Reports a rejected token and returns whether a new one is available."""
         return False
 
     def _told(self, method: str, code: str, seconds: float | None = None) -> None:
@@ -218,11 +216,9 @@ class Client:
         beside_watches: bool = False,
         accept: str = "",
     ) -> bytes:
-        """One request; the body of a 2xx answer. ``beside_watches``: a GET goes over their connection.
+        """Sends a request and returns the body. With ``beside_watches``, a GET uses the watch connection.
 
-        Raises:
-            StatusError: the server answered with an error.
-            Unavailable: it could not be asked.
+        Raises: StatusError for an error response, or Unavailable for a connection failure.
         """
         target = self._target(path, params)
         for attempt in range(_RETRIES_429 + 1):
@@ -317,9 +313,9 @@ class Client:
         name: str = "",
         subresource: str = "",
     ) -> ObjectT:
-        """``name`` and ``subresource`` together address e.g. ``pods/<name>/binding``."""
+        """Creates an object, or posts to a subresource such as ``pods/<name>/binding``."""
         path = resource.path(namespace or namespace_of(obj), name, subresource)
-        if not subresource:  # custom resources have to say what they are
+        if not subresource:  # Custom resources require apiVersion and kind.
             obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
         return await self._json("POST", path, None, obj)
 
@@ -389,7 +385,7 @@ class Client:
         field_selector: str = "",
         propagation_policy: str = "",
     ) -> None:
-        """The response lists all deleted objects, and is not decoded."""
+        """Deletes all matching objects, without decoding the response that lists them."""
         params = {
             key: value
             for key, value in (("labelSelector", label_selector), ("fieldSelector", field_selector))
@@ -414,13 +410,12 @@ class Client:
         timeout_seconds: int = 0,
         skip_routine: bool = False,
     ) -> AsyncIterator[WatchEvent]:
-        """Changes after ``resource_version``; ends when the server's timeout is reached. ``skip_routine``:
-        our server leaves out those of a Node that are nothing but a heartbeat or its images and volumes.
+        """Yields the changes after ``resource_version`` until the server's timeout.
 
-        Raises:
-            StatusError: the server refused, or ended the stream with an ERROR event (410 for a version too
-            old).
-            Unavailable: the connection broke.
+        With ``skip_routine``, our server omits Node updates that change only heartbeats, images or volumes.
+
+        Raises: StatusError for an error response or ERROR event (410 if the version is too old), or
+        Unavailable.
         """
         params = {
             "watch": "1",

@@ -1,8 +1,8 @@
-"""Watches as streams of one HTTP/2 connection, where HTTP/1.1 needs a connection for each.
+"""Multiplexes watches over HTTP/2, instead of using an HTTP/1.1 connection for each.
 
-A node's components watch a dozen things and one more for each Secret in use: at thousands of nodes, their
-handshakes are what a server that takes over has no time for. The lists that watches begin with go the same
-way, as all of them come at once. Other requests stay on HTTP/1.1, which costs less for each.
+Each node has a dozen watches, plus one per Secret in use. With thousands of nodes, their handshakes would
+overload an API server after a failover. The initial lists arrive all at once, so they use HTTP/2 too. Other
+requests use HTTP/1.1, which is cheaper per request.
 
 Source: RFC 9113, section 8.1.
 """
@@ -18,12 +18,12 @@ from control_plane.lib.grpc import connection, frames, hpack
 from control_plane.lib.grpc.status import RpcError
 from control_plane.lib.http.client import LONGEST_HANDSHAKE, ConnectionBroken, Pool
 
-#: Seconds in which a server that is asked whether it lives must say anything. As client-go's.
+#: Seconds to wait for any data after a ping, as in client-go.
 PING_TIMEOUT = 15.0
 
 
 class Answer(connection.Call):
-    """What comes for one GET. ``status`` is 0 until the head is there."""
+    """A streaming response to a GET. ``status`` is 0 until the headers arrive."""
 
     __slots__ = ("_chunks", "_error", "_over", "_size", "_waiter", "retry_after", "status")
 
@@ -66,7 +66,10 @@ class Answer(connection.Call):
         await self._waiter
 
     async def wait_head(self) -> None:
-        """Raises ConnectionBroken."""
+        """Waits for the response headers.
+
+        Raises: ConnectionBroken.
+        """
         while not self.status:
             if self._over and self._error is None:
                 raise ConnectionBroken("the response has no headers")
@@ -94,7 +97,7 @@ class Answer(connection.Call):
 
 
 class _Connection(connection.Connection):
-    """Carries GETs whose answers are plain HTTP."""
+    """An HTTP/2 connection for plain GET requests instead of gRPC calls."""
 
     def __init__(self, gone: connection.Gone) -> None:
         super().__init__(gone)
@@ -120,8 +123,10 @@ class _Connection(connection.Connection):
         super().data_received(data)
 
     def cancel(self, call: connection.Call) -> None:
-        """It may be given up for its silence, and the next one would wait on the same dead connection: a
-        load balancer keeps that open."""
+        """Cancels a stream and pings the server.
+
+        The stream may have timed out on a dead connection that a load balancer keeps open.
+        """
         super().cancel(call)
         if self._doubt is None and self.usable:
             self._write(frames.frame(frames.PING, 0, 0, bytes(8)))
@@ -137,7 +142,7 @@ class _Connection(connection.Connection):
         self._greeted.set()
 
     async def greeted(self) -> None:
-        """A watch that is one too many would wait for others to end, which they do not.
+        """Waits for the server's SETTINGS, because a watch beyond its stream limit would never start.
 
         Raises: OSError.
         """
@@ -179,7 +184,7 @@ class _Connection(connection.Connection):
 
 
 class Streams:
-    """``pool`` knows the server; ``tls`` is a context of our own, which offers HTTP/2."""
+    """The HTTP/2 connections to ``pool``'s server. ``tls`` must not be shared, as its ALPN is changed."""
 
     def __init__(self, pool: Pool, tls: ssl.SSLContext) -> None:
         tls.set_alpn_protocols(["h2", "http/1.1"])
@@ -191,10 +196,11 @@ class Streams:
         self._connecting: asyncio.Task[None] | None = None
 
     async def get(self, target: str, headers: Iterable[tuple[str, str]]) -> Answer | None:
-        """The answer once its head is there; None from a server without HTTP/2. To be cancelled when it is
-        not read to its end.
+        """Returns the response once its headers arrive, or None if the server lacks HTTP/2.
 
-        Raises: OSError, of which ConnectionBroken is a kind.
+        Cancel the response if it is not read to the end.
+
+        Raises: OSError, including ConnectionBroken.
         """
         used = await self._connection()
         if used is None:
@@ -216,7 +222,7 @@ class Streams:
         return answer
 
     async def _connection(self) -> _Connection | None:
-        """One with room for a stream. What begins together waits for the same attempt, and fails with it."""
+        """Returns a connection with a free stream. Concurrent callers share one connection attempt."""
         while True:
             for one in self._open:
                 if one.free:
@@ -225,7 +231,7 @@ class Streams:
                 return None
             if self._connecting is None:
                 self._connecting = asyncio.create_task(self._connect(), name="connect-watches")
-                # Whoever waited may have been cancelled.
+                # Retrieve the exception even if all waiters were cancelled.
                 self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
             await asyncio.shield(self._connecting)
 

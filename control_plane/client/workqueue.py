@@ -23,11 +23,10 @@ class ShutDown(Exception):
 
 
 class WorkQueue(Generic[Key]):
-    """A key added while it is being processed runs once more afterwards.
+    """A queue of keys. One that is added while being processed runs again afterwards.
 
-    Args:
-        base_delay, max_delay: seconds of the exponential back-off of ``add_rate_limited``.
-        name: of the queue in the metrics; without one there are none.
+    ``base_delay`` and ``max_delay`` bound the exponential backoff of ``add_rate_limited``, in seconds.
+    Metrics are recorded only if it has a ``name``.
     """
 
     def __init__(
@@ -68,7 +67,7 @@ class WorkQueue(Generic[Key]):
             self._wake()
 
     def add_after(self, key: Key, seconds: float) -> None:
-        """Adds the key later; an earlier date already set for it stays."""
+        """Adds the key after a delay, unless it is already due sooner."""
         if self._closed:
             return
         if seconds <= 0:
@@ -140,7 +139,7 @@ class WorkQueue(Generic[Key]):
                 return
 
     def _arm(self) -> None:
-        """One timer for the earliest date; a nearer date replaces it."""
+        """Sets the single timer to the earliest due time."""
         due = self._waiting[0][0]
         if self._timer is not None and not self._timer.done():
             if self._timer_due <= due:

@@ -1,1 +1,1 @@
-"""Structured merge and diff: who owns which field of an object, and what an applied configuration changes."""
+"""Structured merge and diff, the field ownership logic behind server-side apply."""

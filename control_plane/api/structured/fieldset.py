@@ -1,12 +1,10 @@
-"""Sets of field paths, in the very form in which they travel: FieldsV1 as nested dicts.
+"""Sets of field paths, stored in their FieldsV1 wire format as nested dicts.
 
-A node maps path elements (`f:<name>`, `k:<keys as JSON>`, `v:<value as JSON>`, `i:<index>`) to the nodes
-below. A node that is `{}` is a member of the set and has nothing below; one that holds `"."` is a member,
-too; any other is only on the way to members. The root stands for the whole object, which nobody owns: there
-`{}` is the empty set.
+A node maps path elements (`f:<name>`, `k:<keys as JSON>`, `v:<value as JSON>`, `i:<index>`) to child nodes. A
+node is a member if it is `{}` or contains `"."`. The root is never a member, so there `{}` is the empty set.
 
-Nodes are shared between sets and with decoded objects and are never changed in place; an operation that
-changes nothing returns its first argument itself, which is how callers see that nothing changed.
+Nodes are shared and must never be modified. An operation that changes nothing returns its first argument, so
+callers can compare by identity.
 
 Source: sigs.k8s.io/structured-merge-diff fieldpath/{set,element,serialize}.go.
 """
@@ -28,7 +26,7 @@ Path: TypeAlias = tuple[str, ...]
 #: A member with nothing below. Shared: never change it.
 LEAF: Final[FieldSet] = {}
 EMPTY: Final[FieldSet] = {}
-#: The element by which a node with something below is a member itself.
+#: Marks a node with children as a member itself.
 MEMBER: Final = "."
 _ONLY_MEMBER: Final[FieldSet] = {MEMBER: LEAF}
 
@@ -42,7 +40,7 @@ class InvalidFields(ValueError):
 
 
 def json_text(value: Any, ordered: bool = False) -> str:
-    """JSON as it stands in path elements: Go escapes what could be HTML. `ordered`: by the fields' names."""
+    """Encodes JSON for a path element, with Go's HTML escaping. `ordered` sorts the keys."""
     text = _encode(value, order="deterministic" if ordered else None).decode()
     return text if _HTML.search(text) is None else _HTML.sub(_escaped, text)
 
@@ -139,14 +137,14 @@ def _parse_element(text: str) -> str | None:
 
 
 _MOST_SETTLED: Final = 8192
-#: Nodes that are in order, by identity: those of values that repeat from object to object.
+#: Frequently reused nodes that are already sorted, by identity.
 _settled: Final[dict[int, FieldSet]] = memo.Memo(_MOST_SETTLED)
-#: The JSON of those that were written twice; None after the first time, since many are never seen again.
+#: Their JSON, cached on second use because many are used only once.
 _texts: Final[dict[int, msgspec.Raw | None]] = memo.Memo(_MOST_SETTLED)
 
 
 def settled(node: FieldSet) -> FieldSet:
-    """`ordered`, for a node that will be part of many sets: these need not look into it again."""
+    """Sorts a node that many sets will share, and remembers it so that `ordered` can skip it."""
     result = ordered(node)
     if len(_settled) >= _MOST_SETTLED:
         _settled.clear()
@@ -160,7 +158,7 @@ def settled(node: FieldSet) -> FieldSet:
 
 
 def prewritten(node: FieldSet) -> dict[str, Any]:
-    """For msgspec's encoder alone: the same with ready JSON in the place of settled nodes right below."""
+    """Replaces settled child nodes with their cached JSON. Only msgspec can encode the result."""
     result: dict[str, Any] = dict(node)
     for element, below in node.items():
         key = id(below)
@@ -192,7 +190,7 @@ def ordered(node: FieldSet) -> FieldSet:
 
 
 def _sorted(elements: list[str]) -> list[str]:
-    """Fields stand by name; items behind them by the values of their keys, numbers as such."""
+    """Sorts fields by name, followed by list items by their typed key values."""
     if len(elements) < 2:
         return elements
     result = sorted(elements)
@@ -250,7 +248,7 @@ def _union_children(one: FieldSet, other: FieldSet) -> FieldSet:
 
 
 def _union(one: FieldSet, other: FieldSet) -> FieldSet:
-    """Of two nodes."""
+    """Returns the union of two non-root nodes."""
     if one is other or (not other and (not one or MEMBER in one)):
         return one
     if not one:
@@ -276,7 +274,7 @@ def intersection(one: FieldSet, other: FieldSet) -> FieldSet:
 
 
 def _intersection(one: FieldSet, other: FieldSet) -> FieldSet | None:
-    """Of two nodes; None where they have nothing in common."""
+    """Returns the intersection of two non-root nodes, or None if it is empty."""
     if not one or not other:
         return LEAF if (not one or MEMBER in one) and (not other or MEMBER in other) else None
     return _normal(intersection(one, other))
@@ -313,7 +311,7 @@ def _without(
 
 
 def _difference(one: FieldSet, other: FieldSet) -> FieldSet | None:
-    """Of two nodes; None when nothing is left."""
+    """Returns the difference of two non-root nodes, or None if it is empty."""
     if not one:
         return None if not other or MEMBER in other else one
     below = difference(one, other or _ONLY_MEMBER)

@@ -1,4 +1,4 @@
-"""Lists: atomic ones, sets of scalars, and lists of maps that are known by some of their fields.
+"""The merge types for lists: atomic, set and map.
 
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,tofieldset,compare,merge,remove}.go.
 """
@@ -26,6 +26,8 @@ from control_plane.api.structured.values import (
 
 
 class AtomicList(Type):
+    """A list that is owned and replaced as a whole."""
+
     __slots__ = ("element",)
 
     def __init__(self, element: Type) -> None:
@@ -66,7 +68,7 @@ class BadElement(Exception):
 
 
 class AssociativeList(Type):
-    """A set of scalars, or a list of maps known by some of their fields; subclasses name the items."""
+    """A list whose items are owned separately. Subclasses define how items are identified."""
 
     __slots__ = ("element",)
 
@@ -78,13 +80,16 @@ class AssociativeList(Type):
         return self.element.loose
 
     def path_element(self, item: Any) -> str:
-        """Raises: BadElement."""
+        """Returns the path element that identifies an item.
+
+        Raises: BadElement.
+        """
         raise NotImplementedError
 
     def _named(self, items: Any) -> list[tuple[str, Any]]:
-        """The items that have a path element; upstream leaves out the others when it looks at live values.
+        """Returns the items with their path elements, skipping invalid items as upstream does.
 
-        What is no list at all has none: objects are looked at before they are validated.
+        The value is not validated yet, so it may not be a list at all.
         """
         result: list[tuple[str, Any]] = []
         name = self.path_element
@@ -121,7 +126,7 @@ class AssociativeList(Type):
             self._state_strictly(value, node)
         else:
             for name, item in self._named(value):
-                # The same name twice is owned as a whole.
+                # Items with duplicate keys are owned as a whole.
                 node[name] = LEAF if name in node else stated(item, True)
         if len(node) > member:
             return node
@@ -231,7 +236,7 @@ class AssociativeList(Type):
 
 
 def _mapped(fields: FieldSet, change: Callable[[FieldSet], FieldSet]) -> FieldSet:
-    """The node with a function's results for the nodes below; itself if they are the same."""
+    """Applies a function to each child, and returns the same node if nothing changes."""
     result: FieldSet | None = None
     for element, node in fields.items():
         if node:
@@ -244,7 +249,7 @@ def _mapped(fields: FieldSet, change: Callable[[FieldSet], FieldSet]) -> FieldSe
 
 
 def _interleaved(element: Type, mine: list[tuple[str, Any]], theirs: list[tuple[str, Any]]) -> list[Any]:
-    """Both lists' items: shared ones in the configuration's order, other live ones where they stood."""
+    """Merges two lists. Shared items take the applied order, and other live items keep their position."""
     live: dict[str, Any] = {}
     for name, item in mine:
         # Items that share a name are not merged with the configuration's, which replaces them.
@@ -286,7 +291,7 @@ def _interleaved(element: Type, mine: list[tuple[str, Any]], theirs: list[tuple[
 
 
 class SetList(AssociativeList):
-    """A list whose scalars are its members."""
+    """A list of scalars, each identified by its value."""
 
     __slots__ = ()
 
@@ -300,13 +305,13 @@ class SetList(AssociativeList):
         return "v:" + json_text(item)
 
 
-#: Types of keys whose equality is JSON's.
+#: Key types for which Python's equality matches JSON's.
 _MARKS: Final = frozenset((str, int))
 _MAX_KNOWN: Final = 1024
 
 
 class MapList(AssociativeList):
-    """A list of maps that are known by the fields `keys`, some of which may have `defaults`."""
+    """A list of maps identified by the fields `keys`, which may have `defaults`."""
 
     __slots__ = ("_known", "_parts", "defaults", "keys")
 
@@ -314,7 +319,7 @@ class MapList(AssociativeList):
         super().__init__(element)
         self.keys = keys
         self.defaults = defaults
-        # What stands before each value in a path element.
+        # The prefix of each key's value in a path element.
         self._parts = tuple(
             (key, ("k:{" if index == 0 else ",") + json_text(key) + ":")
             for index, key in enumerate(sorted(keys))
@@ -352,7 +357,7 @@ class MapList(AssociativeList):
         return super().merged(live, config)
 
     def _same_order(self, pairs: list[tuple[Any, Any]]) -> bool:
-        """Whether the items are the same, one by one; that needs no names. False if in doubt."""
+        """Cheaply checks that paired items have the same keys. Returns False if in doubt."""
         defaults = self.defaults
         try:
             for key in self.keys:

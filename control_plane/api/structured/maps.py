@@ -1,4 +1,4 @@
-"""Structs and maps, and values whose type nobody declared.
+"""The merge types for structs, maps and schemaless values.
 
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,tofieldset,compare,merge,remove}.go.
 """
@@ -33,7 +33,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class AtomicMap(Type):
-    """`fields` are checked in applied configurations; changes are of the whole."""
+    """A map or struct that is owned and replaced as a whole. Its fields are still type-checked."""
 
     __slots__ = ("inner",)
 
@@ -69,12 +69,11 @@ def declared(name: str, of: Type) -> Declared:
 
 
 class GranularMap(Type):
-    """A struct (`fields`), a map (`element`) or both.
+    """A struct or map whose fields are owned separately.
 
-    `fields`: wire name → what `declared` says of it; `element` is the type of undeclared fields, None where
-    there may be none. `present`: fields that upstream's Go struct always has, with their zero value: one that
-    is missing here counts as having it. `omitted`: lists and maps that upstream's JSON leaves out when they
-    are empty.
+    `fields` has the declared fields by JSON name. `element` is the type of other fields, or None if they are
+    not allowed. `present` has the zero values of fields that upstream's Go struct always has. `omitted` names
+    the lists and maps that are omitted when empty.
     """
 
     __slots__ = ("_loose", "element", "fields", "omitted", "present")
@@ -95,7 +94,7 @@ class GranularMap(Type):
     @property
     def loose(self) -> bool:  # type: ignore[override]
         if self._loose is None:
-            # Not before all fields are there, and schemas may contain themselves.
+            # Computed lazily, because recursive schemas are incomplete during construction.
             self._loose = any(isinstance(of, (Deduced, AtomicAny)) and of.loose for of in _reachable(self))
         return self._loose
 
@@ -223,7 +222,7 @@ class GranularMap(Type):
             if found is None:
                 value = (self.element or _UNDECLARED).merged(mine, wanted)
             elif found[3] is not None:
-                # A scalar; those that equal one another are one another.
+                # Keep the live object for an equal scalar, so that identity shows it is unchanged.
                 value = mine if mine == wanted else wanted
             else:
                 value = found[1].merged(mine, wanted)
@@ -280,14 +279,14 @@ class GranularMap(Type):
 
 
 class RepeatedMap(GranularMap):
-    """A struct whose values repeat from object to object, as the specs of pods do, which come from templates.
+    """A struct such as PodSpec whose values repeat across objects, so its field sets are cached.
 
-    The fields of equal values are gathered once: writing a value as text costs a tenth of going through it.
+    Encoding a value for the cache key costs a tenth of walking it.
     """
 
     __slots__ = ("_known",)
     _MOST = 512
-    #: Of the text of a value. What is remembered is as large, and a client chooses it.
+    #: The largest encoded value to cache. Entries are about as large, and clients control their size.
     _LONGEST = 16_384
 
     def __init__(
@@ -298,7 +297,7 @@ class RepeatedMap(GranularMap):
         omitted: frozenset[str] = frozenset(),
     ) -> None:
         super().__init__(fields, element, present, omitted)
-        #: By the hash of what was asked of which value.
+        #: Results by the hash of the operation and value.
         self._known: memo.Memo[int, Any] = memo.Memo(self._MOST)
 
     def _once(self, value: Any, question: tuple[object, ...], answer: Callable[[], T]) -> T:
@@ -348,7 +347,7 @@ class RepeatedKeys(GranularMap):
 
 
 def _settled(answer: Any) -> Any:
-    """The nodes of an answer in the order in which they are written: they are part of many sets."""
+    """Pre-sorts the nodes of a cached result, which many sets will share."""
     if isinstance(answer, Difference):
         return Difference(*(part and fieldset.settled(part) for part in answer))
     return answer and fieldset.settled(answer)
@@ -375,7 +374,7 @@ def _reachable(of: Type) -> Iterator[Type]:
 
 
 class Deduced(Type):
-    """A value whose type nobody declared: maps are granular, lists atomic, all else scalar."""
+    """A schemaless value: maps are granular, lists are atomic, and everything else is a scalar."""
 
     __slots__ = ()
     loose = True
@@ -406,7 +405,7 @@ class Deduced(Type):
 
 
 class AtomicAny(Type):
-    """A value whose type nobody declared and that has one owner."""
+    """A schemaless value that is owned as a whole."""
 
     __slots__ = ()
     loose = True

@@ -1,6 +1,6 @@
-"""Makes the types of structured merge out of OpenAPI: of built-in definitions, and of any structural schema.
+"""Builds merge types from built-in OpenAPI definitions and structural schemas.
 
-The types of built-in kinds are made when a kind is first asked for, and kept.
+The types of built-in kinds are built on first use and cached.
 
 Source: k8s.io/kube-openapi pkg/schemaconv/{smd,openapi}.go; which fields objects always have follows from the
 tags of upstream's Go types.
@@ -41,7 +41,7 @@ _KEY_DEFAULTS: Final[dict[tuple[str, str], Any]] = {
     ("io.k8s.api.core.v1.ServicePort", "protocol"): "TCP",
     ("io.k8s.api.core.v1.LocalObjectReference", "name"): "",
 }
-#: What many objects have alike.
+#: Types whose values are often identical across objects.
 _REPEATED: Final = frozenset(("io.k8s.api.core.v1.PodSpec",))
 _REPEATED_KEYS: Final = frozenset(("labels", "annotations"))
 
@@ -76,7 +76,7 @@ def of_definition(name: str) -> Type:
     struct = of(fields, None, _present(properties.values()), _omitted(properties.values()))
     atomic = definitions.definitions()[name].get("x-kubernetes-map-type") == "atomic"
     result: Type = types.AtomicMap(struct) if atomic else struct
-    # Known before it is filled: schemas contain themselves.
+    # Register the type before filling it, because schemas can be recursive.
     _known[name] = result
     for field in properties.values():
         fields[field.name] = types.declared(field.name, _of_field(field))
@@ -87,7 +87,7 @@ _FREE_OBJECT: Final = types.GranularMap({}, types.DEDUCED)
 
 
 def _present(properties: Iterable[definitions.Field]) -> dict[str, Any]:
-    """What upstream's objects have in the fields that its JSON never leaves out."""
+    """Returns the zero values of the fields that upstream's JSON never omits."""
     return {
         field.name: {} if field.type.form == "object" and not field.pointer else definitions.zero_of(field)()
         for field in properties
@@ -127,7 +127,7 @@ def _of(described: definitions.Type) -> Type:
 
 
 def _overridden(found: Type, map_type: str) -> Type:
-    """A reference's own x-kubernetes-map-type counts before the definition's."""
+    """Applies a field's x-kubernetes-map-type, which overrides the definition's."""
     if map_type == "granular" and isinstance(found, types.AtomicMap):
         return found.inner
     if map_type == "atomic" and isinstance(found, types.GranularMap):

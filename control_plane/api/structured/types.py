@@ -1,11 +1,9 @@
-"""The types of structured merge: what an object looks like to those who share its fields.
+"""The merge types, which define how the fields of an object are owned.
 
-Each type knows five things: which fields an applied configuration states (`stated`), which fields a value
-brings when there was none before (`added`), how two values differ (`compare`), what a configuration makes of
-a live value (`merged`), and what is left of a value without some fields (`without`). Values are plain JSON;
-results share with their inputs whatever stays as it is.
-
-Absent and null differ: ABSENT stands for "no such field".
+Each type computes the fields of an applied configuration (`stated`) and of a new value (`added`), compares
+values (`compare`), merges a configuration (`merged`) and removes fields (`without`). Values are plain JSON,
+and results share unchanged parts with their inputs. ABSENT marks a missing field, which is different from
+null.
 
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,validate,tofieldset,compare,merge,remove}.go.
 """

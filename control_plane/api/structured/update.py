@@ -1,8 +1,7 @@
-"""What an update or an applied configuration does to an object and to the owners of its fields.
+"""Computes how an update or apply changes an object and its field managers.
 
-Owners are known by any hashable identity. A set of fields belongs to the API version in which it was
-recorded; an object is looked at in that version (`Versions`), and an owner in a version that is no longer
-served is forgotten.
+A manager is any hashable value. Its fields are compared in the API version in which they were recorded.
+Managers of versions that are no longer served are dropped.
 
 Source: sigs.k8s.io/structured-merge-diff merge/{update,conflict}.go.
 """
@@ -18,13 +17,13 @@ from control_plane.api.structured import fieldset
 from control_plane.api.structured.fieldset import EMPTY, FieldSet
 from control_plane.api.structured.types import Difference, Type
 
-#: Takes the fields out of a set that a write cannot change.
+#: Removes the fields that a write cannot change from a set.
 Filter = Callable[[FieldSet], FieldSet]
 _MAX_SETTLED: Final = 4096
 
 
 class Owned(msgspec.Struct, frozen=True, gc=False):
-    """What one owner has: fields as of `version`; `applied` as against changed."""
+    """A manager's fields in an API version. `applied` distinguishes Apply from Update."""
 
     fields: FieldSet
     version: str
@@ -35,14 +34,14 @@ Managers = dict[Hashable, Owned]
 
 
 class Versions(Protocol):
-    """The other versions of a kind."""
+    """Converts objects to the other versions of their kind."""
 
     async def in_version(self, obj: Any, version: str) -> tuple[Any, Type] | None:
         """The object as of another version, with that version's type; None where it is not served."""
 
 
 class Conflicts(Exception):
-    """An applied configuration would change what others own: (owner, path) of each field."""
+    """An apply would change other managers' fields, listed as (manager, path) pairs."""
 
     def __init__(self, found: list[tuple[Hashable, fieldset.Path]]) -> None:
         super().__init__(f"{len(found)} conflicts")
@@ -50,7 +49,7 @@ class Conflicts(Exception):
 
 
 class _Changes(msgspec.Struct, frozen=True):
-    """What a write changed, as sets: what became another value, what is gone."""
+    """The fields that a write set and removed."""
 
     changed: FieldSet
     removed: FieldSet
@@ -71,10 +70,9 @@ _NOTHING: Final = _Changes(EMPTY, EMPTY)
 
 
 class Updater:
-    """For the objects of one type, which it gets in `version`.
+    """Tracks field ownership for objects of one type and API version.
 
-    `reset` takes out what a write cannot change, `unowned` are fields that nobody owns though configurations
-    state them.
+    `reset` filters out the fields that a write cannot change. `unowned` fields never get a manager.
     """
 
     def __init__(
@@ -94,9 +92,9 @@ class Updater:
         self._settled: set[int] = set()
 
     async def update(self, live: Any, new: Any, managers: Managers) -> tuple[Managers, FieldSet]:
-        """The owners after a change from `live` to `new`, and the set of what the change set.
+        """Returns the managers after an update, and the fields that it set.
 
-        The one who makes the change is not among the owners yet: all lose what was changed.
+        All managers lose the changed fields. The caller assigns them to the updater.
         """
         changes = _changes(self._type, live, new, self._reset)
         managers = await self._reconciled(managers)
@@ -105,12 +103,9 @@ class Updater:
     async def apply(
         self, live: Any, config: Any, managers: Managers, manager: Hashable, force: bool
     ) -> tuple[Any, Managers]:
-        """The object that a configuration makes of `live` (which itself is returned when nothing changes)
-        and its owners.
+        """Applies a configuration and returns the object (`live` itself if unchanged) and its managers.
 
-        Raises:
-            Conflicts: others own what would change.
-            types.Unfit: the configuration does not fit the type.
+        Raises: Conflicts, or types.Unfit if the configuration does not match the schema.
         """
         stated = self._type.stated(config, False, True) or EMPTY
         managers = await self._reconciled(managers)
@@ -122,7 +117,7 @@ class Updater:
         if last is not None and last.fields == owned:
             owned = last.fields
         if last is not None and (owned is not last.fields or last.version != self._version):
-            # What nobody owns (a name) is stated all the same, and stays with what it stands in.
+            # Unowned fields such as the name count as applied, so that they and their parents are not pruned.
             whole = {**managers, manager: Owned(stated, self._version, True)}
             new = await self._pruned(new, whole, manager, last)
         managers = {**managers, manager: Owned(owned, self._version, True)}
@@ -139,8 +134,7 @@ class Updater:
         manager: Hashable,
         force: bool,
     ) -> Managers:
-        """The owners when all but `manager` have lost what was changed; `changes` are looked for if not given
-        and somebody else is there."""
+        """Removes the changed fields from all other managers, computing `changes` only if needed."""
         by_version: dict[str, _Changes | None] = {}
         if changes is not None:
             by_version[self._version] = changes
@@ -182,7 +176,7 @@ class Updater:
         return _changes(before[1], before[0], after[0], self._reset)
 
     async def _reconciled(self, managers: Mapping[Hashable, Owned]) -> Managers:
-        """Fields recorded under an older schema, as today's has them; owners in lost versions are dropped."""
+        """Adapts field sets to the current schema, and drops the managers of unserved versions."""
         result: Managers = {}
         for name, owned in managers.items():
             if owned.version == self._version:
@@ -210,14 +204,14 @@ class Updater:
     # ---- what a configuration no longer states
 
     async def _pruned(self, merged: Any, managers: Managers, manager: Hashable, last: Owned) -> Any:
-        """The object less what the manager applied last time, states no longer, and nobody else has."""
+        """Removes the fields that the manager no longer applies, unless another manager owns them."""
         if not last.fields:
             return merged
         own = managers[manager]
         if last.version == own.version and (
             last.fields is own.fields or not fieldset.difference(last.fields, own.fields)
         ):
-            # All is still stated: with its owner everything on the way to a field stays.
+            # All previous fields are still applied, so they and their parents stay.
             return merged
         found = await self._as_of(merged, last.version)
         if found is None:
@@ -225,7 +219,7 @@ class Updater:
         converted, of = found
         pruned = of.without(converted, of.named_members(last.fields))
         pruned = await self._with_owned(converted, pruned, last.version, managers)
-        # Only what was applied last time may go; the rest came with it and is nobody's.
+        # Prune only previously applied fields. Other unowned fields must stay.
         found = await self._between(pruned[0], pruned[1], last.version)
         if found is None:
             return merged
@@ -239,7 +233,7 @@ class Updater:
     async def _with_owned(
         self, merged: Any, pruned: Any, version: str, managers: Managers
     ) -> tuple[Any, str]:
-        """The pruned object with what has an owner put back, and the version it is in."""
+        """Adds owned fields back to a pruned object, and returns it with its version."""
         owned: dict[str, FieldSet] = {version: EMPTY}
         for held in managers.values():
             owned[held.version] = fieldset.union(owned.get(held.version, EMPTY), held.fields)
@@ -275,7 +269,7 @@ def _stated(of: Type, obj: Any) -> FieldSet:
 
 
 class OneVersion:
-    """For kinds that have no other version than the one in use."""
+    """The `Versions` implementation for kinds with a single version."""
 
     async def in_version(self, obj: Any, version: str) -> tuple[Any, Type] | None:
         return None

@@ -1,6 +1,6 @@
-"""What all types of structured merge share: their base, scalars, and how values are compared and shown.
+"""The base class of merge types, the scalar type, and helpers to compare and format values.
 
-Absent and null differ: ABSENT stands for "no such field".
+ABSENT marks a missing field, which is different from null.
 
 Source: sigs.k8s.io/structured-merge-diff typed/{helpers,validate}.go.
 """
@@ -29,7 +29,7 @@ ABSENT: Final = _Absent()
 
 
 class Unfit(Exception):
-    """A configuration that does not fit its type; `check` tells why."""
+    """An applied configuration does not match its schema. `check` provides the details."""
 
 
 class Mismatch(Exception):
@@ -53,26 +53,26 @@ MODIFIED: Final = Difference(None, LEAF, None)
 
 
 class Type:
-    """A leaf of any kind: nobody owns a part of it. Base of all types.
+    """The base class of merge types, which treats a value as an indivisible leaf.
 
-    `loose`: values may be anything, so that Python's equality (1 == True) does not tell whether they differ.
+    `loose` means that values are untyped, so Python's equality (1 == True) is not enough to compare them.
     """
 
     __slots__ = ()
     loose = False
 
     def check(self, value: Any, path: str, problems: list[str]) -> None:
-        """Appends what is wrong with the value of an applied configuration, in upstream's words."""
+        """Appends upstream's messages for the type errors in an applied value."""
 
     def stated(self, value: Any, member: bool, strict: bool = False) -> FieldSet | None:
-        """The node of the fields that a configuration states; `member`: the value itself counts as one.
+        """Returns the field set of an applied value, including the value itself if `member` is set.
 
-        Raises: Unfit, if `strict`: for what `check` has something against.
+        Raises: Unfit if `strict` is set and the value fails `check`.
         """
         return LEAF
 
     def added(self, value: Any) -> FieldSet:
-        """The node of a value where there was none; the value itself is a member."""
+        """Returns the field set of a newly added value, including the value itself."""
         return LEAF
 
     def compare(self, old: Any, new: Any) -> Difference:
@@ -80,20 +80,19 @@ class Type:
         return MODIFIED
 
     def merged(self, live: Any, config: Any) -> Any:
-        """What a configuration makes of a live value (which may be ABSENT); the live value itself where
-        that stays as it is."""
+        """Merges a configuration into a live value, which may be ABSENT. Returns `live` if unchanged."""
         return live if live == config and (not self.loose or same(live, config)) else config
 
     def without(self, value: Any, fields: FieldSet) -> Any:
-        """The value less the members of a set, `fields` being the node that stands for the value."""
+        """Returns the value without the members of its field set node `fields`."""
         return value
 
     def named_members(self, fields: FieldSet) -> FieldSet:
-        """The set, with all declared fields on the way to members being members, too."""
+        """Adds the declared ancestors of all members to the set."""
         return fields
 
     def reconciled(self, fields: FieldSet) -> FieldSet:
-        """A node that was recorded under an older schema: what has become atomic is owned as a whole."""
+        """Adapts a field set from an older schema. Values that became atomic are owned as a whole."""
         return fields
 
 
@@ -110,7 +109,7 @@ _PYTHON_TYPES: Final[dict[str, frozenset[type]]] = {
 
 
 class Scalar(Type):
-    """`kind`: numeric, string, boolean or untyped."""
+    """A scalar whose `kind` is numeric, string, boolean or untyped."""
 
     __slots__ = ("fitting", "kind")
 
@@ -184,7 +183,7 @@ def go_plain(value: Any) -> str:
 
 
 def gather(element: str, found: Difference, added: FieldSet, modified: FieldSet, removed: FieldSet) -> None:
-    """Hangs the difference of one field below its path element."""
+    """Adds one field's difference to its parent's sets."""
     if found.added is not None:
         added[element] = found.added
     if found.modified is not None:
