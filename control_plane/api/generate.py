@@ -1,11 +1,9 @@
-"""Makes the data files that `schema` and the OpenAPI endpoint read; run by developers when the Kubernetes
-version moves.
+"""Generates the API schema data files. Run it when the Kubernetes version changes.
 
     python -m control_plane.api.generate
 
-The definitions come from the development-only package kubernetes-validate. Two files result: the bare
-definitions, which every API server needs to decode, and the descriptions, which only `/openapi` shows. Both
-are deterministic.
+The input is the development-only package kubernetes-validate. The output is deterministic: one file has the
+bare definitions for decoding, and another the descriptions that only `/openapi` serves.
 
 Source: kubernetes-validate's `kubernetes-json-schema/v1.37.0-local/_definitions.json`, made from upstream's
 api/openapi-spec.

@@ -228,7 +228,7 @@ def _called(type_: Type, named: str) -> Type:
 
 
 def go_name(definition: str) -> str:
-    """`v1.Pod` for `io.k8s.api.core.v1.Pod`."""
+    """Returns the short Go name, such as `v1.Pod` for `io.k8s.api.core.v1.Pod`."""
     return ".".join(definition.rsplit(".", 2)[-2:])
 
 

@@ -6,7 +6,7 @@ change that:
 
 - `$patch: replace | delete | merge` in a map or a list element
 - `$deleteFromPrimitiveList/<field>`: scalars to take out of a merged list
-- `$setElementOrder/<field>`: the order in which the elements the client knows of shall stand
+- `$setElementOrder/<field>`: the order of the elements that the client knows
 - `$retainKeys`: the only keys of a map that may stay
 
 Pure: inputs stay untouched.

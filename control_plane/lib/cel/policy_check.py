@@ -117,7 +117,7 @@ def _problem(source: str, variables: Iterable[Mapping[str, Any]], object_: Type,
         try:
             compiler.variable(variable.get("name") or "", variable.get("expression") or "")
         except errors.CompileError:
-            # Errors are reported by the expressions that use the variable.
+            # The variable is now declared as dyn, so the expression can still be checked.
             continue
     try:
         compiler.check(source)

@@ -66,7 +66,7 @@ def _delay(pod: Object) -> float:
 def decide(
     simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], cutoff: int, now: datetime
 ) -> Growth:
-    """Plans a scale-up. Afterwards the simulation has the pods' placements but no new nodes."""
+    """Plans a scale-up. Pods that fit on existing nodes stay in the simulation; trial nodes do not."""
     pending = [parse(pod) for pod in cluster.pods if waits_for_room(pod, cutoff, now)]
     pending.sort(key=lambda info: (-info.priority, info.namespace, info.name))
     # Some pods fit by now, and the scheduler is about to bind them.
