@@ -6,15 +6,16 @@ Source: k8s.io/component-helpers/scheduling/corev1/nodeaffinity.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from control_plane.api.meta import Object, labels_of, name_of
+from control_plane.api import v1
+from control_plane.api.meta import labels_of, name_of
 from control_plane.api.selectors import Requirement
 
-REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
-def matches_expression(expression: Object, labels: Mapping[str, str]) -> bool:
+def matches_expression(expression: v1.NodeSelectorRequirement, labels: Mapping[str, str]) -> bool:
     values = tuple(expression.get("values") or ())
     return Requirement(expression["key"], expression["operator"], values).matches(labels)
 

@@ -9,12 +9,14 @@ Source: k8s.io/kubernetes/pkg/controller/controller_ref_manager.go, resolveContr
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Generic
 
 from control_plane.api import selectors
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
     ObjectKey,
+    ObjectT,
     controller_of,
     key_of,
     labels_of,
@@ -31,7 +33,7 @@ def selector_of(owner: Object) -> selectors.LabelSelector:
     return selectors.from_object(owner["spec"].get("selector"))
 
 
-class Ownership:
+class Ownership(Generic[ObjectT]):
     """The owners of one kind and what they own, as the informers know them.
 
     Args:
@@ -45,7 +47,7 @@ class Ownership:
         client: Client,
         kind: GroupVersionKind,
         owners: Informer,
-        owned: Informer,
+        owned: Informer[ObjectT],
         select: Callable[[Object], selectors.LabelSelector] = selector_of,
         finalizer: str = "",
     ) -> None:
@@ -57,7 +59,7 @@ class Ownership:
         self._finalizer = finalizer
         owned.add_index(OWNER_INDEX, index_by_controller)
 
-    def owner_of(self, item: Object) -> Object | None:
+    def owner_of(self, item: ObjectT) -> Object | None:
         """The controlling owner; None where it is of another kind, gone, or another one of the same name."""
         reference = controller_of(item)
         if reference is None or reference.get("kind") != self._kind.kind:
@@ -65,11 +67,11 @@ class Ownership:
         owner = self._owners.lister.get(str(reference["name"]), namespace_of(item))
         return owner if owner is not None and uid_of(owner) == reference.get("uid") else None
 
-    def owner_key(self, item: Object) -> ObjectKey | None:
+    def owner_key(self, item: ObjectT) -> ObjectKey | None:
         owner = self.owner_of(item)
         return key_of(owner) if owner is not None else None
 
-    def matching(self, orphan: Object) -> Iterator[Object]:
+    def matching(self, orphan: ObjectT) -> Iterator[Object]:
         """The owners that may adopt an object without a controller."""
         for owner in self._owners.lister.list(namespace_of(orphan)):
             if self._select(owner).matches(labels_of(orphan)):
@@ -79,9 +81,9 @@ class Ownership:
         self,
         owner: Object,
         *,
-        only: Callable[[Object], bool] | None = None,
-        also: Callable[[Object], bool] | None = None,
-    ) -> list[Object]:
+        only: Callable[[ObjectT], bool] | None = None,
+        also: Callable[[ObjectT], bool] | None = None,
+    ) -> list[ObjectT]:
         """The objects that belong to the owner, after adoption and release.
 
         Args:

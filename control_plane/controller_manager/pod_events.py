@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from control_plane.api.meta import Object, ObjectKey, controller_of, is_deleting, key_of, labels_of, uid_of
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey, controller_of, is_deleting, key_of, labels_of, uid_of
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.ownership import Ownership
@@ -25,10 +26,10 @@ class PodEvents:
 
     def __init__(
         self,
-        ownership: Ownership,
+        ownership: Ownership[v1.Pod],
         enqueue: Callable[[ObjectKey], None],
         expectations: Expectations[ObjectKey] | None = None,
-        unowned: Callable[[Object], None] = lambda _: None,
+        unowned: Callable[[v1.Pod], None] = lambda _: None,
         status_changed: Callable[[ObjectKey], None] | None = None,
     ) -> None:
         self._status_changed = status_changed or enqueue
@@ -37,10 +38,10 @@ class PodEvents:
         self._expectations = expectations
         self._unowned = unowned
 
-    def follow(self, pods: Informer) -> None:
+    def follow(self, pods: Informer[v1.Pod]) -> None:
         pods.add_handler(on_add=self._added, on_update=self._updated, on_delete=self._deleted)
 
-    def _added(self, pod: Object) -> None:
+    def _added(self, pod: v1.Pod) -> None:
         if is_deleting(pod):  # after a restart, a pod may show up that is on its way out
             self._deleted(pod)
             return
@@ -52,7 +53,7 @@ class PodEvents:
             self._expectations.created(key)
         self._enqueue(key)
 
-    def _updated(self, old: Object, new: Object) -> None:
+    def _updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if is_deleting(new):  # its replacement need not wait until it has ended
             self._deleted(new)
             return
@@ -65,7 +66,7 @@ class PodEvents:
         elif labels_of(old) != labels_of(new) or controller_of(old) != controller_of(new):
             self._orphan(new)
 
-    def _deleted(self, pod: Object) -> None:
+    def _deleted(self, pod: v1.Pod) -> None:
         key = self._ownership.owner_key(pod)
         if key is None:
             self._unowned(pod)
@@ -74,7 +75,7 @@ class PodEvents:
             self._expectations.deleted(key, uid_of(pod))
         self._enqueue(key)
 
-    def _orphan(self, pod: Object) -> None:
+    def _orphan(self, pod: v1.Pod) -> None:
         self._unowned(pod)
         if controller_of(pod) is None:
             for owner in self._ownership.matching(pod):

@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
+from typing import Any
 
-from control_plane.api import go_numbers
+from control_plane.api import go_numbers, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
+    ObjectT,
     annotations_of,
     controller_of,
     get_condition,
@@ -37,22 +39,22 @@ DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 OWNER_INDEX = "controllerUID"
 
 
-def index_by_controller(pod: Object) -> Iterable[str]:
+def index_by_controller(pod: Mapping[str, Any]) -> Iterable[str]:
     """Index function: the UID of the managing controller, or "" with the namespace for orphans."""
     reference = controller_of(pod)
     return (str(reference["uid"]),) if reference else (f"orphan/{namespace_of(pod)}",)
 
 
-def index_by_node(pod: Object) -> Iterable[str]:
+def index_by_node(pod: v1.Pod) -> Iterable[str]:
     name = (pod.get("spec") or {}).get("nodeName")
     return (str(name),) if name else ()
 
 
-def is_pod_ready(pod: Mapping[str, object]) -> bool:
+def is_pod_ready(pod: v1.Pod) -> bool:
     return is_condition_true(pod, "Ready")
 
 
-def is_pod_available(pod: Object, min_ready_seconds: int, now: datetime) -> bool:
+def is_pod_available(pod: v1.Pod, min_ready_seconds: int, now: datetime) -> bool:
     """Ready for at least ``min_ready_seconds``."""
     condition = get_condition(pod, "Ready")
     if condition is None or condition.get("status") != "True":
@@ -63,7 +65,7 @@ def is_pod_available(pod: Object, min_ready_seconds: int, now: datetime) -> bool
     return bool(since) and (now - parse_time(str(since))).total_seconds() >= min_ready_seconds
 
 
-def next_availability(pods: Iterable[Object], min_ready_seconds: int, now: datetime) -> float | None:
+def next_availability(pods: Iterable[v1.Pod], min_ready_seconds: int, now: datetime) -> float | None:
     """Seconds until the next ready pod has been so for long enough; no event tells of that.
 
     Source: FindMinNextPodAvailabilityCheck.
@@ -78,24 +80,24 @@ def next_availability(pods: Iterable[Object], min_ready_seconds: int, now: datet
     return min((wait for wait in waits if wait > 0), default=None)
 
 
-def phase_of(pod: Object) -> str:
+def phase_of(pod: v1.Pod) -> str:
     return str((pod.get("status") or {}).get("phase") or "")
 
 
-def is_pod_terminated(pod: Object) -> bool:
+def is_pod_terminated(pod: v1.Pod) -> bool:
     return phase_of(pod) in ("Succeeded", "Failed")
 
 
-def is_pod_active(pod: Object) -> bool:
+def is_pod_active(pod: v1.Pod) -> bool:
     return not is_pod_terminated(pod) and not is_deleting(pod)
 
 
-def restart_count(pod: Object) -> int:
+def restart_count(pod: v1.Pod) -> int:
     statuses = (pod.get("status") or {}).get("containerStatuses") or ()
     return max((int(status.get("restartCount") or 0) for status in statuses), default=0)
 
 
-def deletion_rank(pod: Object, now: datetime, related: Mapping[str, int]) -> tuple[object, ...]:
+def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tuple[object, ...]:
     """Sort key, lowest deleted first: unassigned, pending, not ready, cheap, crowded, recently ready,
     restarted, young.
 
@@ -135,20 +137,27 @@ def _newest_first(text: str, now: datetime) -> float:
 
 
 def pod_from_template(
-    template: Object, owner: Object, kind: GroupVersionKind, *, generate_name: str = "", name: str = ""
-) -> Object:
+    template: v1.PodTemplateSpec,
+    owner: Object,
+    kind: GroupVersionKind,
+    *,
+    generate_name: str = "",
+    name: str = "",
+) -> v1.Pod:
     """A new pod made from a pod template, controlled by ``owner``."""
     meta = template.get("metadata") or {}
-    made: Object = {"ownerReferences": [new_controller_reference(owner, kind)]}
-    for field in ("labels", "annotations", "finalizers"):
+    made: v1.ObjectMeta = {"ownerReferences": [new_controller_reference(owner, kind)]}
+    for field in ("labels", "annotations"):
         if meta.get(field):
-            made[field] = list(meta[field]) if field == "finalizers" else dict(meta[field])
+            made[field] = dict(meta[field])
+    if meta.get("finalizers"):
+        made["finalizers"] = list(meta["finalizers"])
     made["namespace"] = namespace_of(owner)
     if name:
         made["name"] = name
     else:
         made["generateName"] = generate_name or f"{name_of(owner)}-"
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": made, "spec": dict(template.get("spec") or {})}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": made, "spec": (template.get("spec") or {}).copy()}
 
 
 class PodControl:
@@ -158,9 +167,9 @@ class PodControl:
         self._client = client
         self._recorder = recorder
 
-    async def create(self, pod: Object, owner: Object) -> Object:
+    async def create(self, pod: v1.Pod, owner: Object) -> v1.Pod:
         try:
-            made = await self._client.create(PODS, pod)
+            made: v1.Pod = await self._client.create(PODS, pod)
         except StatusError as error:
             if not is_namespace_terminating(error):
                 self._recorder.event(owner, "Warning", "FailedCreate", f"Error creating: {error.message}")
@@ -168,7 +177,7 @@ class PodControl:
         self._recorder.event(owner, "Normal", "SuccessfulCreate", f"Created pod: {name_of(made)}")
         return made
 
-    async def delete(self, pod: Object, owner: Object) -> None:
+    async def delete(self, pod: v1.Pod, owner: Object) -> None:
         """A pod that is gone already raises ``StatusError`` 404."""
         try:
             await self._client.delete(PODS, name_of(pod), namespace_of(pod), uid=uid_of(pod))
@@ -237,10 +246,10 @@ class RefManager:
         self._may_adopt: bool | None = None
 
     async def claim(
-        self, objects: Iterable[Object], also: Callable[[Object], bool] | None = None
-    ) -> list[Object]:
+        self, objects: Iterable[ObjectT], also: Callable[[ObjectT], bool] | None = None
+    ) -> list[ObjectT]:
         """The objects that belong to the owner after adoption and release."""
-        claimed: list[Object] = []
+        claimed: list[ObjectT] = []
         for obj in objects:
             reference = controller_of(obj)
             matches = self._selector.matches(labels_of(obj)) and (also is None or also(obj))
@@ -259,14 +268,14 @@ class RefManager:
                 claimed.append(adopted)
         return claimed
 
-    async def _adopt(self, obj: Object) -> Object | None:
+    async def _adopt(self, obj: ObjectT) -> ObjectT | None:
         """The object as it is with its new owner; None if it is gone or the owner is."""
         if self._may_adopt is None:
             fresh = await self._fresh_owner()
             self._may_adopt = uid_of(fresh) == uid_of(self._owner) and not is_deleting(fresh)
         if not self._may_adopt:
             return None
-        meta: Object = {
+        meta: v1.ObjectMeta = {
             "uid": uid_of(obj),
             "ownerReferences": [new_controller_reference(self._owner, self._kind)],
         }
@@ -279,7 +288,7 @@ class RefManager:
                 return None
             raise
 
-    async def _release(self, obj: Object) -> None:
+    async def _release(self, obj: ObjectT) -> None:
         meta = {"uid": uid_of(obj), "ownerReferences": [without_owner(uid_of(self._owner))]}
         if self._finalizer:
             meta["$deleteFromPrimitiveList/finalizers"] = [self._finalizer]
@@ -289,7 +298,7 @@ class RefManager:
             if error.code not in (404, 422):
                 raise
 
-    async def _patch(self, obj: Object, meta: Object) -> Object:
+    async def _patch(self, obj: ObjectT, meta: Mapping[str, Any]) -> ObjectT:
         """Merged by the server: the cached object may lack what others have written since."""
         return await self._client.patch(
             self._resource, name_of(obj), {"metadata": meta}, namespace_of(obj), patch_type=STRATEGIC

@@ -6,10 +6,11 @@ Source: k8s.io/kube-scheduler/config/v1 (types_pluginargs.go), k8s.io/kubernetes
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.lib.duration import parse_duration
 
 
@@ -140,10 +141,10 @@ class _NodeAffinity(Strict, frozen=True):
 class NodeAffinityArgs(Strict, frozen=True):
     added_affinity: _NodeAffinity | None = None
 
-    def wire(self) -> dict[str, Any]:
+    def wire(self) -> v1.NodeAffinity:
         """As a pod's ``nodeAffinity`` would say it."""
         added: dict[str, Any] = msgspec.to_builtins(self.added_affinity or _NodeAffinity())
-        return {key: value for key, value in added.items() if value}
+        return cast("v1.NodeAffinity", {key: value for key, value in added.items() if value})
 
 
 class SpreadConstraint(Strict, frozen=True):

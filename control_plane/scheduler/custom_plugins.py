@@ -65,11 +65,6 @@ def load(plugin: OwnPlugin) -> Any:
         raise PluginFault(plugin.name, "loading", error) from error
 
 
-def version_of(entry: importlib.metadata.EntryPoint) -> str:
-    """The package that has it, for the log."""
-    return f"{entry.dist.name} {entry.dist.version}" if entry.dist is not None else entry.value
-
-
 def selected(
     enabled: Mapping[str, Mapping[str, int | None]],
     disabled: Mapping[str, Collection[str]],

@@ -16,6 +16,7 @@ import msgspec
 import numpy as np
 from prometheus_client import Counter, Histogram
 
+from control_plane.api import v1
 from control_plane.api.meta import Object
 from control_plane.scheduler import preemption
 from control_plane.scheduler.custom_plugins import PluginFault
@@ -304,7 +305,7 @@ class Decider:
             return msgspec.structs.replace(decision, message=f"{decision.message} preemption: {error}")
         return self._nominate(info, decision, candidates)
 
-    def _nodes_of(self, fits: Mask) -> dict[str, Object]:
+    def _nodes_of(self, fits: Mask) -> dict[str, v1.Node]:
         rows = [int(row) for row in np.flatnonzero(fits)]
         return {self.table.names[row]: self.table.nodes[row] or {} for row in rows}
 

@@ -7,11 +7,15 @@ plugins/helper/spread.go (DefaultSelector).
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, controller_of
 from control_plane.api.resources import REPLICA_SETS, REPLICATION_CONTROLLERS, SERVICES, STATEFUL_SETS
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.scheduler.arguments import PodTopologySpreadArgs, SpreadConstraint
 from control_plane.scheduler.pod_info import PodInfo, Spread, spread_of
 
@@ -24,21 +28,21 @@ _KNOWN = 10_000
 
 class DefaultSpread:
     def __init__(self, informers: SharedInformerFactory) -> None:
-        self._services = informers.informer(SERVICES, transform=_slim)
+        self._services: Informer[v1.Service] = informers.informer(SERVICES, transform=_slim)
         self._owners = {
             "ReplicaSet": informers.informer(REPLICA_SETS, transform=_slim),
             "StatefulSet": informers.informer(STATEFUL_SETS, transform=_slim),
             "ReplicationController": informers.informer(REPLICATION_CONTROLLERS, transform=_slim),
         }
-        self.informers = (self._services, *self._owners.values())
+        self.informers: tuple[Informer[Any], ...] = (self._services, *self._owners.values())
         self._known: dict[tuple[object, ...], tuple[Spread, ...]] = {}
         for informer in self.informers:
             informer.add_handler(on_add=self._forget, on_update=self._on_update, on_delete=self._forget)
 
-    def _forget(self, _: Object) -> None:
+    def _forget(self, _: Mapping[str, Any]) -> None:
         self._known.clear()
 
-    def _on_update(self, old: Object, new: Object) -> None:
+    def _on_update(self, old: Mapping[str, Any], new: Mapping[str, Any]) -> None:
         if old["spec"] != new["spec"]:
             self._known.clear()
 
@@ -61,7 +65,7 @@ class DefaultSpread:
         system = arguments.defaulting_type == "System"
         return tuple(
             spread_of(
-                {**msgspec.to_builtins(item), "labelSelector": selector},
+                msgspec.to_builtins(item) | {"labelSelector": selector},
                 info.namespace,
                 info.labels,
                 default=system,
@@ -69,14 +73,14 @@ class DefaultSpread:
             for item in (SYSTEM if system else arguments.default_constraints)
         )
 
-    def _selector(self, info: PodInfo) -> Object:
+    def _selector(self, info: PodInfo) -> v1.LabelSelector:
         """What the services and the controller of the pod select, taken together."""
         labels: dict[str, str] = {}
         for service in self._services.lister.list(info.namespace):
             wanted = (service.get("spec") or {}).get("selector")
             if wanted and all(info.labels.get(name) == value for name, value in wanted.items()):
                 labels |= wanted
-        expressions: list[Object] = []
+        expressions: list[v1.LabelSelectorRequirement] = []
         owner = controller_of(info.pod)
         informer = self._owners.get(owner["kind"]) if owner else None
         if owner and informer is not None:
@@ -87,7 +91,7 @@ class DefaultSpread:
             else:
                 labels |= selector.get("matchLabels") or {}
                 expressions += selector.get("matchExpressions") or ()
-        chosen: Object = {}
+        chosen: v1.LabelSelector = {}
         if labels:
             chosen["matchLabels"] = labels
         if expressions:

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, name_of
 from control_plane.client.config import ClientConfig
@@ -113,14 +114,15 @@ class Victims(msgspec.Struct, frozen=True):
     violations: int
 
 
-def keep_whole(pod: Object) -> Object:
+def keep_whole(pod: v1.Pod) -> Object:
     """For the pods' informer: extenders and plug-ins of one's own are given whole pods."""
     return {**slim_pod(pod), _WHOLE: pod}
 
 
-def whole(info: PodInfo) -> Object:
+def whole(info: PodInfo) -> v1.Pod:
     """The pod as the API has it, where somebody needs that."""
-    return info.pod.get(_WHOLE) or info.pod
+    cached: Mapping[str, Any] = info.pod
+    return cached.get(_WHOLE) or info.pod
 
 
 def _fields(answer: Any) -> dict[str, Any]:
@@ -170,12 +172,12 @@ class Extender:
         except (Unavailable, msgspec.DecodeError) as error:
             raise ExtenderError(f"{url}: {error}") from error
 
-    def _about(self, info: PodInfo, nodes: Mapping[str, Object]) -> Object:
+    def _about(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Object:
         if self.config.node_cache_capable:
             return {"Pod": whole(info), "Nodes": None, "NodeNames": list(nodes)}
         return {"Pod": whole(info), "Nodes": {"metadata": {}, "items": [*nodes.values()]}, "NodeNames": None}
 
-    async def filter(self, info: PodInfo, nodes: Mapping[str, Object]) -> Verdict:
+    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
         """Raises ExtenderError."""
         if not self.config.filter_verb:
             return Verdict(list(nodes))
@@ -192,7 +194,7 @@ class Extender:
         final = answer.get("failedandunresolvablenodes") or {}
         return Verdict(names, {**(answer.get("failednodes") or {}), **final}, set(final))
 
-    async def prioritize(self, info: PodInfo, nodes: Mapping[str, Object]) -> dict[str, int]:
+    async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
         """Points for nodes. Raises ExtenderError."""
         answer = await self._ask(self.config.prioritize_verb, self._about(info, nodes))
         found = [_fields(item) for item in answer or ()]
@@ -261,7 +263,7 @@ class Extenders:
         """Whether any has a say in where the pod goes, or in who has to go for it."""
         return any(self._for(info, verb) for verb in ("filter_verb", "prioritize_verb", "preempt_verb"))
 
-    async def filter(self, info: PodInfo, nodes: Mapping[str, Object]) -> Verdict:
+    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
         """One after the other: each is asked about what the others left. Raises ExtenderError."""
         total = Verdict(list(nodes))
         for extender in self._for(info, "filter_verb"):
@@ -277,7 +279,7 @@ class Extenders:
             total = Verdict(found.nodes, {**total.reasons, **found.reasons}, total.hopeless | found.hopeless)
         return total
 
-    async def prioritize(self, info: PodInfo, nodes: Mapping[str, Object]) -> dict[str, int]:
+    async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
         """The sum of all points. Those that do not answer give none."""
         asked = self._for(info, "prioritize_verb")
         answers = await asyncio.gather(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 import numpy as np
 
-from control_plane.api.meta import Object
+from control_plane.api import v1
 from control_plane.scheduler import node_matching as nodes
 from control_plane.scheduler import volume_filters
 from control_plane.scheduler.arguments import Arguments
@@ -25,6 +25,7 @@ from control_plane.scheduler.node_table import (
     Ints,
     Mask,
     NodeTable,
+    Reasons,
     TermCounter,
     by_term,
     by_terms,
@@ -35,9 +36,6 @@ from control_plane.scheduler.pod_info import PodInfo, Spread, Term
 from control_plane.scheduler.queue import EXTENDER
 from control_plane.scheduler.requests import Resources
 from control_plane.scheduler.volumes import Volumes
-
-#: Rows that fail, by reason.
-Reasons = dict[str, Mask]
 
 NO_PORTS = "node(s) didn't have free ports for the requested pod ports"
 TOO_MANY_PODS = "Too many pods"
@@ -97,7 +95,7 @@ class View:
         return found
 
 
-def _static_masks(table: NodeTable, info: PodInfo, added: Object) -> StaticMasks:
+def _static_masks(table: NodeTable, info: PodInfo, added: v1.NodeAffinity) -> StaticMasks:
     size = len(table.alive)
     named = np.ones(size, dtype=np.bool_)
     if info.node_name:

@@ -9,28 +9,28 @@ Source: k8s.io/component-helpers/scheduling/corev1 (nodeaffinity, helpers.go).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import numpy as np
 
-from control_plane.api import tolerations
-from control_plane.api.meta import Object
+from control_plane.api import tolerations, v1
 from control_plane.api.node_affinity import REQUIRED, matches_expression
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.pod_info import PodInfo
 
-PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
+PREFERRED: Final = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
-def untolerated_of(info: PodInfo, taints: Sequence[Object]) -> Object | None:
+def untolerated_of(info: PodInfo, taints: Sequence[v1.Taint]) -> v1.Taint | None:
     for taint in taints:
         if taint.get("effect") in ("NoSchedule", "NoExecute") and not tolerations.any_tolerates(
             info.tolerations, taint
         ):
-            return dict(taint)
+            return taint.copy()
     return None
 
 
-def intolerable_preferences_of(info: PodInfo, taints: Sequence[Object]) -> int:
+def intolerable_preferences_of(info: PodInfo, taints: Sequence[v1.Taint]) -> int:
     bearing = tuple(item for item in info.tolerations if item.get("effect") in (None, "", "PreferNoSchedule"))
     return sum(
         taint.get("effect") == "PreferNoSchedule" and not tolerations.any_tolerates(bearing, taint)
@@ -38,7 +38,7 @@ def intolerable_preferences_of(info: PodInfo, taints: Sequence[Object]) -> int:
     )
 
 
-UNSCHEDULABLE_TAINT = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
+UNSCHEDULABLE_TAINT: v1.Taint = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
 def tolerates_unschedulable(info: PodInfo) -> bool:
@@ -48,7 +48,7 @@ def tolerates_unschedulable(info: PodInfo) -> bool:
 # --- all nodes at once
 
 
-def expression_mask(expression: Object, table: NodeTable) -> Mask:
+def expression_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
     column = table.column(expression["key"])
     # The last place is for nodes without the label, whose number is -1.
     hit = np.zeros(len(column.numbers) + 1, dtype=np.bool_)
@@ -67,7 +67,7 @@ def expression_mask(expression: Object, table: NodeTable) -> Mask:
     return hit[column.codes]  # type: ignore[no-any-return]
 
 
-def field_mask(expression: Object, table: NodeTable) -> Mask:
+def field_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
     """Only ``metadata.name`` can be asked for."""
     mask = np.zeros(len(table.alive), dtype=np.bool_)
     for value in expression.get("values") or ():
@@ -77,7 +77,7 @@ def field_mask(expression: Object, table: NodeTable) -> Mask:
     return mask if expression["operator"] == "In" else ~mask
 
 
-def term_mask(term: Object, table: NodeTable) -> Mask:
+def term_mask(term: v1.NodeSelectorTerm, table: NodeTable) -> Mask:
     """A NodeSelectorTerm; an empty one matches nothing."""
     expressions, fields = term.get("matchExpressions") or (), term.get("matchFields") or ()
     mask = np.full(len(table.alive), bool(expressions or fields), dtype=np.bool_)
@@ -88,7 +88,7 @@ def term_mask(term: Object, table: NodeTable) -> Mask:
     return mask
 
 
-def required_mask(affinity: Object, table: NodeTable) -> Mask:
+def required_mask(affinity: v1.NodeAffinity, table: NodeTable) -> Mask:
     """Required node affinity."""
     required = affinity.get(REQUIRED)
     mask = np.full(len(table.alive), required is None, dtype=np.bool_)
@@ -105,7 +105,7 @@ def node_mask(info: PodInfo, table: NodeTable) -> Mask:
     return mask
 
 
-def preferences(affinity: Object, table: NodeTable) -> Ints:
+def preferences(affinity: v1.NodeAffinity, table: NodeTable) -> Ints:
     """Sum of the weights of preferred node affinity terms, per node."""
     total = np.zeros(len(table.alive), dtype=np.int64)
     for item in affinity.get(PREFERRED) or ():

@@ -17,13 +17,16 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from control_plane.api.meta import Object, labels_of, name_of
+from control_plane.api import v1
+from control_plane.api.meta import labels_of, name_of
 from control_plane.api.selectors import LabelSelector
 from control_plane.scheduler.pod_info import PodInfo, Port, Term
 from control_plane.scheduler.requests import amount
 
 Mask = NDArray[np.bool_]
 Ints = NDArray[np.int64]
+#: The rows that a filter rejects, by reason.
+Reasons = dict[str, Mask]
 
 _BASE = ("cpu", "memory", "ephemeral-storage", "pods")
 _FIRST_ROWS = 64
@@ -76,7 +79,7 @@ class NodeTable:
         self._free = list(range(_FIRST_ROWS - 1, -1, -1))
         self.index: dict[str, int] = {}
         self.names: list[str] = [""] * _FIRST_ROWS
-        self.nodes: list[Object | None] = [None] * _FIRST_ROWS
+        self.nodes: list[v1.Node | None] = [None] * _FIRST_ROWS
         self.alive: Mask = np.zeros(_FIRST_ROWS, dtype=np.bool_)
         self.allocatable: dict[str, Ints] = {name: self._zeros() for name in _BASE}
         self.requested: dict[str, Ints] = {name: self._zeros() for name in _BASE}
@@ -95,7 +98,7 @@ class NodeTable:
         self._columns: dict[str, Column] = {}
         #: Each row's number in ``taint_sets``.
         self.taint_codes: Ints = self._zeros()
-        self.taint_sets: list[list[Object]] = [[]]
+        self.taint_sets: list[list[v1.Taint]] = [[]]
         self._taint_numbers: dict[bytes, int] = {b"[]": 0}
         self.counters: dict[str, Counter] = {}
         self.anti_terms: dict[str, TermCounter] = {}
@@ -125,7 +128,7 @@ class NodeTable:
 
     # --- nodes
 
-    def set_node(self, node: Object) -> bool:
+    def set_node(self, node: v1.Node) -> bool:
         """Adds or updates a node; True if something that matters to scheduling changed."""
         name = name_of(node)
         row = self.index.get(name)
@@ -162,7 +165,7 @@ class NodeTable:
             self.allocatable[name], self.requested[name] = self._zeros(), self._zeros()
             self.static_version += 1
 
-    def _set_static(self, row: int, node: Object) -> None:
+    def _set_static(self, row: int, node: v1.Node) -> None:
         spec, labels = node.get("spec") or {}, labels_of(node)
         self.unschedulable[row] = bool(spec.get("unschedulable"))
         for key, column in self._columns.items():
@@ -176,13 +179,13 @@ class NodeTable:
         self.taint_codes[row] = number
         self.static_version += 1
 
-    def _set_images(self, row: int, before: Object | None, node: Object) -> None:
+    def _set_images(self, row: int, before: v1.Node | None, node: v1.Node) -> None:
         images = (node.get("status") or {}).get("images") or ()
         known = ((before or {}).get("status") or {}).get("images") or ()
         if images == known:
             return
-        for name in _sizes(images).items() ^ _sizes(known).items():
-            self.image_versions[name[0]] = self.image_versions.get(name[0], 0) + 1
+        for name, _ in _sizes(images).items() ^ _sizes(known).items():
+            self.image_versions[name] = self.image_versions.get(name, 0) + 1
         for image in known:
             for name in image.get("names") or ():
                 self.images.get(name, {}).pop(row, None)
@@ -397,11 +400,11 @@ class NodeTable:
         self.counters = {key: counter for key, counter in self.counters.items() if not counter.by_namespace}
 
 
-def _sizes(images: Iterable[Object]) -> dict[str, int]:
+def _sizes(images: Iterable[v1.ContainerImage]) -> dict[str, int]:
     return {name: int(image.get("sizeBytes") or 0) for image in images for name in image.get("names") or ()}
 
 
-def _static_part(node: Object | None) -> tuple[object, ...]:
+def _static_part(node: v1.Node | None) -> tuple[object, ...]:
     if node is None:
         return ()
     spec = node.get("spec") or {}
@@ -413,7 +416,7 @@ def _static_part(node: Object | None) -> tuple[object, ...]:
     )
 
 
-def declared_features(node: Object | None) -> list[str]:
+def declared_features(node: v1.Node | None) -> list[str]:
     return ((node or {}).get("status") or {}).get("declaredFeatures") or []
 
 

@@ -15,12 +15,13 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from control_plane.api.meta import Object, annotations_of
+from control_plane.api import v1
+from control_plane.api.meta import annotations_of
 from control_plane.api.selectors import from_object
 from control_plane.scheduler.custom_plugins import OwnPlugin, PluginFault, load
 from control_plane.scheduler.extenders import whole
-from control_plane.scheduler.filters import Reasons, View
-from control_plane.scheduler.node_table import Ints, Mask, NodeTable, in_namespace
+from control_plane.scheduler.filters import View
+from control_plane.scheduler.node_table import Ints, Mask, NodeTable, Reasons, in_namespace
 from control_plane.scheduler.pod_info import PodInfo
 
 log = logging.getLogger(__name__)
@@ -85,7 +86,7 @@ class Nodes:
         selector = from_object({"matchLabels": dict(labels)})
         return _read_only(self._table.counter(key, in_namespace(namespace, selector)).counts)
 
-    def node(self, row: int) -> Object:
+    def node(self, row: int) -> v1.Node:
         """The whole Node, not to be changed. Slow for many."""
         return self._table.nodes[row] or {}
 

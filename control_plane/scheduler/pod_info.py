@@ -6,12 +6,14 @@ Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (PodInfo).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Final, Literal, cast
 
 import msgspec
 
-from control_plane.api import resource_claims
+from control_plane.api import resource_claims, v1
 from control_plane.api.meta import (
     Object,
+    ObjectT,
     get_condition,
     is_deleting,
     labels_of,
@@ -92,8 +94,8 @@ class PodInfo(msgspec.Struct, eq=False):
     static_key: bytes
     kind: bytes
     node_selector: Mapping[str, str]
-    node_affinity: Object
-    tolerations: tuple[Object, ...]
+    node_affinity: v1.NodeAffinity
+    tolerations: tuple[v1.Toleration, ...]
     node_name: str
     ports: tuple[Port, ...]
     affinity: tuple[Term, ...]
@@ -102,14 +104,14 @@ class PodInfo(msgspec.Struct, eq=False):
     spread: tuple[Spread, ...]
     images: tuple[str, ...]
     claims: tuple[str, ...]
-    resource_claims: tuple[Object, ...]
+    resource_claims: tuple[v1.PodResourceClaim, ...]
     extended: tuple[str, ...]
     features: frozenset[str]
     scheduler_name: str
     gated: bool
     deleting: bool
     nominated_node: str
-    pod: Object
+    pod: v1.Pod
     #: Name of its PodGroup.
     group: str = ""
     #: Targets of iSCSI disks that it names itself, and whether it only reads them.
@@ -120,7 +122,7 @@ class PodInfo(msgspec.Struct, eq=False):
     def __post_init__(self) -> None:
         self.refresh(self.pod)
 
-    def refresh(self, pod: Object) -> None:
+    def refresh(self, pod: v1.Pod) -> None:
         """Stores a newer version of the pod that has the same requests and constraints."""
         self.pod = pod
         self.started = str((pod.get("status") or {}).get("startTime") or "never")
@@ -155,31 +157,34 @@ _SPEC = (
     "tolerations",
     "topologySpreadConstraints",
 )
+_CONTAINER_LISTS: tuple[
+    tuple[Literal["containers", "initContainers"], Literal["containerStatuses", "initContainerStatuses"]], ...
+] = (("containers", "containerStatuses"), ("initContainers", "initContainerStatuses"))
 _VOLUMES = frozenset(("persistentVolumeClaim", "ephemeral", "iscsi"))
 _CONTAINER = ("image", "ports", "resources", "restartPolicy", "restartPolicyRules")
 
 
-def slim_pod(pod: Object) -> Object:
+def slim_pod(pod: v1.Pod) -> v1.Pod:
     """Only what the scheduler reads: a tenth of a pod, of which it keeps every one in memory."""
     meta, spec, status = pod.get("metadata") or {}, pod.get("spec") or {}, pod.get("status") or {}
-    kept: Object = _some(spec, _SPEC)
-    for key, statuses in (("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")):
+    kept: v1.PodSpec = _some(spec, _SPEC)
+    for key, statuses in _CONTAINER_LISTS:
         if spec.get(key):
             kept[key] = [_slim_container(item) for item in spec[key]]
             if status.get(statuses):
-                _count_resize(kept[key], spec[key], status, statuses)
+                _count_resize(kept[key], spec[key], status, status[statuses])
     volumes = [item for item in spec.get("volumes") or () if _VOLUMES & item.keys()]
     if volumes:
         kept["volumes"] = volumes
     read = _DISRUPTION if spec.get("nodeName") else "PodScheduled"
     conditions = [item for item in status.get("conditions") or () if item.get("type") == read]
-    slim_status: Object = _some(status, ("nominatedNodeName", "resourceClaimStatuses", "startTime"))
+    slim_status: v1.PodStatus = _some(status, ("nominatedNodeName", "resourceClaimStatuses", "startTime"))
     if conditions:
         slim_status["conditions"] = conditions
     return {"metadata": _some(meta, _META), "spec": kept, "status": slim_status}
 
 
-def _slim_container(container: Object) -> Object:
+def _slim_container(container: v1.Container) -> v1.Container:
     kept = _some(container, _CONTAINER)
     if any("/" in name for name in (container.get("resources") or {}).get("requests") or ()):
         # What a claim may stand for: it tells whose devices are whose.
@@ -187,7 +192,7 @@ def _slim_container(container: Object) -> Object:
     return kept
 
 
-def nominated_node_of(pod: Object) -> str:
+def nominated_node_of(pod: v1.Pod) -> str:
     """Where the pod is expected to go, as its status says."""
     return str((pod.get("status") or {}).get("nominatedNodeName") or "")
 
@@ -198,13 +203,18 @@ def is_preempted(info: PodInfo) -> bool:
     return info.deleting and condition.get("status") == "True" and condition.get("reason") == _PREEMPTED
 
 
-def _count_resize(kept: list[Object], containers: list[Object], status: Object, field: str) -> None:
+def _count_resize(
+    kept: list[v1.Container],
+    containers: list[v1.Container],
+    status: v1.PodStatus,
+    statuses: list[v1.ContainerStatus],
+) -> None:
     """While a container's resources change it counts with the most of what it asks for, has been allocated
     and has; what it asks for is left out when its node can never have it.
 
     Source: k8s.io/component-helpers/resource/helpers.go (PodRequests, UseStatusResources).
     """
-    found = {item["name"]: item for item in status[field]}
+    found = {item["name"]: item for item in statuses}
     for index, container in enumerate(containers):
         known = found.get(container["name"]) or {}
         asked = (container.get("resources") or {}).get("requests") or {}
@@ -220,18 +230,18 @@ def _count_resize(kept: list[Object], containers: list[Object], status: Object, 
         kept[index] = {**kept[index], "resources": {**container["resources"], "requests": most}}
 
 
-def _is_infeasible(status: Object) -> bool:
+def _is_infeasible(status: v1.PodStatus) -> bool:
     return any(
         item.get("type") == "PodResizePending" and item.get("reason") == "Infeasible"
         for item in status.get("conditions") or ()
     )
 
 
-def _some(obj: Object, keys: Iterable[str]) -> Object:
-    return {key: obj[key] for key in keys if key in obj}
+def _some(obj: ObjectT, keys: Iterable[str]) -> ObjectT:
+    return cast(ObjectT, {key: obj[key] for key in keys if key in obj})
 
 
-def parse(pod: Object) -> PodInfo:
+def parse(pod: v1.Pod) -> PodInfo:
     spec = pod.get("spec") or {}
     affinity = spec.get("affinity") or {}
     node_affinity = affinity.get("nodeAffinity") or {}
@@ -299,7 +309,7 @@ def parse(pod: Object) -> PodInfo:
     )
 
 
-def _features(containers: Iterable[Object]) -> Iterable[str]:
+def _features(containers: Iterable[v1.Container]) -> Iterable[str]:
     """What the pod asks of its node's kubelet.
 
     Source: k8s.io/component-helpers/nodedeclaredfeatures/features (those that are on by default).
@@ -309,7 +319,7 @@ def _features(containers: Iterable[Object]) -> Iterable[str]:
             yield "RestartAllContainersOnContainerExits"
 
 
-def _ports(spec: Object) -> Iterable[Port]:
+def _ports(spec: v1.PodSpec) -> Iterable[Port]:
     sidecars = (one for one in spec.get("initContainers") or () if one.get("restartPolicy") == "Always")
     for container in (*(spec.get("containers") or ()), *sidecars):
         for port in container.get("ports") or ():
@@ -319,17 +329,19 @@ def _ports(spec: Object) -> Iterable[Port]:
 
 
 def _merged_selector(
-    selector: object, keys: Iterable[str], labels: Mapping[str, str], operator: str
-) -> Object:
+    selector: v1.LabelSelector, keys: Iterable[str], labels: Mapping[str, str], operator: str
+) -> v1.LabelSelector:
     """``matchLabelKeys`` and ``mismatchLabelKeys``: the incoming pod's own values, added as requirements."""
-    base: Object = dict(selector) if isinstance(selector, dict) else {}
-    extra = [{"key": key, "operator": operator, "values": [labels[key]]} for key in keys if key in labels]
+    base = selector.copy()
+    extra: list[v1.LabelSelectorRequirement] = [
+        {"key": key, "operator": operator, "values": [labels[key]]} for key in keys if key in labels
+    ]
     if extra:
         base["matchExpressions"] = [*(base.get("matchExpressions") or ()), *extra]
     return base
 
 
-def _term(term: Object, namespace: str, labels: Mapping[str, str], weight: int = 0) -> Term:
+def _term(term: v1.PodAffinityTerm, namespace: str, labels: Mapping[str, str], weight: int = 0) -> Term:
     selector = term.get("labelSelector")
     if selector is not None:
         selector = _merged_selector(selector, term.get("matchLabelKeys") or (), labels, "In")
@@ -353,11 +365,11 @@ def _term(term: Object, namespace: str, labels: Mapping[str, str], weight: int =
 
 
 def _pod_affinity(
-    affinity: Object, namespace: str, labels: Mapping[str, str]
+    affinity: v1.Affinity, namespace: str, labels: Mapping[str, str]
 ) -> tuple[tuple[Term, ...], tuple[Term, ...], tuple[Term, ...]]:
     """Required affinity, required anti-affinity, and preferred terms (anti-affinity with negative weight)."""
-    required = "requiredDuringSchedulingIgnoredDuringExecution"
-    preferred = "preferredDuringSchedulingIgnoredDuringExecution"
+    required: Final = "requiredDuringSchedulingIgnoredDuringExecution"
+    preferred: Final = "preferredDuringSchedulingIgnoredDuringExecution"
     attract = affinity.get("podAffinity") or {}
     repel = affinity.get("podAntiAffinity") or {}
     wishes = [
@@ -375,7 +387,9 @@ def _pod_affinity(
     )
 
 
-def spread_of(item: Object, namespace: str, labels: Mapping[str, str], *, default: bool = False) -> Spread:
+def spread_of(
+    item: v1.TopologySpreadConstraint, namespace: str, labels: Mapping[str, str], *, default: bool = False
+) -> Spread:
     """A topology spread constraint as a pod with these labels means it."""
     selector = _merged_selector(
         item.get("labelSelector") or {}, item.get("matchLabelKeys") or (), labels, "In"

@@ -10,7 +10,8 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily
 
-from control_plane.api.meta import Object, name_of, namespace_of
+from control_plane.api import v1
+from control_plane.api.meta import name_of, namespace_of
 from control_plane.client.informer import Lister
 from control_plane.scheduler.requests import pod_limits, pod_requests
 
@@ -28,13 +29,13 @@ class PodResources:
     PATH: Final = "/metrics/resources"
 
     def __init__(self) -> None:
-        self.lister: Lister | None = None
+        self.lister: Lister[v1.Pod] | None = None
 
     def figures(self) -> Iterable[GaugeMetricFamily]:
         return figures(self.lister.list() if self.lister is not None else ())
 
 
-def figures(pods: Sequence[Object]) -> Iterable[GaugeMetricFamily]:
+def figures(pods: Sequence[v1.Pod]) -> Iterable[GaugeMetricFamily]:
     """``pods``: those that have not ended."""
     for name, of, meaning in (
         ("kube_pod_resource_request", pod_requests, "Resources requested by workloads on the cluster"),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import Object, format_time, get_condition, name_of, namespace_of, uid_of
 from control_plane.api.resources import POD_GROUPS, PODS
@@ -50,7 +51,7 @@ class PodWriter:
 
     async def evict(self, victim: PodInfo, preemptor: PodInfo, node: str) -> None:
         """Raises StatusError, Unavailable. A victim that is gone already is no error."""
-        condition = {
+        condition: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
             "reason": "PreemptionByScheduler",

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from control_plane.scheduler import filters
 from control_plane.scheduler.devices.claims import lacks
-from control_plane.scheduler.filters import Reasons, View
+from control_plane.scheduler.filters import View
+from control_plane.scheduler.node_table import Reasons
 from control_plane.scheduler.pod_info import PodInfo
 
 _ON_PAPER = ("NodePorts", "NodeResourcesFit")

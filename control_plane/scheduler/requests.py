@@ -5,11 +5,10 @@ Source: k8s.io/component-helpers/resource (PodRequests, PodLimits), pkg/schedule
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Literal
 
-from control_plane.api import quantity
-from control_plane.api.meta import Object
+from control_plane.api import quantity, v1
 
 #: Requests assumed for scoring when a container states none.
 DEFAULT_MILLI_CPU = 100
@@ -28,11 +27,11 @@ def _amounts(texts: Mapping[str, object] | None) -> Resources:
     return {name: amount(name, text) for name, text in (texts or {}).items()}
 
 
-def _container(container: Object) -> Resources:
+def _container(container: v1.Container) -> Resources:
     return _amounts((container.get("resources") or {}).get("requests"))
 
 
-def _limits(container: Object) -> Resources:
+def _limits(container: v1.Container) -> Resources:
     return _amounts((container.get("resources") or {}).get("limits"))
 
 
@@ -47,14 +46,16 @@ def _max(total: Resources, other: Mapping[str, int]) -> None:
             total[name] = value
 
 
-def pod_requests(spec: Object, container_requests: Any = _container) -> Resources:
+def pod_requests(
+    spec: v1.PodSpec, container_requests: Callable[[v1.Container], Resources] = _container
+) -> Resources:
     """What a pod needs: containers and sidecars together, or the largest init step, plus overhead."""
     total = _together(spec, container_requests, "requests")
     _add(total, _amounts(spec.get("overhead")))
     return total
 
 
-def pod_limits(spec: Object) -> Resources:
+def pod_limits(spec: v1.PodSpec) -> Resources:
     """What a pod may use; overhead counts where there is a limit."""
     total = _together(spec, _limits, "limits")
     overhead = _amounts(spec.get("overhead"))
@@ -62,7 +63,9 @@ def pod_limits(spec: Object) -> Resources:
     return total
 
 
-def _together(spec: Object, read: Any, of: str) -> Resources:
+def _together(
+    spec: v1.PodSpec, read: Callable[[v1.Container], Resources], of: Literal["requests", "limits"]
+) -> Resources:
     """``read``: what one container counts with; what the pod says as a whole under ``of`` goes before."""
     total: Resources = {}
     for container in spec.get("containers") or ():
@@ -82,7 +85,7 @@ def _together(spec: Object, read: Any, of: str) -> Resources:
     return total | _amounts((spec.get("resources") or {}).get(of))
 
 
-def nonzero(container: Object) -> Resources:
+def nonzero(container: v1.Container) -> Resources:
     """What a container counts with in scores."""
     requests = (container.get("resources") or {}).get("requests") or {}
     return {

@@ -12,9 +12,11 @@ import asyncio
 import random
 import time
 from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -33,7 +35,7 @@ from control_plane.api.resources import (
     PODS,
 )
 from control_plane.client.events import EventRecorder
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
@@ -101,8 +103,8 @@ class Scheduler:
             max_unschedulable=max_unschedulable,
         )
         self._nominations = Nominations(self.table)
-        self._nodes = informers.informer(NODES)
-        self._pods = informers.informer(
+        self._nodes: Informer[v1.Node] = informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = informers.informer(
             PODS,
             field_selector="status.phase!=Succeeded,status.phase!=Failed",
             transform=keep_whole if extenders or own else slim_pod,
@@ -113,7 +115,13 @@ class Scheduler:
         self._volumes = VolumeBinder(client, informers, self.queue.move_all)
         self._devices = DeviceBinder(client, informers, clock, self.queue.move_all)
         claimed = (*self._volumes.informers, *self._devices.informers)
-        self._all = (self._nodes, self._pods, self._namespaces, self._budgets, *claimed)
+        self._all: tuple[Informer[Any], ...] = (
+            self._nodes,
+            self._pods,
+            self._namespaces,
+            self._budgets,
+            *claimed,
+        )
         self._default_spread = DefaultSpread(informers)
         self._gangs: Gangs | None = None
         if gangs:
@@ -175,23 +183,23 @@ class Scheduler:
     def _namespace_labels(self, name: str) -> Mapping[str, str]:
         return labels_of(self._namespaces.lister.get(name) or {})
 
-    def _on_node(self, node: Object) -> None:
+    def _on_node(self, node: v1.Node) -> None:
         if self.table.set_node(node):
             self.queue.move_all()
 
-    def _on_node_deleted(self, node: Object) -> None:
+    def _on_node_deleted(self, node: v1.Node) -> None:
         self.table.remove_node(name_of(node))
         self.queue.move_all(frozenset({"PodTopologySpread"}))
         for uid in self._nominations.on(name_of(node)):
             self.queue.hurry(uid)
 
-    def _on_pod_updated(self, old: Object, new: Object) -> None:
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if uid_of(old) != uid_of(new):
             # Deleted and made anew while the watch was interrupted.
             self._on_pod_deleted(old)
         self._on_pod(new)
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         node = str((pod.get("spec") or {}).get("nodeName") or "")
         uid = uid_of(pod)
         if self._gangs is not None and (group := (pod.get("spec") or {}).get("schedulingGroup")):
@@ -222,7 +230,7 @@ class Scheduler:
             # It waits for nothing else, and may be on its way to those that wait.
             self.queue.hurry(uid)
 
-    def _on_bound_pod(self, pod: Object, uid: str, node: str) -> None:
+    def _on_bound_pod(self, pod: v1.Pod, uid: str, node: str) -> None:
         assumed = self._binder.confirmed(uid) == node
         self._nominations.drop(uid)
         self.queue.delete(uid)
@@ -244,7 +252,7 @@ class Scheduler:
         else:
             known.refresh(pod)
 
-    def _on_pod_deleted(self, pod: Object) -> None:
+    def _on_pod_deleted(self, pod: v1.Pod) -> None:
         uid = uid_of(pod)
         if self._gangs is not None:
             self._gangs.forget(uid)
@@ -318,7 +326,7 @@ class Scheduler:
                 await asyncio.sleep(0)
 
 
-def _same_for_scheduling(old: Object, new: Object) -> bool:
+def _same_for_scheduling(old: v1.Pod, new: v1.Pod) -> bool:
     """Changes of status (our own condition, mostly) do not call for another try, and change no count; but a
     claim that was made for the pod does."""
     return (
@@ -329,5 +337,5 @@ def _same_for_scheduling(old: Object, new: Object) -> bool:
     )
 
 
-def _claims_made(pod: Object) -> object:
+def _claims_made(pod: v1.Pod) -> object:
     return (pod.get("status") or {}).get("resourceClaimStatuses")

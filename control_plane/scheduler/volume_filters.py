@@ -8,19 +8,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
-from control_plane.api import pvc_matching
+from control_plane.api import pvc_matching, v1
 from control_plane.api.meta import Object, labels_of
 from control_plane.scheduler import node_matching
-from control_plane.scheduler.node_table import Mask, by_claim
+from control_plane.scheduler.node_table import Mask, NodeTable, Reasons, by_claim
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.volumes import Volumes, is_bound, plan_on, reachable
-
-if TYPE_CHECKING:
-    from control_plane.scheduler.filters import Reasons, View
 
 _ZONE_LABELS = (
     "topology.kubernetes.io/zone",
@@ -30,14 +27,21 @@ _ZONE_LABELS = (
 )
 
 
-def volume_restrictions(view: View, info: PodInfo) -> Reasons:
+class VolumeView(Protocol):
+    """The part of ``filters.View`` that the volume filters read."""
+
+    table: NodeTable
+    volumes: Volumes
+
+
+def volume_restrictions(view: VolumeView, info: PodInfo) -> Reasons:
     """A claim of the mode ReadWriteOncePod has one pod in the whole cluster, and an iSCSI disk that anybody
     writes has one on each node."""
     reasons = {"node(s) had no available disk": _taken_disks(view, info)} if info.disks else {}
     return reasons | _taken_claims(view, info) if info.claims else reasons
 
 
-def _taken_disks(view: View, info: PodInfo) -> Mask:
+def _taken_disks(view: VolumeView, info: PodInfo) -> Mask:
     taken = np.zeros(len(view.table.alive), dtype=np.bool_)
     for row in view.table.index.values():
         taken[row] = any(
@@ -49,7 +53,7 @@ def _taken_disks(view: View, info: PodInfo) -> Mask:
     return taken
 
 
-def _taken_claims(view: View, info: PodInfo) -> Reasons:
+def _taken_claims(view: VolumeView, info: PodInfo) -> Reasons:
     used = np.zeros(len(view.table.alive), dtype=np.bool_)
     for name in info.claims:
         claim = view.volumes.claim(name, info.namespace)
@@ -61,7 +65,7 @@ def _taken_claims(view: View, info: PodInfo) -> Reasons:
     return {reason: used}
 
 
-def node_volume_limits(view: View, info: PodInfo) -> Reasons:
+def node_volume_limits(view: VolumeView, info: PodInfo) -> Reasons:
     """How many volumes of each driver a node can have, as its CSINode says."""
     wanted = dict(_driver_volumes(view.volumes, info))
     if not wanted:
@@ -109,7 +113,7 @@ def _driver_volumes(volumes: Volumes, info: PodInfo) -> Iterator[tuple[str, str]
                 yield f"{driver}/{info.namespace}/{claim['metadata']['name']}", driver
 
 
-def _attached(view: View, node: str, row: int) -> Iterator[tuple[str, str]]:
+def _attached(view: VolumeView, node: str, row: int) -> Iterator[tuple[str, str]]:
     """Volumes that count on a node: of its pods, and those that are still attached."""
     for other in view.table.pods[row].values():
         if other.claims:
@@ -121,7 +125,7 @@ def _attached(view: View, node: str, row: int) -> Iterator[tuple[str, str]]:
             yield f"{source['driver']}/{source['volumeHandle']}", source["driver"]
 
 
-def volume_binding(view: View, info: PodInfo) -> Reasons:
+def volume_binding(view: VolumeView, info: PodInfo) -> Reasons:
     """Bound volumes must be reachable; unbound claims must find, or get made, a volume for the node."""
     table, volumes = view.table, view.volumes
     if not info.claims:
@@ -155,7 +159,7 @@ def volume_binding(view: View, info: PodInfo) -> Reasons:
     return reasons
 
 
-def volume_zone(view: View, info: PodInfo) -> Reasons:
+def volume_zone(view: VolumeView, info: PodInfo) -> Reasons:
     """Volumes with a zone in their labels can be used there only."""
     if not info.claims:
         return {}
@@ -165,6 +169,10 @@ def volume_zone(view: View, info: PodInfo) -> Reasons:
         labels = labels_of(volume or {})
         for key in _ZONE_LABELS:
             if key in labels:
-                expression = {"key": key, "operator": "In", "values": labels[key].split("__")}
+                expression: v1.NodeSelectorRequirement = {
+                    "key": key,
+                    "operator": "In",
+                    "values": labels[key].split("__"),
+                }
                 away |= ~node_matching.expression_mask(expression, view.table)
     return {"node(s) had no available volume zone": away}

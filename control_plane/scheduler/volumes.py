@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 import numpy as np
 
-from control_plane.api import pvc_matching, quantity
+from control_plane.api import pvc_matching, quantity, v1
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -213,16 +213,21 @@ def topology_mask(terms: Sequence[Object], table: NodeTable) -> Mask:
     """``allowedTopologies`` of a storage class; none allow every node."""
     mask = np.full(len(table.alive), not terms, dtype=np.bool_)
     for term in terms:
-        expressions = [{**one, "operator": "In"} for one in term.get("matchLabelExpressions") or ()]
+        expressions: list[v1.NodeSelectorRequirement] = [
+            {"key": one["key"], "operator": "In", "values": one.get("values") or []}
+            for one in term.get("matchLabelExpressions") or ()
+        ]
         mask |= node_matching.term_mask({"matchExpressions": expressions}, table)
     return mask
 
 
-def selector_mask(selector: Object | None, table: NodeTable) -> Mask:
+def selector_mask(selector: v1.LabelSelector | None, table: NodeTable) -> Mask:
     """Nodes whose labels a label selector matches; none matches nothing, an empty one everything."""
     mask = np.full(len(table.alive), selector is not None, dtype=np.bool_)
     equal = ((selector or {}).get("matchLabels") or {}).items()
-    expressions = [{"key": key, "operator": "In", "values": [value]} for key, value in equal]
+    expressions: list[v1.NodeSelectorRequirement] = [
+        {"key": key, "operator": "In", "values": [value]} for key, value in equal
+    ]
     for one in (*expressions, *((selector or {}).get("matchExpressions") or ())):
         mask &= node_matching.expression_mask(one, table)
     return mask

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from control_plane.api import certificate_names
+from control_plane.api import certificate_names, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, format_time, metadata, name_of, parse_time
 from control_plane.api.resources import (
@@ -31,6 +31,7 @@ from control_plane.api.resources import (
     SUBJECT_ACCESS_REVIEWS,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.controller_manager.access import node_names
 from control_plane.controller_manager.context import ControllerContext
@@ -172,7 +173,7 @@ class CsrApprover:
         )
         self._requests = context.informers.informer(CERTIFICATE_SIGNING_REQUESTS)
         self._requests.on_change(lambda obj: self._controller.enqueue(name_of(obj)))
-        self._nodes = context.informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
 
     async def run(self) -> None:
         await self._requests.wait_for_sync()

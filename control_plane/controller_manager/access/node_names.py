@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, name_of
 
 #: Where the record lies: kube-system, and this name.
@@ -56,12 +57,12 @@ def canonical(name: str) -> str:
     return str(getattr(address, "ipv4_mapped", None) or address)
 
 
-def addresses_of(node: Object) -> set[str]:
+def addresses_of(node: v1.Node) -> set[str]:
     reported = (item["address"] for item in (node.get("status") or {}).get("addresses") or ())
     return {canonical(item) for item in (name_of(node), *reported)}
 
 
-def permitted(node: Object, nodes: Iterable[Object], record: Record) -> set[str]:
+def permitted(node: v1.Node, nodes: Iterable[v1.Node], record: Record) -> set[str]:
     """The names and addresses that the node's certificate may have, in canonical form."""
     name = name_of(node)
     if name in record.machines:

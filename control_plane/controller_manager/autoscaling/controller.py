@@ -5,7 +5,7 @@ Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go.
 
 from __future__ import annotations
 
-from control_plane.api import quantity, selectors
+from control_plane.api import quantity, selectors, v1
 from control_plane.api.errors import StatusError, is_conflict
 from control_plane.api.meta import (
     Object,
@@ -21,6 +21,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import HORIZONTAL_POD_AUTOSCALERS, PODS, GroupVersionResource
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.autoscaling import behavior, replicas
@@ -58,7 +59,7 @@ class HorizontalPodAutoscalerController:
         self._recorder = context.recorder("horizontal-pod-autoscaler")
         self._proposals = Proposals(context.client)
         self._autoscalers = context.informers.informer(HORIZONTAL_POD_AUTOSCALERS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._histories: dict[ObjectKey, History] = {}
         self._selectors: dict[ObjectKey, selectors.LabelSelector] = {}
         self._controller: Controller[ObjectKey] = Controller(

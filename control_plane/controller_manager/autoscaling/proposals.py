@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from control_plane.api import quantity, selectors
+from control_plane.api import quantity, selectors, v1
 from control_plane.api.meta import Object
 from control_plane.client.rest import Client
 from control_plane.controller_manager import discovery
@@ -26,7 +26,7 @@ class Target(msgspec.Struct, frozen=True):
     namespace: str
     wanted: int
     present: int
-    pods: Sequence[Object]
+    pods: Sequence[v1.Pod]
     selector: str
 
 

@@ -14,8 +14,8 @@ from datetime import datetime, timedelta
 
 import msgspec
 
-from control_plane.api import quantity
-from control_plane.api.meta import Object, get_condition, is_deleting, name_of, parse_time
+from control_plane.api import quantity, v1
+from control_plane.api.meta import get_condition, is_deleting, name_of, parse_time
 from control_plane.controller_manager.pods import is_pod_ready, phase_of
 
 #: The ratio of use to target, from pods' values.
@@ -64,7 +64,7 @@ class Groups(msgspec.Struct, frozen=True):
 
 
 def group(
-    pods: Iterable[Object], samples: Mapping[str, Sample], resource: str, settings: Settings, now: datetime
+    pods: Iterable[v1.Pod], samples: Mapping[str, Sample], resource: str, settings: Settings, now: datetime
 ) -> Groups:
     """Which pods count, which are still starting, and which have no metrics."""
     ready, ignored, missing, ending = 0, set(), set(), set()
@@ -83,7 +83,7 @@ def group(
     return Groups(ready, frozenset(ignored), frozenset(missing), frozenset(ending))
 
 
-def _is_starting(pod: Object, sample: Sample, settings: Settings, now: datetime) -> bool:
+def _is_starting(pod: v1.Pod, sample: Sample, settings: Settings, now: datetime) -> bool:
     """Whether the pod's CPU tells of its start and not of its load."""
     condition, started = get_condition(pod, "Ready"), (pod.get("status") or {}).get("startTime")
     if condition is None or not started:
@@ -95,7 +95,7 @@ def _is_starting(pod: Object, sample: Sample, settings: Settings, now: datetime)
     return unready and since + timedelta(seconds=settings.initial_readiness_delay) > changed
 
 
-def requests_of(pods: Iterable[Object], resource: str, container: str = "") -> dict[str, int]:
+def requests_of(pods: Iterable[v1.Pod], resource: str, container: str = "") -> dict[str, int]:
     """What each pod requests (thousandths), of one container where it is named. Raises: NoProposal."""
     found: dict[str, int] = {}
     for pod in pods:
@@ -198,7 +198,7 @@ def _settled(
     return current if turns else replicas
 
 
-def by_total(current: int, total: int, target: int, pods: Iterable[Object], settings: Settings) -> Proposal:
+def by_total(current: int, total: int, target: int, pods: Iterable[v1.Pod], settings: Settings) -> Proposal:
     """For a metric that is not of pods, against a target value. Raises: NoProposal."""
     ratio = total / target
     if not current:

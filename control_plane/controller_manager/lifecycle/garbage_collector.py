@@ -13,7 +13,7 @@ import functools
 import logging
 from collections.abc import Callable
 
-from control_plane.api import scheme
+from control_plane.api import scheme, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, key_of, metadata, uid_of
 from control_plane.api.resources import LEASES, GroupVersionResource
@@ -257,11 +257,13 @@ class GarbageCollector:
             await self._delete(node, policy)
         return None
 
-    async def _classify(self, node: Node) -> tuple[list[Object], list[Object], list[Object]]:
+    async def _classify(
+        self, node: Node
+    ) -> tuple[list[v1.OwnerReference], list[v1.OwnerReference], list[v1.OwnerReference]]:
         """Owners that live, that are gone, and that wait for this object in a foreground deletion."""
-        solid: list[Object] = []
-        dangling: list[Object] = []
-        waiting: list[Object] = []
+        solid: list[v1.OwnerReference] = []
+        dangling: list[v1.OwnerReference] = []
+        waiting: list[v1.OwnerReference] = []
         for owner in node.owners:
             known = self._graph.get(owner["uid"])
             if known is not None and known.key.namespace not in ("", node.key.namespace):
@@ -275,7 +277,7 @@ class GarbageCollector:
                 solid.append(owner)
         return solid, dangling, waiting
 
-    def _tell_of_namespace(self, node: Node, owner: Object) -> None:
+    def _tell_of_namespace(self, node: Node, owner: v1.OwnerReference) -> None:
         """Owners are looked for in the object's own namespace: one elsewhere is as good as gone."""
         if (node.uid, owner["uid"]) in self._told:
             return
@@ -296,7 +298,7 @@ class GarbageCollector:
             f'ownerRef [{named}, uid: {owner["uid"]}] does not exist in namespace "{namespace}"',
         )
 
-    async def _is_absent(self, owner: Object, node: Node) -> bool:
+    async def _is_absent(self, owner: v1.OwnerReference, node: Node) -> bool:
         """Asks the API server; an owner of an unknown kind counts as present."""
         group, _, version = str(owner["apiVersion"]).rpartition("/")
         kind = str(owner["kind"])

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.api import scheme
+from control_plane.api import scheme, v1
 from control_plane.api.meta import Object, ObjectKey, metadata
 from control_plane.api.resources import GroupVersionResource
 
@@ -24,7 +24,7 @@ class Node(msgspec.Struct):
     uid: str
     resource: GroupVersionResource
     key: ObjectKey
-    owners: list[Object]
+    owners: list[v1.OwnerReference]
     deleting: bool = False
     finalizers: tuple[str, ...] = ()
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
-    Object,
     format_time,
     get_condition,
     is_deleting,
@@ -19,6 +19,7 @@ from control_plane.api.meta import (
     name_of,
 )
 from control_plane.api.resources import NODES, PODS
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Unavailable
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.node.lifecycle import taints_of
@@ -36,8 +37,8 @@ class PodGcController:
         self._client = context.client
         self._clock = context.clock
         self._threshold = context.options.terminated_pod_gc_threshold
-        self._nodes = context.informers.informer(NODES)
-        self._pods = context.informers.informer(PODS)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._missing_since: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -63,7 +64,7 @@ class PodGcController:
             for pod in finished[: max(0, len(finished) - self._threshold)]:
                 await self._delete(pod)
 
-    def _missing_nodes(self, pods: list[Object]) -> set[str]:
+    def _missing_nodes(self, pods: list[v1.Pod]) -> set[str]:
         """Nodes of pods that have been missing for longer than the quarantine."""
         now = self._clock.monotonic()
         bound = {str(name) for pod in pods if (name := (pod.get("spec") or {}).get("nodeName"))}
@@ -88,16 +89,16 @@ class PodGcController:
             return False
         return any(taint["key"] == _OUT_OF_SERVICE for taint in taints_of(node))
 
-    async def _delete(self, pod: Object, disruption: str = "") -> None:
+    async def _delete(self, pod: v1.Pod, disruption: str = "") -> None:
         """Fails the pod first, since no kubelet will: whoever waits for its end would wait for ever."""
         key = key_of(pod)
         uid = str(metadata(pod).get("uid"))
         log.info("deleting pod %s: %s", key, disruption or phase_of(pod) or "unscheduled")
         try:
             if not is_pod_terminated(pod):
-                status: Object = {"phase": "Failed"}
+                status: v1.PodStatus = {"phase": "Failed"}
                 if disruption:
-                    condition = {
+                    condition: v1.PodCondition = {
                         "type": "DisruptionTarget",
                         "status": "True",
                         "reason": "DeletionByPodGC",
@@ -115,6 +116,6 @@ class PodGcController:
                 log.warning("pod %s could not be deleted: %s", key, error)
 
 
-def _evicted_and_oldest_first(pod: Object) -> tuple[bool, str, str]:
+def _evicted_and_oldest_first(pod: v1.Pod) -> tuple[bool, str, str]:
     evicted = phase_of(pod) == "Failed" and pod["status"].get("reason") == "Evicted"
     return not evicted, str(metadata(pod).get("creationTimestamp")), name_of(pod)

@@ -7,22 +7,24 @@ from __future__ import annotations
 
 from typing import Final
 
-from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, metadata, namespace_of
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey, is_deleting, key_of, metadata, namespace_of
 from control_plane.api.resources import POD_GROUPS, PODS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 
 FINALIZER: Final = "scheduling.k8s.io/podgroup-protection"
 _BY_GROUP: Final = "active-pod-scheduling-group"
 
 
-def group_of(pod: Object) -> ObjectKey | None:
+def group_of(pod: v1.Pod) -> ObjectKey | None:
     """The PodGroup that a pod is in."""
     name = ((pod.get("spec") or {}).get("schedulingGroup") or {}).get("podGroupName")
     return ObjectKey(namespace_of(pod), str(name)) if name else None
 
 
-def _active_in(pod: Object) -> tuple[str, ...]:
+def _active_in(pod: v1.Pod) -> tuple[str, ...]:
     group = group_of(pod)
     ended = (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")
     return () if group is None or ended else (str(group),)
@@ -37,12 +39,12 @@ class PodGroupProtectionController:
             "podgroup-protection-controller", self.reconcile, workers=1, clock=context.clock
         )
         self._groups = context.informers.informer(POD_GROUPS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index(_BY_GROUP, _active_in)
         self._groups.on_change(lambda group: self._controller.enqueue(key_of(group)))
         self._pods.add_handler(on_update=lambda old, _: self._on_pod(old), on_delete=self._on_pod)
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         group = group_of(pod)
         if group is not None:
             self._controller.enqueue(group)

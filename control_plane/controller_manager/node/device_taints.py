@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from control_plane.api import device_taints, resource_claims
+from control_plane.api import device_taints, resource_claims, v1
 from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -33,6 +33,7 @@ from control_plane.api.meta import (
 from control_plane.api.resources import DEVICE_TAINT_RULES, PODS, RESOURCE_CLAIMS, RESOURCE_SLICES
 from control_plane.api.tolerations import tolerates
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager.context import ControllerContext
 
@@ -180,7 +181,7 @@ class DeviceTaintEvictionController:
             workers=context.workers("concurrent-device-taint-eviction-syncs"),
             clock=context.clock,
         )
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(RESOURCE_CLAIMS)
         self._slices = context.informers.informer(RESOURCE_SLICES)
         self._rules = context.informers.informer(DEVICE_TAINT_RULES)
@@ -205,17 +206,17 @@ class DeviceTaintEvictionController:
 
     # --- what may have changed
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         if any(resource_claims.claim_names(pod)):
             self._controller.enqueue(Work(True, key_of(pod)))
 
-    def _on_pod_updated(self, old: Object, new: Object) -> None:
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if old["spec"].get("nodeName") != new["spec"].get("nodeName") or [
             *resource_claims.claim_names(old)
         ] != [*resource_claims.claim_names(new)]:
             self._on_pod(new)
 
-    def _on_pod_gone(self, pod: Object) -> None:
+    def _on_pod_gone(self, pod: v1.Pod) -> None:
         self._marked.pop(key_of(pod), None)
 
     def _on_claim(self, claim: Object) -> None:
@@ -281,7 +282,7 @@ class DeviceTaintEvictionController:
     def _published(self, pool: str) -> list[Object]:
         return newest(self._slices.lister.by_index(_BY_POOL, pool))
 
-    def _eviction(self, pod: Object, rules: list[Object]) -> Eviction | None:
+    def _eviction(self, pod: v1.Pod, rules: list[Object]) -> Eviction | None:
         """Of a pod that has come to a node, by all its claims."""
         if not (pod.get("spec") or {}).get("nodeName"):
             return None
@@ -300,9 +301,9 @@ class DeviceTaintEvictionController:
             return None
         return Eviction(min(one.at for one in due), frozenset().union(*(one.rules for one in due)))
 
-    async def _evict(self, pod: Object) -> bool:
+    async def _evict(self, pod: v1.Pod) -> bool:
         """False: somebody else was quicker."""
-        target = {
+        target: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
             "reason": "DeletionByDeviceTaintManager",

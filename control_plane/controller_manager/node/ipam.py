@@ -11,11 +11,12 @@ import ipaddress
 import logging
 from collections.abc import Iterable
 
-from control_plane.api import node_addresses
+from control_plane.api import node_addresses, v1
 from control_plane.api.errors import StatusError, is_not_found
-from control_plane.api.meta import Object, name_of
+from control_plane.api.meta import name_of
 from control_plane.api.resources import NODES
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.component_base.flags import UsageError
 from control_plane.controller_manager.context import ControllerContext, Options
 
@@ -105,7 +106,7 @@ class NodeIpamController:
         self._controller: Controller[str] = Controller(
             "node-ipam-controller", self.reconcile, workers=1, clock=context.clock
         )
-        self._nodes = context.informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
 
     async def run(self) -> None:
         """Ranges that are already given are learnt before the first one is handed out."""
@@ -117,17 +118,17 @@ class NodeIpamController:
         )
         await self._controller.run()
 
-    def _learn(self, node: Object) -> None:
+    def _learn(self, node: v1.Node) -> None:
         for cidr in _cidrs(node):
             for ranges in self._ranges:
                 ranges.occupy(cidr)
 
-    def _on_node(self, node: Object) -> None:
+    def _on_node(self, node: v1.Node) -> None:
         self._learn(node)
         if self._missing(node):
             self._controller.enqueue(name_of(node))
 
-    def _on_deleted(self, node: Object) -> None:
+    def _on_deleted(self, node: v1.Node) -> None:
         self._release((*_cidrs(node), *self._unsure.pop(name_of(node), ())))
 
     def _release(self, networks: Iterable[Network]) -> None:
@@ -135,7 +136,7 @@ class NodeIpamController:
             for ranges in self._ranges:
                 ranges.release(cidr)
 
-    def _missing(self, node: Object) -> list[CidrSet]:
+    def _missing(self, node: v1.Node) -> list[CidrSet]:
         """Of which families the node has no range yet."""
         present = {cidr.version for cidr in _cidrs(node)}
         return [ranges for ranges in self._ranges if ranges.version not in present]
@@ -166,7 +167,7 @@ class NodeIpamController:
         patch = {"spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}}
         self._unsure[name] = given
         try:
-            updated = await self._client.patch(NODES, name, patch)
+            updated: v1.Node = await self._client.patch(NODES, name, patch)
         except StatusError as error:
             self._unsure.pop(name, None)
             self._release(given)
@@ -180,5 +181,5 @@ class NodeIpamController:
         return None
 
 
-def _cidrs(node: Object) -> list[Network]:
+def _cidrs(node: v1.Node) -> list[Network]:
     return [ipaddress.ip_network(text) for text in node_addresses.pod_cidrs(node)]

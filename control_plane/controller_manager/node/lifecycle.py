@@ -15,9 +15,9 @@ from datetime import datetime
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
-    Object,
     ObjectKey,
     format_time,
     get_condition,
@@ -31,6 +31,7 @@ from control_plane.api.meta import (
 from control_plane.api.resources import LEASES, NODES, PODS
 from control_plane.api.tolerations import tolerates
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Unavailable
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.pods import index_by_node, is_pod_ready
@@ -60,23 +61,23 @@ MANAGED_NO_EXECUTE = frozenset({NOT_READY, UNREACHABLE})
 _CONDITION_TYPES = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 
-def taints_of(node: Object) -> list[Object]:
+def taints_of(node: v1.Node) -> list[v1.Taint]:
     return list((node.get("spec") or {}).get("taints") or ())
 
 
-def no_schedule_taints(node: Object) -> set[str]:
+def no_schedule_taints(node: v1.Node) -> set[str]:
     """Keys of the NoSchedule taints that a node's conditions call for."""
     wanted = {
         taint
         for condition in (node.get("status") or {}).get("conditions") or ()
-        if (taint := CONDITION_TAINTS.get((condition["type"], condition.get("status"))))
+        if (taint := CONDITION_TAINTS.get((condition["type"], condition.get("status", ""))))
     }
     if (node.get("spec") or {}).get("unschedulable"):
         wanted.add(UNSCHEDULABLE)
     return wanted
 
 
-def no_execute_taint(node: Object) -> str:
+def no_execute_taint(node: v1.Node) -> str:
     """The NoExecute taint for the Ready condition; empty for a ready node."""
     ready = get_condition(node, "Ready")
     if ready is None:
@@ -84,11 +85,11 @@ def no_execute_taint(node: Object) -> str:
     return {"False": NOT_READY, "Unknown": UNREACHABLE}.get(str(ready.get("status")), "")
 
 
-def with_taints(node: Object, no_execute: str, now: datetime) -> list[Object]:
+def with_taints(node: v1.Node, no_execute: str, now: datetime) -> list[v1.Taint]:
     """The node's taints with the managed ones brought to what they should be; times of kept ones stay."""
     schedule = no_schedule_taints(node)
     execute = {no_execute} if no_execute else set()
-    result: list[Object] = []
+    result: list[v1.Taint] = []
     for taint in taints_of(node):
         key, effect = taint["key"], taint["effect"]
         if effect == "NoSchedule" and key in MANAGED_NO_SCHEDULE:
@@ -120,9 +121,9 @@ class NodeLifecycleController:
         self._clock = context.clock
         self._options = context.options
         self._recorder = context.recorder("node-controller")
-        self._nodes = context.informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
         self._leases = context.informers.informer(LEASES, namespace=LEASE_NAMESPACE)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index("nodeName", index_by_node)
         self._nodes.add_index("zone", lambda node: [zone_of(node)])
         self._nodes.add_index("unready", lambda node: [zone_of(node), _ALL] if no_execute_taint(node) else [])
@@ -165,7 +166,7 @@ class NodeLifecycleController:
                 log.warning("node %s: %s", name_of(node), error)
         return self._options.node_monitor_period
 
-    def _tell_who_came_and_went(self, nodes: list[Object]) -> None:
+    def _tell_who_came_and_went(self, nodes: list[v1.Node]) -> None:
         present = {name_of(node): node for node in nodes}
         for name in sorted(present.keys() - self._known):
             text = f"Node {name} event: Registered Node {name} in Controller"
@@ -175,7 +176,7 @@ class NodeLifecycleController:
             self._node_event({"metadata": {"name": name}}, "RemovingNode", text)
         self._known = set(present)
 
-    async def _check(self, node: Object) -> None:
+    async def _check(self, node: v1.Node) -> None:
         name = name_of(node)
         lease = self._leases.lister.get(name, LEASE_NAMESPACE)
         renewed = str(((lease or {}).get("spec") or {}).get("renewTime") or "")
@@ -210,11 +211,11 @@ class NodeLifecycleController:
             return ""
         return str((lease.get("spec") or {}).get("renewTime") or "")
 
-    async def _mark_unknown(self, node: Object) -> None:
+    async def _mark_unknown(self, node: v1.Node) -> None:
         """The kubelet is silent: all its conditions become Unknown."""
         now = format_time(self._clock.now())
         known = {item["type"]: item for item in (node.get("status") or {}).get("conditions") or ()}
-        changed: list[Object] = []
+        changed: list[v1.NodeCondition] = []
         for kind in _CONDITION_TYPES:
             current = known.get(kind)
             if current is None:
@@ -224,7 +225,7 @@ class NodeLifecycleController:
                         "status": "Unknown",
                         "reason": "NodeStatusNeverUpdated",
                         "message": "Kubelet never posted node status.",
-                        "lastHeartbeatTime": metadata(node).get("creationTimestamp"),
+                        "lastHeartbeatTime": metadata(node).get("creationTimestamp", now),
                         "lastTransitionTime": now,
                     }
                 )
@@ -249,14 +250,14 @@ class NodeLifecycleController:
         log.info("node %s is unresponsive: conditions set to Unknown", name_of(node))
         await self._mark_pods_not_ready(node)
 
-    async def _mark_pods_not_ready(self, node: Object) -> None:
+    async def _mark_pods_not_ready(self, node: v1.Node) -> None:
         """Pods of a silent node leave their Services."""
         recorded = False
         for pod in self._pods.lister.by_index("nodeName", name_of(node)):
             if not is_pod_ready(pod):
                 continue
             now = format_time(self._clock.now())
-            condition = {"type": "Ready", "status": "False", "lastTransitionTime": now}
+            condition: v1.PodCondition = {"type": "Ready", "status": "False", "lastTransitionTime": now}
             patch = {"metadata": {"uid": metadata(pod)["uid"]}, "status": {"conditions": [condition]}}
             key = key_of(pod)
             try:
@@ -271,7 +272,7 @@ class NodeLifecycleController:
                 recorded = True
             self._recorder.event(pod, "Warning", "NodeNotReady", "Node is not ready")
 
-    def _node_event(self, node: Object, reason: str, message: str) -> None:
+    def _node_event(self, node: v1.Node, reason: str, message: str) -> None:
         self._recorder.event(
             {"apiVersion": "v1", "kind": "Node", "name": name_of(node), "uid": name_of(node)},
             "Normal",
@@ -305,7 +306,7 @@ class NodeLifecycleController:
             await self._client.patch(NODES, name, patch)
         return wait
 
-    def _wait_for_rate(self, node: Object) -> float | None:
+    def _wait_for_rate(self, node: v1.Node) -> float | None:
         """None: may be tainted now; else seconds to wait. A zone with most nodes gone is evicted slowly."""
         zone = zone_of(node)
         count = self._nodes.lister.count
@@ -334,12 +335,12 @@ def eviction_rate(members: int, unready: int, options: Options) -> float:
     return options.node_eviction_rate
 
 
-def zone_of(node: Object) -> str:
+def zone_of(node: v1.Node) -> str:
     labels = labels_of(node)
     return f"{labels.get(REGION, '')}:{labels.get(ZONE, '')}"
 
 
-def evict_after(pod: Object, taints: Iterable[Object]) -> float | None:
+def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
     """Seconds until the pod must go because of NoExecute taints (0: now); None: it may stay."""
     tolerations = (pod.get("spec") or {}).get("tolerations") or ()
     shortest: float | None = None
@@ -356,7 +357,7 @@ def evict_after(pod: Object, taints: Iterable[Object]) -> float | None:
     return shortest
 
 
-def endures_since(pod: Object, taints: Iterable[Object]) -> datetime | None:
+def endures_since(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
     """When the pod met the taints: a replacement that comes to a node long away has its own time.
 
     None where a taint does not tell; people's do not.
@@ -381,8 +382,8 @@ class TaintEvictionController:
         )
         # Taints that people set have no timeAdded: then a pod's time runs from when they were noticed.
         self._noticed: dict[ObjectKey, datetime] = {}
-        self._nodes = context.informers.informer(NODES)
-        self._pods = context.informers.informer(PODS)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index("nodeName", index_by_node)
         self._nodes.add_handler(on_add=self._on_node, on_update=self._on_node_updated)
         self._pods.add_handler(
@@ -395,15 +396,15 @@ class TaintEvictionController:
         await self._pods.wait_for_sync()
         await self._controller.run()
 
-    def _on_node(self, node: Object) -> None:
+    def _on_node(self, node: v1.Node) -> None:
         for pod in self._pods.lister.by_index("nodeName", name_of(node)):
             self._controller.enqueue(key_of(pod))
 
-    def _on_node_updated(self, old: Object, new: Object) -> None:
+    def _on_node_updated(self, old: v1.Node, new: v1.Node) -> None:
         if taints_of(old) != taints_of(new):
             self._on_node(new)
 
-    def _on_pod_updated(self, old: Object, new: Object) -> None:
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if old["spec"].get("nodeName") != new["spec"].get("nodeName") or old["spec"].get(
             "tolerations"
         ) != new["spec"].get("tolerations"):
@@ -433,8 +434,8 @@ class TaintEvictionController:
         self._noticed.pop(key, None)
         return None
 
-    async def _evict(self, pod: Object, key: ObjectKey) -> None:
-        condition = {
+    async def _evict(self, pod: v1.Pod, key: ObjectKey) -> None:
+        condition: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
             "reason": "DeletionByTaintManager",

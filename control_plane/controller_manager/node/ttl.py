@@ -5,10 +5,12 @@ Source: k8s.io/kubernetes/pkg/controller/ttl.
 
 from __future__ import annotations
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import annotations_of, name_of
 from control_plane.api.resources import NODES
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 
 ANNOTATION = "node.alpha.kubernetes.io/ttl"
@@ -41,7 +43,7 @@ class TtlController:
         self._controller: Controller[str] = Controller(
             "ttl-controller", self.reconcile, workers=2, clock=context.clock
         )
-        self._nodes = context.informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
         self._nodes.add_handler(
             on_add=lambda node: self._on_count(name_of(node)),
             on_update=lambda _, new: self._controller.enqueue(name_of(new)),

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 
 import msgspec
 
-from control_plane.api import selectors
+from control_plane.api import selectors, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -41,6 +41,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
@@ -89,7 +90,7 @@ class Evicted(msgspec.Struct):
     recheck: float | None = None
 
 
-def awaited_evictions(budget: Object, pods: Iterable[Object], now: datetime) -> Evicted:
+def awaited_evictions(budget: Object, pods: Iterable[v1.Pod], now: datetime) -> Evicted:
     """Source: buildDisruptedPodMap."""
     granted = (budget.get("status") or {}).get("disruptedPods") or {}
     result = Evicted({}, [])
@@ -107,7 +108,7 @@ def awaited_evictions(budget: Object, pods: Iterable[Object], now: datetime) -> 
 
 
 def budget_status(
-    budget: Object, pods: Iterable[Object], wanted: Expected, awaited: dict[str, str], now: datetime
+    budget: Object, pods: Iterable[v1.Pod], wanted: Expected, awaited: dict[str, str], now: datetime
 ) -> Object:
     """Source: countHealthyPods, updatePdbStatus."""
     healthy = sum(is_pod_ready(pod) and not is_deleting(pod) and name_of(pod) not in awaited for pod in pods)
@@ -150,7 +151,7 @@ class DisruptionController:
             "stale-disruption-target", self._clear_stale, workers=1, clock=context.clock
         )
         self._budgets = context.informers.informer(POD_DISRUPTION_BUDGETS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._owners = {
             resource.kind: context.informers.informer(resource)
             for resource in (DEPLOYMENTS, REPLICA_SETS, REPLICATION_CONTROLLERS, STATEFUL_SETS)
@@ -159,20 +160,21 @@ class DisruptionController:
         self._pods.add_handler(on_add=self._on_pod, on_update=self._on_pod_updated, on_delete=self._on_pod)
 
     async def run(self) -> None:
-        for informer in (self._budgets, self._pods, *self._owners.values()):
+        await self._pods.wait_for_sync()
+        for informer in (self._budgets, *self._owners.values()):
             await informer.wait_for_sync()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._controller.run(), name="disruption")
             group.create_task(self._stale.run(), name="stale-disruption-target")
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         for budget in self._budgets.lister.list(namespace_of(pod)):
             if selectors.from_object(budget["spec"].get("selector")).matches(labels_of(pod)):
                 self._controller.enqueue(key_of(budget))
         if _target_age(pod, self._clock.now()) is not None:
             self._stale.enqueue(key_of(pod))
 
-    def _on_pod_updated(self, old: Object, new: Object) -> None:
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         self._on_pod(new)
         if labels_of(old) != labels_of(new):
             self._on_pod(old)
@@ -209,7 +211,7 @@ class DisruptionController:
         await self._write(budget, status)
         return evicted.recheck
 
-    async def _scale(self, budget: Object, pods: list[Object]) -> int:
+    async def _scale(self, budget: Object, pods: list[v1.Pod]) -> int:
         """What all controllers of the pods want together; ReplicaSets of one Deployment count once.
 
         Raises NoScale if a pod's controller is not there: without it too many evictions would be allowed.
@@ -241,7 +243,7 @@ class DisruptionController:
             )
         return sum(wanted.values())
 
-    async def _scale_of(self, namespace: str, reference: Object) -> tuple[str, int] | None:
+    async def _scale_of(self, namespace: str, reference: v1.OwnerReference) -> tuple[str, int] | None:
         """(UID, replicas) of a pod's controller; of the Deployment above a ReplicaSet. None if it is gone."""
         if found := self._cached_scale(namespace, reference):
             return found
@@ -263,7 +265,7 @@ class DisruptionController:
             return None
         return uid, int((scale.get("spec") or {}).get("replicas") or 0)
 
-    def _cached_scale(self, namespace: str, reference: Object) -> tuple[str, int] | None:
+    def _cached_scale(self, namespace: str, reference: v1.OwnerReference) -> tuple[str, int] | None:
         informer = self._owners.get(str(reference["kind"]))
         owner = informer.lister.get(str(reference["name"]), namespace) if informer else None
         if owner is None or uid_of(owner) != reference["uid"]:
@@ -326,7 +328,7 @@ class DisruptionController:
         return None
 
 
-def _target_age(pod: Object, now: datetime) -> float | None:
+def _target_age(pod: v1.Pod, now: datetime) -> float | None:
     """None if the condition is to stay: pods that have ended, or that the kubelet ends, were disrupted.
 
     Source: nonTerminatingPodHasStaleDisruptionCondition.

@@ -8,14 +8,14 @@ Source: kubernetes pkg/controller/volume/selinuxwarning (cache, translator).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from control_plane.api.meta import Object, ObjectKey
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey
 
 MOUNT: Final = "MountOption"
 RECURSIVE: Final = "Recursive"
-_PARTS: Final = ("user", "role", "type", "level")
 
 
 class Use(NamedTuple):
@@ -53,13 +53,16 @@ class Conflict(NamedTuple):
         )
 
 
-def label(options: Mapping[str, str] | None) -> str:
+def label(options: v1.SELinuxOptions | None) -> str:
     """As it is given, without defaults."""
-    parts = [(options or {}).get(part) or "" for part in _PARTS]
+    given = options or {}
+    parts = [
+        part or "" for part in (given.get("user"), given.get("role"), given.get("type"), given.get("level"))
+    ]
     return ":".join(parts) if any(parts) else ""
 
 
-def labels(pod: Object, volume: str) -> set[str]:
+def labels(pod: v1.Pod, volume: str) -> set[str]:
     """What a pod's volume is to be mounted with for its containers, but for those that ask for nothing."""
     spec = pod["spec"]
     context = spec.get("securityContext") or {}

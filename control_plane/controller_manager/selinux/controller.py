@@ -12,10 +12,11 @@ from collections.abc import Iterable
 from prometheus_client import REGISTRY, Metric
 from prometheus_client.core import GaugeMetricFamily
 
-from control_plane.api import volume_names
+from control_plane.api import v1, volume_names
 from control_plane.api.meta import Object, ObjectKey, key_of, name_of, namespace_of
 from control_plane.api.resources import CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.selinux import conflicts
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, claims_of, index_by_claim
@@ -35,7 +36,7 @@ class SELinuxWarnings:
         self._recorder = context.recorder("selinux_warning")
         self._controller: Controller[ObjectKey] = Controller(NAME, self.reconcile, clock=context.clock)
         self._volumes_in_use = conflicts.Volumes()
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._volumes = context.informers.informer(PERSISTENT_VOLUMES)
         self._drivers = context.informers.informer(CSI_DRIVERS)
@@ -100,7 +101,7 @@ class SELinuxWarnings:
                     self._recorder.event(other, "Normal", conflict.reason, conflict.message)
         return None
 
-    def _csi_source(self, pod: Object, volume: Object) -> Object | None:
+    def _csi_source(self, pod: v1.Pod, volume: v1.Volume) -> Object | None:
         """Of the persistent volume behind a pod's volume, once it is there: no other is mounted with one."""
         names = claims_of({**pod, "spec": {"volumes": [volume]}})
         claim = self._claims.lister.get(names[0], namespace_of(pod)) if names else None

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
-    Object,
     ObjectKey,
     annotations_of,
     is_deleting,
@@ -23,6 +23,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import ENDPOINT_SLICES, NODES
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import index_by_node, is_namespace_terminating
 from control_plane.controller_manager.service import endpoints_util as util
@@ -38,7 +39,7 @@ class _Member(NamedTuple):
 
     uid: str
     ports: tuple[util.Port, ...]
-    endpoints: dict[str, Object]
+    endpoints: dict[str, v1.Endpoint]
 
 
 class EndpointSliceController(ServiceController[_Member]):
@@ -48,8 +49,8 @@ class EndpointSliceController(ServiceController[_Member]):
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context, context.options.endpointslice_updates_batch_period)
         self._most = context.options.max_endpoints_per_slice
-        self._nodes = context.informers.informer(NODES)
-        self._slices = context.informers.informer(ENDPOINT_SLICES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+        self._slices: Informer[v1.EndpointSlice] = context.informers.informer(ENDPOINT_SLICES)
         self._pods.add_index("nodeName", index_by_node)
         self._slices.add_index("service", _index_by_service)
         #: True while the informer reports this controller's own write, which needs no further reconciliation.
@@ -72,19 +73,19 @@ class EndpointSliceController(ServiceController[_Member]):
             await informer.wait_for_sync()
         await self._controller.run()
 
-    def _on_slice(self, item: Object) -> None:
+    def _on_slice(self, item: v1.EndpointSlice) -> None:
         service = labels_of(item).get(util.SERVICE_NAME)
         if service and labels_of(item).get(util.MANAGED_BY) == util.CONTROLLER_NAME:
             self._controller.enqueue(ObjectKey(namespace_of(item), service))
 
-    def _on_slice_updated(self, old: Object, new: Object) -> None:
+    def _on_slice_updated(self, old: v1.EndpointSlice, new: v1.EndpointSlice) -> None:
         if self._is_own_update:
             return
         self._on_slice(new)
         if labels_of(old) != labels_of(new):
             self._on_slice(old)
 
-    def _on_node(self, node: Object) -> None:
+    def _on_node(self, node: v1.Node) -> None:
         """Pods leave their Services with their node, and come back with it."""
         if not self._nodes.has_synced:
             return  # All Services are looked at anyway.
@@ -92,7 +93,7 @@ class EndpointSliceController(ServiceController[_Member]):
             self._on_pod(pod)
         self._on_capacity()
 
-    def _on_node_updated(self, old: Object, new: Object) -> None:
+    def _on_node_updated(self, old: v1.Node, new: v1.Node) -> None:
         if labels_of(old).get(topology.ZONE) != labels_of(new).get(topology.ZONE):
             self._on_node(new)
         elif topology.capacity_of(old) != topology.capacity_of(new):
@@ -132,7 +133,7 @@ class EndpointSliceController(ServiceController[_Member]):
                 await self._delete(item)
         return None
 
-    def _member(self, service: Object, pod: Object) -> _Member | None:
+    def _member(self, service: v1.Service, pod: v1.Pod) -> _Member | None:
         node = self._nodes.lister.get(str((pod.get("spec") or {}).get("nodeName") or ""))
         if not util.should_be_in(pod, include_terminating=True) or not util.is_published(service, node):
             return None
@@ -140,7 +141,7 @@ class EndpointSliceController(ServiceController[_Member]):
         endpoints = {family: util.endpoint_for(service, pod, family, node) for family in families}
         return _Member(uid_of(pod), util.ports_for(service, pod), endpoints)
 
-    def _hint(self, service: Object, family: str, slots: list[Slot]) -> None:
+    def _hint(self, service: v1.Service, family: str, slots: list[Slot]) -> None:
         """Events tell when sharing out begins and ends, and why it cannot be done."""
         key = key_of(service)
         where = key, family
@@ -162,18 +163,20 @@ class EndpointSliceController(ServiceController[_Member]):
             message = f"{topology.ENABLED}, addressType: {family}"
             self._event(service, "Normal", "TopologyAwareHintsEnabled", message)
 
-    def _event(self, service: Object, kind: str, reason: str, message: str) -> None:
+    def _event(self, service: v1.Service, kind: str, reason: str, message: str) -> None:
         self._recorder.event({"apiVersion": "v1", "kind": "Service", **service}, kind, reason, message)
 
-    async def _write(self, service: Object, family: str, slot: Slot, trigger: str) -> None:
+    async def _write(self, service: v1.Service, family: str, slot: Slot, trigger: str) -> None:
         labels = util.slice_labels(service)
-        content = {"endpoints": slot.endpoints, "ports": util.slice_ports(slot.ports)}
+        content: v1.EndpointSlice = {"endpoints": slot.endpoints, "ports": util.slice_ports(slot.ports)}
         if slot.item is not None:
             if not slice_plan.is_changed(slot) and labels == dict(labels_of(slot.item)):
                 return
             annotations = util.with_trigger(annotations_of(slot.item), trigger)
-            meta = {**slot.item["metadata"], "labels": labels, "annotations": annotations}
-            updated = await self._client.update(ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content})
+            meta: v1.ObjectMeta = {**slot.item["metadata"], "labels": labels, "annotations": annotations}
+            updated: v1.EndpointSlice = await self._client.update(
+                ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content}
+            )
             self._is_own_update = True
             try:
                 self._slices.learn(updated)
@@ -183,7 +186,7 @@ class EndpointSliceController(ServiceController[_Member]):
         if is_deleting(service):
             # The garbage collector would have to run after it.
             return
-        body: Object = {
+        body: v1.EndpointSlice = {
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
             "metadata": {
@@ -197,14 +200,14 @@ class EndpointSliceController(ServiceController[_Member]):
             **content,
         }
         try:
-            made = await self._client.create(ENDPOINT_SLICES, body)
+            made: v1.EndpointSlice = await self._client.create(ENDPOINT_SLICES, body)
         except StatusError as error:
             if is_not_found(error) or is_namespace_terminating(error):
                 return
             raise
         self._slices.learn(made)
 
-    async def _delete(self, item: Object) -> None:
+    async def _delete(self, item: v1.EndpointSlice) -> None:
         try:
             await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item))
         except StatusError as error:
@@ -213,13 +216,13 @@ class EndpointSliceController(ServiceController[_Member]):
 
 
 def _wanted(members: Iterable[_Member], family: str) -> slice_plan.Endpoints:
-    wanted: dict[tuple[util.Port, ...], dict[str, Object]] = {}
+    wanted: dict[tuple[util.Port, ...], dict[str, v1.Endpoint]] = {}
     for uid, ports, endpoints in members:
         if family in endpoints:
             wanted.setdefault(ports, {})[uid] = endpoints[family].copy()  # Hints are added to the copy.
     return wanted
 
 
-def _index_by_service(item: Object) -> Iterable[str]:
+def _index_by_service(item: v1.EndpointSlice) -> Iterable[str]:
     service = labels_of(item).get(util.SERVICE_NAME)
     return (f"{namespace_of(item)}/{service}",) if service else ()

@@ -5,6 +5,7 @@ Source: k8s.io/kubernetes/pkg/controller/endpoint.
 
 from __future__ import annotations
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import Object, ObjectKey, annotations_of, equivalent, key_of, labels_of, metadata
 from control_plane.api.resources import ENDPOINTS
@@ -77,7 +78,7 @@ class EndpointsController(ServiceController[util.Address]):
         self._endpoints.learn(await self._client.update(ENDPOINTS, body))
         return None
 
-    def _member(self, service: Object, pod: Object) -> util.Address | None:
+    def _member(self, service: v1.Service, pod: v1.Pod) -> util.Address | None:
         publish = bool(service["spec"].get("publishNotReadyAddresses"))
         return util.address_for(service, pod) if util.should_be_in(pod, include_terminating=publish) else None
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, is_deleting, labels_of, name_of, namespace_of, uid_of
 from control_plane.controller_manager.pods import is_pod_ready, phase_of
 
@@ -37,7 +38,7 @@ def endpoints_annotations(annotations: Mapping[str, str], trigger: str, *, trunc
     return {**with_trigger(kept, trigger), **({_OVER_CAPACITY: "truncated"} if truncated else {})}
 
 
-def resolve_port(target: int | str, protocol: str, pod: Object) -> int | None:
+def resolve_port(target: int | str, protocol: str, pod: v1.Pod) -> int | None:
     """The number of a (possibly named) target port in this pod; None if the pod has no such port."""
     if isinstance(target, int):
         return target
@@ -50,7 +51,7 @@ def resolve_port(target: int | str, protocol: str, pod: Object) -> int | None:
     return None
 
 
-def ports_for(service: Object, pod: Object) -> tuple[Port, ...]:
+def ports_for(service: v1.Service, pod: v1.Pod) -> tuple[Port, ...]:
     """The service's ports as this pod serves them."""
     ports: list[Port] = []
     for item in service["spec"].get("ports") or ():
@@ -62,14 +63,14 @@ def ports_for(service: Object, pod: Object) -> tuple[Port, ...]:
     return tuple(ports)
 
 
-def pod_ips(pod: Object, family: str) -> list[str]:
+def pod_ips(pod: v1.Pod, family: str) -> list[str]:
     """Addresses of the family ("IPv4" or "IPv6")."""
     status = pod.get("status") or {}
     found = [item.get("ip", "") for item in status.get("podIPs") or ()] or [status.get("podIP", "")]
     return [ip for ip in found if ip and (":" in ip) == (family == "IPv6")]
 
 
-def should_be_in(pod: Object, *, include_terminating: bool) -> bool:
+def should_be_in(pod: v1.Pod, *, include_terminating: bool) -> bool:
     """Source: endpointslice util ShouldPodBeInEndpoints."""
     if phase_of(pod) in ("Succeeded", "Failed"):
         return False
@@ -78,25 +79,25 @@ def should_be_in(pod: Object, *, include_terminating: bool) -> bool:
     return include_terminating or not is_deleting(pod)
 
 
-def families(service: Object) -> list[str]:
+def families(service: v1.Service) -> list[str]:
     return list(service["spec"].get("ipFamilies") or ["IPv4"])
 
 
-def is_headless(service: Object) -> bool:
+def is_headless(service: v1.Service) -> bool:
     return bool(service["spec"].get("clusterIP") == "None")
 
 
-def is_published(service: Object, node: Object | None) -> bool:
+def is_published(service: v1.Service, node: v1.Node | None) -> bool:
     """Pods of a node that is gone do not serve, unless somebody wants to see them all."""
     return node is not None or bool(service["spec"].get("publishNotReadyAddresses"))
 
 
-def endpoint_for(service: Object, pod: Object, family: str, node: Object | None) -> Object:
+def endpoint_for(service: v1.Service, pod: v1.Pod, family: str, node: v1.Node | None) -> v1.Endpoint:
     """One endpoint of an EndpointSlice."""
     serving = is_pod_ready(pod)
     terminating = is_deleting(pod)
     publish = bool(service["spec"].get("publishNotReadyAddresses"))
-    endpoint: Object = {
+    endpoint: v1.Endpoint = {
         "addresses": pod_ips(pod, family)[:1],
         "conditions": {
             "ready": publish or (serving and not terminating),
@@ -121,17 +122,17 @@ def endpoint_for(service: Object, pod: Object, family: str, node: Object | None)
     return endpoint
 
 
-def slice_ports(ports: Iterable[Port]) -> list[Object]:
-    result: list[Object] = []
+def slice_ports(ports: Iterable[Port]) -> list[v1.EndpointPort]:
+    result: list[v1.EndpointPort] = []
     for name, protocol, number, app in ports:
-        entry: Object = {"name": name, "protocol": protocol, "port": number}
+        entry: v1.EndpointPort = {"name": name, "protocol": protocol, "port": number}
         if app:
             entry["appProtocol"] = app
         result.append(entry)
     return result
 
 
-def slice_labels(service: Object) -> dict[str, str]:
+def slice_labels(service: v1.Service) -> dict[str, str]:
     """The service's labels (not the reserved ones) and the controller's own."""
     reserved = {SERVICE_NAME, MANAGED_BY, HEADLESS_LABEL}
     labels = {key: value for key, value in labels_of(service).items() if key not in reserved}
@@ -151,7 +152,7 @@ class Address(NamedTuple):
     entry: Object
 
 
-def address_for(service: Object, pod: Object) -> Address | None:
+def address_for(service: v1.Service, pod: v1.Pod) -> Address | None:
     """Returns None if the pod has no address of the primary family, or none of the Service's ports."""
     ips, ports = pod_ips(pod, families(service)[0]), ports_for(service, pod)
     if not ips or (not ports and service["spec"].get("ports")):

@@ -9,6 +9,10 @@ Source: ingress-nginx, internal/ingress/status (addresses).
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Any, cast
+
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -32,6 +36,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateRights
@@ -74,9 +79,9 @@ def ingress_class(*, is_default: bool) -> Object:
     }
 
 
-def service(families: Object) -> Object:
+def service(families: v1.ServiceSpec) -> v1.Service:
     """Without a selector. ``Local``: a node's HAProxy sees the clients' own addresses."""
-    ports = [{"name": "http", "port": 80}, {"name": "https", "port": 443}]
+    ports: list[v1.ServicePort] = [{"name": "http", "port": 80}, {"name": "https", "port": 443}]
     return {
         "apiVersion": "v1",
         "kind": "Service",
@@ -103,10 +108,10 @@ class GatewayController:
         self._roles = informers.informer(ROLES)
         self._rights = CertificateRights(context.client, self._roles, ROLE)
         self._classes = informers.informer(INGRESS_CLASSES)
-        self._services = informers.informer(SERVICES)
-        self._slices = informers.informer(ENDPOINT_SLICES)
+        self._services: Informer[v1.Service] = informers.informer(SERVICES)
+        self._slices: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
         self._ingresses = informers.informer(INGRESSES)
-        self._nodes = informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = informers.informer(NODES)
         self._secrets = informers.informer(SECRETS, transform=certificates_alone, field_selector=NOT_HELM)
         self._ingresses.on_change(self._on_ingress)
         self._classes.on_change(self._on_all)
@@ -131,16 +136,16 @@ class GatewayController:
         for one in (key.namespace, "/".join(key), FAULTS):
             self._controller.enqueue(one)
 
-    def _on_all(self, _: Object) -> None:
+    def _on_all(self, _: Mapping[str, Any]) -> None:
         self._controller.enqueue(OFFER)
         for item in self._ingresses.lister.list():
             self._on_ingress(item)
 
-    def _on_node(self, old: Object, new: Object) -> None:
+    def _on_node(self, old: v1.Node, new: v1.Node) -> None:
         if gateway_nodes.entrances([old]) != gateway_nodes.entrances([new]):
             self._on_all(new)
 
-    def _on_service(self, item: Object) -> None:
+    def _on_service(self, item: v1.Service) -> None:
         if key_of(item) == (NAMESPACE, SERVICE):
             self._on_all(item)
         self._controller.enqueue(FAULTS)
@@ -189,17 +194,17 @@ class GatewayController:
         elif not balanced and present is not None and _is_ours(present):
             await self._delete(SERVICES, key_of(present))
         elif balanced and present is not None and not gateway_nodes.has_families(present, families):
-            changed = {**present, "spec": {**present["spec"], **families}}
+            changed: v1.Service = {**present, "spec": {**present["spec"], **families}}
             self._services.learn(await self._client.update(SERVICES, changed))
         await self._lead(gateway_nodes.slices(nodes, _SHARED, _PORTS) if balanced else {})
 
-    async def _lead(self, wanted: dict[str, Object]) -> None:
+    async def _lead(self, wanted: dict[str, v1.EndpointSlice]) -> None:
         for name, item in wanted.items():
             old = self._slices.lister.get(name, NAMESPACE)
             if old is None:
                 self._slices.learn(await self._client.create(ENDPOINT_SLICES, item))
             elif not equivalent(old.get("endpoints"), item["endpoints"]):
-                changed = {**old, "endpoints": item["endpoints"]}
+                changed: v1.EndpointSlice = {**old, "endpoints": item["endpoints"]}
                 self._slices.learn(await self._client.update(ENDPOINT_SLICES, changed))
         for old in self._slices.lister.list(NAMESPACE):
             if _is_ours(old) and name_of(old) not in wanted:
@@ -223,7 +228,7 @@ class GatewayController:
             told = {**item, "status": {**status, "loadBalancer": balancer}}
             self._ingresses.learn(await self._client.update_status(INGRESSES, told))
 
-    def _addresses(self) -> list[Object]:
+    def _addresses(self) -> Sequence[Mapping[str, Any]]:
         if self._mode == "nodes":
             return gateway_nodes.addresses(gateway_nodes.entrances(self._nodes.lister.list()))[:_TOLD]
         status = (self._services.lister.get(SERVICE, NAMESPACE) or {}).get("status") or {}
@@ -238,7 +243,7 @@ class GatewayController:
             ingress.Cluster(
                 tuple(self._ingresses.lister.list()),
                 tuple(self._classes.lister.list()),
-                {key_of(one): one for one in self._services.lister.list()},
+                {key_of(one): one for one in cast("list[Object]", self._services.lister.list())},
                 {key: one for key in self._named() if (one := self._secrets.lister.by_key(key))},
                 lambda namespace, name: (),
             )
@@ -252,5 +257,5 @@ class GatewayController:
         return {key for one in self._ours() for key in ingress.secrets_of(one)}
 
 
-def _is_ours(item: Object) -> bool:
+def _is_ours(item: Mapping[str, Any]) -> bool:
     return LABELS.items() <= labels_of(item).items()

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, ObjectKey, is_condition_true, labels_of, name_of
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey, is_condition_true, labels_of, name_of
 from control_plane.api.node_addresses import internal_ips, of_family
 from control_plane.controller_manager.service.certificate_rbac import LABELS
 
@@ -22,14 +23,14 @@ class Entrance(msgspec.Struct, frozen=True):
     told: tuple[str, ...]
 
 
-def entrances(nodes: Iterable[Object]) -> list[Entrance]:
+def entrances(nodes: Iterable[v1.Node]) -> list[Entrance]:
     """Each ready node that takes traffic from outside; the control plane does so where there is no other."""
     ready = sorted((one for one in nodes if is_condition_true(one, "Ready")), key=name_of)
     chosen = [one for one in ready if _EXCLUDED not in labels_of(one)] or ready
     return [Entrance(name_of(one), own, _told(one, own)) for one in chosen if (own := internal_ips(one))]
 
 
-def _told(node: Object, own: tuple[str, ...]) -> tuple[str, ...]:
+def _told(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
     """An external address stands for the internal one of its family."""
     external = tuple(
         str(item["address"]) for item in node["status"]["addresses"] if item["type"] == "ExternalIP"
@@ -37,26 +38,28 @@ def _told(node: Object, own: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(of_family(external, ipv6=":" in address) or address for address in own)
 
 
-def addresses(entrances: Iterable[Entrance]) -> list[Object]:
+def addresses(entrances: Iterable[Entrance]) -> list[v1.LoadBalancerIngress]:
     """Those for clients, as a ``status.loadBalancer`` has them."""
     return [{"ip": address} for one in entrances for address in one.told]
 
 
-def families(entrances: Iterable[Entrance]) -> Object:
+def families(entrances: Iterable[Entrance]) -> v1.ServiceSpec:
     """What the spec of a Service says so as to have an address of each family that nodes have."""
     return {"ipFamilyPolicy": "PreferDualStack"} if any(len(one.own) > 1 for one in entrances) else {}
 
 
-def has_families(service: Object, wanted: Object) -> bool:
+def has_families(service: v1.Service, wanted: v1.ServiceSpec) -> bool:
     """Whether a Service that was made before its cluster had both families has them too."""
     return not wanted.get("ipFamilyPolicy") or service["spec"].get("ipFamilyPolicy") != "SingleStack"
 
 
-def slices(entrances: Sequence[Entrance], service: ObjectKey, ports: Mapping[str, int]) -> dict[str, Object]:
+def slices(
+    entrances: Sequence[Entrance], service: ObjectKey, ports: Mapping[str, int]
+) -> dict[str, v1.EndpointSlice]:
     """The EndpointSlices of a Service, by name; ``ports`` are the nodes', by those of the Service."""
-    found = {}
+    found: dict[str, v1.EndpointSlice] = {}
     for family, prefix in (("IPv4", service.name), ("IPv6", f"{service.name}-ipv6")):
-        endpoints = [
+        endpoints: list[v1.Endpoint] = [
             {"addresses": [address], "nodeName": one.node, "conditions": {"ready": True}}
             for one in entrances
             if (address := of_family(one.own, ipv6=family == "IPv6"))

@@ -10,10 +10,13 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
+from control_plane.api import v1
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
+    annotations_of,
     key_of,
+    labels_of,
     name_of,
     new_controller_reference,
     set_condition,
@@ -218,8 +221,8 @@ def gateway_class() -> Object:
 
 
 def service(
-    gateway: Object, listeners: Iterable[Listener], present: Object | None, families: Object
-) -> Object | None:
+    gateway: Object, listeners: Iterable[Listener], present: v1.Service | None, families: v1.ServiceSpec
+) -> v1.Service | None:
     """The one that leads to a Gateway, None without anything to lead to. Ports keep their node ports;
     ``families``: what its spec says of these."""
     ports = sorted({one.public for one in listeners if one.is_accepted})
@@ -252,49 +255,44 @@ def service(
             "type": "LoadBalancer",
             "externalTrafficPolicy": "Local",
             **families,
-            "ports": [
-                {
-                    "name": f"port-{port}",
-                    "protocol": "TCP",
-                    "port": port,
-                    **({"nodePort": known[port]} if known.get(port) else {}),
-                }
-                for port in ports
-            ],
+            "ports": [_service_port(port, known.get(port)) for port in ports],
         },
     }
 
 
-def is_as_wanted(present: Object, wanted: Object) -> bool:
+def _service_port(port: int, node_port: int | None) -> v1.ServicePort:
+    entry: v1.ServicePort = {"name": f"port-{port}", "protocol": "TCP", "port": port}
+    if node_port:
+        entry["nodePort"] = node_port
+    return entry
+
+
+def is_as_wanted(present: v1.Service, wanted: v1.Service) -> bool:
     """Whether a Service says all that it should."""
-    meta = present["metadata"]
     ports = [(one["name"], one["port"]) for one in present["spec"].get("ports") or ()]
     return (
-        all(
-            (meta.get(field) or {}).get(name) == value
-            for field in ("labels", "annotations")
-            for name, value in wanted["metadata"][field].items()
-        )
+        labels_of(wanted).items() <= labels_of(present).items()
+        and annotations_of(wanted).items() <= annotations_of(present).items()
         and ports == [(one["name"], one["port"]) for one in wanted["spec"]["ports"]]
         and present["spec"].get("type") == "LoadBalancer"
         and gateway_nodes.has_families(present, wanted["spec"])
     )
 
 
-def corrected(present: Object, wanted: Object) -> Object:
+def corrected(present: v1.Service, wanted: v1.Service) -> v1.Service:
     """Others' labels, annotations and fields stay."""
-    meta = dict(present["metadata"])
-    for field in ("labels", "annotations"):
-        meta[field] = {**(meta.get(field) or {}), **wanted["metadata"][field]}
+    meta = present["metadata"].copy()
+    meta["labels"] = {**labels_of(present), **labels_of(wanted)}
+    meta["annotations"] = {**annotations_of(present), **annotations_of(wanted)}
     return {**present, "metadata": meta, "spec": {**present["spec"], **wanted["spec"]}}
 
 
-def owned_by(service: Object) -> Object:
+def owned_by(service: v1.Service) -> v1.OwnerReference:
     """The EndpointSlices go with their Service."""
     return new_controller_reference(service, GroupVersionKind("", "v1", "Service"))
 
 
-def addresses(balancer: Iterable[Object]) -> list[Object]:
+def addresses(balancer: Iterable[v1.LoadBalancerIngress]) -> list[Object]:
     """Of a Service's ``status.loadBalancer``, as a Gateway has them."""
     found = []
     for one in balancer:

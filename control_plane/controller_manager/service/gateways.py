@@ -10,7 +10,9 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, cast
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_conflict, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -66,9 +68,9 @@ class GatewayApiController:
         self._reported: set[tuple[str, str]] = set()
         informers = context.informers
         self._kinds = kinds.Kinds(context.client, informers, context.clock, self._trigger)
-        self._services = informers.informer(SERVICES)
-        self._slices = informers.informer(ENDPOINT_SLICES)
-        self._nodes = informers.informer(NODES)
+        self._services: Informer[v1.Service] = informers.informer(SERVICES)
+        self._slices: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
+        self._nodes: Informer[v1.Node] = informers.informer(NODES)
         self._namespaces = informers.informer(NAMESPACES)
         self._roles = informers.informer(ROLES)
         self._rights = CertificateRights(context.client, self._roles, ROLE)
@@ -82,14 +84,14 @@ class GatewayApiController:
         self._nodes.add_handler(on_add=self._trigger, on_update=self._on_node, on_delete=self._trigger)
         self._namespaces.add_handler(on_add=self._trigger, on_update=self._on_namespace)
 
-    def _trigger(self, _: Object) -> None:
+    def _trigger(self, _: Mapping[str, Any]) -> None:
         self._controller.enqueue(_SYNC)
 
     def _on_secret(self, item: Object) -> None:
         if key_of(item) in self._named:
             self._trigger(item)
 
-    def _on_node(self, old: Object, new: Object) -> None:
+    def _on_node(self, old: v1.Node, new: v1.Node) -> None:
         if gateway_nodes.entrances([old]) != gateway_nodes.entrances([new]):
             self._trigger(new)
 
@@ -97,7 +99,7 @@ class GatewayApiController:
         if labels_of(old) != labels_of(new):
             self._trigger(new)
 
-    def _informers(self) -> Iterable[Informer]:
+    def _informers(self) -> Iterable[Informer[Any]]:
         return self._services, self._slices, self._nodes, self._namespaces, self._roles, self._secrets
 
     async def run(self) -> None:
@@ -135,7 +137,7 @@ class GatewayApiController:
         config_maps = gateway_api.config_maps_of(objects)
         self._config_maps.watch(config_maps)
         await self._allow(secrets, config_maps)
-        services = {key_of(one): one for one in self._services.lister.list()}
+        services = {key_of(one): one for one in cast("list[Object]", self._services.lister.list())}
         is_balanced = self._mode == "load-balancer"
         found = gateway_api.plan(
             gateway_api.Cluster(
@@ -237,7 +239,7 @@ class GatewayApiController:
 
     async def _lead(
         self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance]
-    ) -> list[Object]:
+    ) -> list[v1.LoadBalancerIngress]:
         """Sees to the Gateway's Service. The addresses that it has."""
         key = gateway_api.service_of(key_of(verdict.gateway))
         present = self._services.lister.by_key(key)
@@ -252,17 +254,23 @@ class GatewayApiController:
                 await self._client.delete(SERVICES, key.name, key.namespace)
             return []
         if present is None:
-            present = await self._client.create(SERVICES, wanted)
+            created: v1.Service = await self._client.create(SERVICES, wanted)
+            present = created
             self._services.learn(present)
         elif not gateway_objects.is_as_wanted(present, wanted):
-            present = await self._client.update(SERVICES, gateway_objects.corrected(present, wanted))
+            updated: v1.Service = await self._client.update(
+                SERVICES, gateway_objects.corrected(present, wanted)
+            )
+            present = updated
             self._services.learn(present)
         ports = {one["name"]: one["nodePort"] for one in present["spec"]["ports"]}
         for name, item in gateway_nodes.slices(nodes, key, ports).items():
             await self._put_slice(key.namespace, name, item, present)
         return list(((present.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
-    async def _put_slice(self, namespace: str, name: str, item: Object, service: Object) -> None:
+    async def _put_slice(
+        self, namespace: str, name: str, item: v1.EndpointSlice, service: v1.Service
+    ) -> None:
         old = self._slices.lister.get(name, namespace)
         if old is None:
             item["metadata"]["ownerReferences"] = [gateway_objects.owned_by(service)]

@@ -13,8 +13,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from control_plane.api import v1
 from control_plane.api.meta import (
-    Object,
     ObjectKey,
     is_deleting,
     key_of,
@@ -25,6 +25,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import PODS, SERVICES
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_ready
 from control_plane.controller_manager.service.trigger_times import TriggerTimes
@@ -36,7 +37,7 @@ Member = TypeVar("Member")
 class _Membership(Generic[Member]):
     """The members of one version of a Service by pod name, and the pods that have changed since."""
 
-    service: Object
+    service: v1.Service
     members: dict[str, Member] = field(default_factory=dict)
     changed: set[str] = field(default_factory=set)
 
@@ -59,12 +60,12 @@ class ServiceController(abc.ABC, Generic[Member]):
         )
         self._triggers = TriggerTimes()
         self._memberships: dict[ObjectKey, _Membership[Member]] = {}
-        self._services = context.informers.informer(SERVICES)
-        self._pods = context.informers.informer(PODS)
+        self._services: Informer[v1.Service] = context.informers.informer(SERVICES)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._services.on_change(lambda service: self._controller.enqueue(key_of(service)))
         self._pods.add_handler(on_add=self._on_pod, on_update=self._on_pod_updated, on_delete=self._on_pod)
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         labels = labels_of(pod).items()
         for service in self._services.lister.list(namespace_of(pod)):
             selector = service["spec"].get("selector")
@@ -74,14 +75,14 @@ class ServiceController(abc.ABC, Generic[Member]):
                     membership.changed.add(name_of(pod))
                 self._controller.queue.add_after(key, self._batch_period)
 
-    def _on_pod_updated(self, old: Object, new: Object) -> None:
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if not _endpoint_changed(old, new):
             return
         self._on_pod(new)
         if labels_of(old) != labels_of(new):
             self._on_pod(old)
 
-    def _members(self, key: ObjectKey, service: Object) -> tuple[Collection[Member], str]:
+    def _members(self, key: ObjectKey, service: v1.Service) -> tuple[Collection[Member], str]:
         """Returns the Service's current members, and the trigger time of the changes since the last call."""
         selector = service["spec"]["selector"].items()
         known = self._memberships.pop(key, None)
@@ -104,14 +105,14 @@ class ServiceController(abc.ABC, Generic[Member]):
         self._memberships.pop(key, None)
 
     @abc.abstractmethod
-    def _member(self, service: Object, pod: Object) -> Member | None:
+    def _member(self, service: v1.Service, pod: v1.Pod) -> Member | None:
         """Derives a member. Call ``_on_pod`` when anything else that it depends on changes."""
 
     @abc.abstractmethod
     async def reconcile(self, key: ObjectKey) -> float | None: ...
 
 
-def _endpoint_changed(old: Object, new: Object) -> bool:
+def _endpoint_changed(old: v1.Pod, new: v1.Pod) -> bool:
     """Whether the change can matter to endpoints."""
     return (
         uid_of(old) != uid_of(new)

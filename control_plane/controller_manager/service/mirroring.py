@@ -7,9 +7,10 @@ Source: k8s.io/kubernetes/pkg/controller/endpointslicemirroring.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
@@ -25,6 +26,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
 from control_plane.controller_manager.service import endpoints_util as util
@@ -37,17 +39,17 @@ _MAX_ENDPOINTS: Final = 1000
 _KIND: Final = GroupVersionKind("", "v1", "Endpoints")
 
 
-def is_mirrored(endpoints: Object, service: Object | None) -> bool:
+def is_mirrored(endpoints: Object, service: v1.Service | None) -> bool:
     """Whether they are somebody's own: the Service has no selector, and they are no election's lock."""
     if labels_of(endpoints).get(SKIP) == "true" or _LEADER in annotations_of(endpoints):
         return False
     return service is not None and not service["spec"].get("selector") and not is_deleting(endpoints)
 
 
-def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[Object]:
+def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[v1.EndpointSlice]:
     """The slices that say the same, without names, with at most so many endpoints each. Pure."""
     labels = {key: value for key, value in labels_of(endpoints).items() if key != util.HEADLESS_LABEL}
-    metadata = {
+    metadata: v1.ObjectMeta = {
         "generateName": f"{name_of(endpoints)}-",
         "namespace": namespace_of(endpoints),
         "labels": {**labels, util.SERVICE_NAME: name_of(endpoints), util.MANAGED_BY: CONTROLLER_NAME},
@@ -56,10 +58,12 @@ def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[Object]:
         },
         "ownerReferences": [new_controller_reference(endpoints, _KIND)],
     }
-    made = []
+    made: list[v1.EndpointSlice] = []
     for subset in endpoints.get("subsets") or ():
-        ports = [{"name": "", "protocol": "TCP", **port} for port in subset.get("ports") or ()]
-        families: dict[str, list[Object]] = {}
+        ports: list[v1.EndpointPort] = [
+            {"name": "", "protocol": "TCP"} | port for port in subset.get("ports") or ()
+        ]
+        families: dict[str, list[v1.Endpoint]] = {}
         for field, ready in (("addresses", True), ("notReadyAddresses", False)):
             for address in subset.get(field) or ():
                 family = "IPv6" if ":" in address["ip"] else "IPv4"
@@ -78,12 +82,15 @@ def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[Object]:
     return made
 
 
-def _endpoint(address: Mapping[str, object], ready: bool) -> Object:
-    kept = {key: address[key] for key in ("hostname", "nodeName", "targetRef") if address.get(key)}
-    return {"addresses": [address["ip"]], "conditions": {"ready": ready}, **kept}
+def _endpoint(address: Object, ready: bool) -> v1.Endpoint:
+    endpoint: v1.Endpoint = {"addresses": [address["ip"]], "conditions": {"ready": ready}}
+    for key in ("hostname", "nodeName", "targetRef"):
+        if address.get(key):
+            endpoint[key] = address[key]
+    return endpoint
 
 
-def _shape(item: Object) -> tuple[object, ...]:
+def _shape(item: v1.EndpointSlice) -> tuple[object, ...]:
     """What cannot change in a slice, or is not worth to: its family and ports."""
     ports = [(port.get("name"), port.get("protocol"), port.get("port")) for port in item.get("ports") or ()]
     return item["addressType"], *ports
@@ -103,8 +110,8 @@ class EndpointSliceMirroringController:
             clock=context.clock,
         )
         self._endpoints = context.informers.informer(ENDPOINTS)
-        self._services = context.informers.informer(SERVICES)
-        self._slices = context.informers.informer(ENDPOINT_SLICES)
+        self._services: Informer[v1.Service] = context.informers.informer(SERVICES)
+        self._slices: Informer[v1.EndpointSlice] = context.informers.informer(ENDPOINT_SLICES)
         self._slices.add_index("mirrored", _index)
         for informer in (self._endpoints, self._services):
             informer.on_change(
@@ -119,7 +126,7 @@ class EndpointSliceMirroringController:
             await informer.wait_for_sync()
         await self._controller.run()
 
-    def _on_slice(self, item: Object) -> None:
+    def _on_slice(self, item: v1.EndpointSlice) -> None:
         if labels_of(item).get(util.MANAGED_BY) == CONTROLLER_NAME:
             self._controller.enqueue(
                 ObjectKey(namespace_of(item), labels_of(item).get(util.SERVICE_NAME, ""))
@@ -157,11 +164,11 @@ class EndpointSliceMirroringController:
 _COPIED: Final = ("labels", "annotations")
 
 
-def _content(item: Object) -> tuple[object, ...]:
+def _content(item: v1.EndpointSlice) -> tuple[object, ...]:
     return item.get("endpoints") or [], dict(labels_of(item)), dict(annotations_of(item))
 
 
-def _index(item: Object) -> Iterable[str]:
+def _index(item: v1.EndpointSlice) -> Iterable[str]:
     if labels_of(item).get(util.MANAGED_BY) != CONTROLLER_NAME:
         return ()
     return (f"{namespace_of(item)}/{labels_of(item).get(util.SERVICE_NAME)}",)

@@ -13,29 +13,32 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api.meta import Object, owner_references, uid_of
+from control_plane.api import v1
+from control_plane.api.meta import owner_references, uid_of
 from control_plane.controller_manager.service import endpoints_util as util
 from control_plane.controller_manager.service.topology import Slot
 
 MAX_ENDPOINTS: Final = 100
 
 #: By ports, then by the pod's uid.
-Endpoints = Mapping[tuple[util.Port, ...], Mapping[str, Object]]
+Endpoints = Mapping[tuple[util.Port, ...], Mapping[str, v1.Endpoint]]
 
 
 class Plan(msgspec.Struct, frozen=True):
     """``slots`` without an item are slices to be made; ``gone`` are those to be deleted."""
 
     slots: list[Slot]
-    gone: list[Object]
+    gone: list[v1.EndpointSlice]
 
 
-def plan(service: Object, wanted: Endpoints, existing: Iterable[Object], most: int = MAX_ENDPOINTS) -> Plan:
+def plan(
+    service: v1.Service, wanted: Endpoints, existing: Iterable[v1.EndpointSlice], most: int = MAX_ENDPOINTS
+) -> Plan:
     """For one address family; ``most``: endpoints of a slice."""
     slots: list[Slot] = []
-    gone: list[Object] = []
-    free: list[Object] = []
-    by_ports: dict[tuple[util.Port, ...], list[Object]] = {}
+    gone: list[v1.EndpointSlice] = []
+    free: list[v1.EndpointSlice] = []
+    by_ports: dict[tuple[util.Port, ...], list[v1.EndpointSlice]] = {}
     for item in existing:
         if any(owner.get("uid") == uid_of(service) for owner in owner_references(item)):
             by_ports.setdefault(ports_of(item), []).append(item)
@@ -56,9 +59,9 @@ def plan(service: Object, wanted: Endpoints, existing: Iterable[Object], most: i
 
 def _filled(
     ports: tuple[util.Port, ...],
-    wanted: Mapping[str, Object],
-    items: Iterable[Object],
-    free: list[Object],
+    wanted: Mapping[str, v1.Endpoint],
+    items: Iterable[v1.EndpointSlice],
+    free: list[v1.EndpointSlice],
     most: int,
 ) -> list[Slot]:
     """Slots for one set of ports; slices that have nothing left in them become ``free``."""
@@ -82,7 +85,7 @@ def is_changed(slot: Slot) -> bool:
     return slot.endpoints != (item.get("endpoints") or []) or slot.ports != ports_of(item)
 
 
-def ports_of(item: Object) -> tuple[util.Port, ...]:
+def ports_of(item: v1.EndpointSlice) -> tuple[util.Port, ...]:
     return tuple(
         (
             port.get("name") or "",

@@ -16,8 +16,8 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import quantity
-from control_plane.api.meta import Object, annotations_of, is_condition_true, labels_of
+from control_plane.api import quantity, v1
+from control_plane.api.meta import annotations_of, is_condition_true, labels_of
 
 ZONE: Final = "topology.kubernetes.io/zone"
 #: The older annotation comes first.
@@ -43,9 +43,9 @@ _OVERLOADED: Final = (
 class Slot(msgspec.Struct):
     """The endpoints that one slice is to have. ``item``: the slice that is there, if any."""
 
-    item: Object | None
+    item: v1.EndpointSlice | None
     ports: tuple[tuple[str, str, int, str], ...]
-    endpoints: list[Object]
+    endpoints: list[v1.Endpoint]
 
 
 class _Share(msgspec.Struct, frozen=True):
@@ -55,13 +55,13 @@ class _Share(msgspec.Struct, frozen=True):
     most: int
 
 
-def is_auto(service: Object) -> bool:
+def is_auto(service: v1.Service) -> bool:
     annotations = annotations_of(service)
     mode = next((annotations[name] for name in _MODES if name in annotations), "")
     return mode in ("Auto", "auto")
 
 
-def capacity_of(node: Object) -> tuple[object, ...]:
+def capacity_of(node: v1.Node) -> tuple[object, ...]:
     """What of a node matters to ``cpu_shares``."""
     allocatable = (node.get("status") or {}).get("allocatable") or {}
     return is_condition_true(node, "Ready"), allocatable.get("cpu"), labels_of(node)
@@ -70,7 +70,7 @@ def capacity_of(node: Object) -> tuple[object, ...]:
 def keep_near(slots: Iterable[Slot], distribution: str | None) -> None:
     """Hints for ``spec.trafficDistribution``; none for what it does not know."""
     for endpoint in _ready(slots) if distribution in _DISTRIBUTIONS else ():
-        hints: Object = {}
+        hints: v1.EndpointHints = {}
         if endpoint.get("zone"):
             hints["forZones"] = [{"name": endpoint["zone"]}]
         if endpoint.get("nodeName") and distribution == "PreferSameNode":
@@ -79,7 +79,7 @@ def keep_near(slots: Iterable[Slot], distribution: str | None) -> None:
             endpoint["hints"] = hints
 
 
-def cpu_shares(nodes: Iterable[Object]) -> dict[str, float]:
+def cpu_shares(nodes: Iterable[v1.Node]) -> dict[str, float]:
     """Each zone's part of the processors; empty with fewer than two zones, or when a node does not tell."""
     found: Counter[str] = Counter()
     for node in nodes:
@@ -114,7 +114,7 @@ def share_out(slots: list[Slot], shares: Mapping[str, float]) -> str:
     return "" if given else _NOTHING
 
 
-def _ready(slots: Iterable[Slot]) -> Iterable[Object]:
+def _ready(slots: Iterable[Slot]) -> Iterable[v1.Endpoint]:
     return (item for slot in slots for item in slot.endpoints if item["conditions"].get("ready"))
 
 
@@ -154,7 +154,7 @@ def _keeps_hints(slot: Slot, given: Counter[str], wanted: Mapping[str, _Share]) 
     if any(zone not in wanted or given[zone] + count > wanted[zone].most for zone, count in found.items()):
         return False
     given.update(found)
-    slot.endpoints = [dict(item) for item in before]
+    slot.endpoints = [item.copy() for item in before]
     return True
 
 

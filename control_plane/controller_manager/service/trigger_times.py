@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from control_plane.api.meta import Object, ObjectKey, get_condition, metadata, name_of
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey, get_condition, metadata, name_of
 
 _SERVICE = ""
 
@@ -21,7 +22,7 @@ class TriggerTimes:
         self._seen: dict[ObjectKey, dict[str, str]] = {}
 
     def changed(
-        self, key: ObjectKey, service: Object, pods: Iterable[Object], only: Iterable[str] | None = None
+        self, key: ObjectKey, service: v1.Service, pods: Iterable[v1.Pod], only: Iterable[str] | None = None
     ) -> str:
         """Returns the earliest timestamp that is new since the last call, or an empty string.
 

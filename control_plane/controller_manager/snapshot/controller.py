@@ -12,10 +12,12 @@ import logging
 import re
 from typing import Final
 
+from control_plane.api import v1
 from control_plane.api.data_sources import CONTENTS, SNAPSHOT_CLASSES, SNAPSHOTS
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, key_of, namespace_of
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PODS, SUBJECT_ACCESS_REVIEWS
+from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
@@ -30,7 +32,7 @@ _IMAGE: Final = re.compile(r"(^|[/-])snapshot-controller([:@]|$)")
 _LOOK_SECONDS: Final = 10.0
 
 
-def index_by_image(pod: Object) -> tuple[str, ...]:
+def index_by_image(pod: v1.Pod) -> tuple[str, ...]:
     """Pods that run upstream's snapshot-controller, whichever registry it is from."""
     if (pod.get("status") or {}).get("phase") != "Running":
         return ()
@@ -42,7 +44,7 @@ class SnapshotController:
     def __init__(self, context: ControllerContext) -> None:
         self._context = context
         self._client = context.client
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index(_BY_IMAGE, index_by_image)
         context.informers.informer(PERSISTENT_VOLUME_CLAIMS).on_change(self._on_claim)
         context.recorder(SOURCE)  # Recorders run from the start on.
@@ -101,7 +103,7 @@ class SnapshotController:
                 return f"pod {key_of(pod)} manages them"
         return ""
 
-    async def _may_write(self, pod: Object) -> bool:
+    async def _may_write(self, pod: v1.Pod) -> bool:
         account = pod["spec"].get("serviceAccountName") or "default"
         attributes = {"group": CONTENTS.group, "resource": CONTENTS.resource, "verb": "create"}
         spec = {

@@ -13,7 +13,7 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from control_plane.api import data_sources
+from control_plane.api import data_sources, v1
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -193,7 +193,7 @@ def member_name(group: Object, handle: str, *, content: bool = False) -> str:
     return f"{'snapcontent' if content else 'snapshot'}-{digest}"
 
 
-def owner(group: Object) -> Object:
+def owner(group: Object) -> v1.OwnerReference:
     """A member's reference to its group."""
     return {
         "apiVersion": GROUP_SNAPSHOTS.api_version,

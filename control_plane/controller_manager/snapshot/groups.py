@@ -29,22 +29,23 @@ from control_plane.api.meta import (
 )
 from control_plane.api.node_storage import DRIVER
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from control_plane.client.controller import Controller
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.snapshot import group_rules, rules
 from control_plane.controller_manager.snapshot.group_rules import GROUP_CLASSES, GROUP_CONTENTS
+from control_plane.controller_manager.snapshot.reconciler import RETRY_SECONDS, SnapshotReconciler
 from control_plane.controller_manager.snapshot.rules import GROUP_SNAPSHOTS
-from control_plane.controller_manager.snapshot.store import SOURCE, Store
+from control_plane.controller_manager.snapshot.store import Store
 
 _BY_GROUP: Final = "group"
 _BY_HANDLE: Final = "handle"
-_AGAIN: Final = 15.0
-"""Seconds after which a group with a fault is looked at again."""
 
 
-class Groups:
+class Groups(SnapshotReconciler):
     """Keys are groups (with a namespace) and their contents (without). ``look_at`` gets keys of members."""
+
+    reference_field = "volumeGroupSnapshotRef"
+    class_field = "volumeGroupSnapshotClassName"
 
     def __init__(
         self,
@@ -53,29 +54,17 @@ class Groups:
         store: Store,
         look_at: Callable[[ObjectKey], None],
     ) -> None:
-        self._store = store
-        self._look_at = look_at
-        self._recorder = context.recorder(SOURCE)
-        self._controller: Controller[ObjectKey] = Controller(
-            "group-snapshots", self.reconcile, clock=context.clock
-        )
         self._groups = informers.informer(GROUP_SNAPSHOTS)
-        self._contents = informers.informer(GROUP_CONTENTS)
+        super().__init__(context, "group-snapshots", store, self._groups, informers.informer(GROUP_CONTENTS))
+        self._look_at = look_at
         self._classes = informers.informer(GROUP_CLASSES)
         self._members = informers.informer(SNAPSHOTS)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._volumes = context.informers.informer(PERSISTENT_VOLUMES)
-        store.add(
-            {
-                GROUP_SNAPSHOTS: self._groups,
-                GROUP_CONTENTS: self._contents,
-                GROUP_CLASSES: self._classes,
-            }
-        )
+        store.add({GROUP_CLASSES: self._classes})
         self._members.add_index(_BY_GROUP, _group_of)
         self._contents.add_index(_BY_HANDLE, _handle_of)
         self._groups.on_change(self._on_group)
-        self._contents.on_change(self._on_content)
 
     def _on_group(self, group: Object) -> None:
         self._controller.enqueue(key_of(group))
@@ -84,33 +73,10 @@ class Groups:
         for member in self._members_of(group):
             self._look_at(key_of(member))
 
-    def _on_content(self, content: Object) -> None:
-        self._controller.enqueue(key_of(content))
-        reference = content["spec"]["volumeGroupSnapshotRef"]
-        self._controller.enqueue(ObjectKey(str(reference.get("namespace")), str(reference.get("name"))))
-
     async def run(self) -> None:
         for informer in (self._groups, self._contents, self._classes):
             await informer.wait_for_sync()
         await self._controller.run()
-
-    async def reconcile(self, key: ObjectKey) -> float | None:
-        if not key.namespace:
-            content = self._contents.lister.by_key(key)
-            if content is not None:
-                await self._sync_content(content)
-            return None
-        group = self._groups.lister.by_key(key)
-        if group is None:
-            return None
-        if is_deleting(group):
-            return await self._end(group)
-        try:
-            await self._sync(group)
-        except rules.Fault as fault:
-            await self._store.tell(GROUP_SNAPSHOTS, group, fault)
-            return _AGAIN
-        return None
 
     # ---- what members are told
 
@@ -265,13 +231,6 @@ class Groups:
             )
             raise rules.Fault("GroupSnapshotContentCreationFailed", message) from error
 
-    async def _bind(self, group: Object, content: Object) -> Object:
-        """A content that somebody has made for a group of this name."""
-        spec: Object = {"volumeGroupSnapshotRef": {"uid": uid_of(group)}}
-        if name := group["spec"].get("volumeGroupSnapshotClassName"):
-            spec["volumeGroupSnapshotClassName"] = name
-        return await self._store.patch(GROUP_CONTENTS, content, {"spec": spec})
-
     async def _make_members(self, group: Object, content: Object) -> None:
         """The snapshots of which the driver has told."""
         taken = {str(told["volumeHandle"]): told for told in group_rules.taken(content)}
@@ -309,7 +268,7 @@ class Groups:
 
     # ---- and the end
 
-    async def _end(self, group: Object) -> float | None:
+    async def _finalize(self, group: Object) -> float | None:
         if group_rules.BOUND not in rules.finalizers(group):
             return None
         name = group_rules.bound_name(group) or group_rules.wanted_content(group)
@@ -325,7 +284,7 @@ class Groups:
                     "used to restore a PVC"
                 )
                 self._recorder.event(group, "Warning", "SnapshotDeletePending", message)
-                return _AGAIN
+                return RETRY_SECONDS
         goes = content is not None and content["spec"]["deletionPolicy"] == "Delete"
         if content is not None:
             if group_rules.BEING_DELETED not in annotations_of(content):

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from fractions import Fraction
 from typing import Final
 
-from control_plane.api import data_sources, node_affinity, quantity
+from control_plane.api import data_sources, node_affinity, quantity, v1
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -141,7 +141,7 @@ def default_class(classes: Iterable[Object], driver: str) -> Object:
     )
 
 
-def node_of(volume: Object, nodes: Iterable[Object]) -> str:
+def node_of(volume: Object, nodes: Iterable[v1.Node]) -> str:
     """The node whose driver takes snapshots of the volume, where drivers do so on each node for itself."""
     required = (volume["spec"].get("nodeAffinity") or {}).get("required") or {}
     terms = required.get("nodeSelectorTerms") or ()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from control_plane.api import data_sources
+from control_plane.api import data_sources, v1
 from control_plane.api.data_sources import AS_SOURCE, CONTENT_BOUND, CONTENTS, SNAPSHOT_CLASSES, SNAPSHOTS
 from control_plane.api.meta import (
     Object,
@@ -25,47 +25,38 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.resources import NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from control_plane.client.controller import Controller
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.snapshot import rules
-from control_plane.controller_manager.snapshot.store import SOURCE, Store
+from control_plane.controller_manager.snapshot.reconciler import RETRY_SECONDS, SnapshotReconciler
+from control_plane.controller_manager.snapshot.store import Store
 
 if TYPE_CHECKING:
     from control_plane.controller_manager.snapshot.groups import Groups
 
 NAME: Final = "volume-snapshot-controller"
 _BY_CLAIM: Final = "claim"
-_AGAIN: Final = 15.0
-"""Seconds after which a snapshot with a fault is looked at again; a change of its claim does so at once."""
 
 
-class Snapshots:
+class Snapshots(SnapshotReconciler):
     """Keys are snapshots (with a namespace) and contents (without). For one run: it has informers of its own,
     because the definitions can go. ``with_groups``: there are snapshots of groups of volumes too."""
 
+    reference_field = "volumeSnapshotRef"
+    class_field = "volumeSnapshotClassName"
+
     def __init__(self, context: ControllerContext, *, with_groups: bool = False) -> None:
-        self._recorder = context.recorder(SOURCE)
         self._informers = SharedInformerFactory(context.client, context.clock)
-        self._controller: Controller[ObjectKey] = Controller(NAME, self.reconcile, clock=context.clock)
-        self._snapshots = self._informers.informer(SNAPSHOTS)
-        self._contents = self._informers.informer(CONTENTS)
         self._classes = self._informers.informer(SNAPSHOT_CLASSES)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._volumes = context.informers.informer(PERSISTENT_VOLUMES)
-        self._nodes = context.informers.informer(NODES)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+        store = Store(context, {SNAPSHOT_CLASSES: self._classes, PERSISTENT_VOLUME_CLAIMS: self._claims})
+        super().__init__(
+            context, NAME, store, self._informers.informer(SNAPSHOTS), self._informers.informer(CONTENTS)
+        )
         self._snapshots.add_index(_BY_CLAIM, _claim_of)
         self._snapshots.on_change(self._on_snapshot)
-        self._contents.on_change(self._on_content)
-        self._store = Store(
-            context,
-            {
-                SNAPSHOTS: self._snapshots,
-                CONTENTS: self._contents,
-                SNAPSHOT_CLASSES: self._classes,
-                PERSISTENT_VOLUME_CLAIMS: self._claims,
-            },
-        )
         self._groups: Groups | None = None
         if with_groups:
             # Few clusters have them.
@@ -76,11 +67,6 @@ class Snapshots:
     def _on_snapshot(self, snapshot: Object) -> None:
         self._controller.enqueue(key_of(snapshot))
         self._controller.enqueue(ObjectKey("", rules.bound_name(snapshot) or rules.wanted_content(snapshot)))
-
-    def _on_content(self, content: Object) -> None:
-        self._controller.enqueue(key_of(content))
-        reference = content["spec"]["volumeSnapshotRef"]
-        self._controller.enqueue(ObjectKey(str(reference.get("namespace")), str(reference.get("name"))))
 
     def look_at_claim(self, claim: Object) -> None:
         """A claim has changed: the snapshots that are taken of it, and the one that it begins with."""
@@ -101,24 +87,6 @@ class Snapshots:
             if self._groups is not None:
                 group.create_task(self._groups.run(), name="group-snapshots")
             await self._controller.run()
-
-    async def reconcile(self, key: ObjectKey) -> float | None:
-        if not key.namespace:
-            content = self._contents.lister.by_key(key)
-            if content is not None:
-                await self._sync_content(content)
-            return None
-        snapshot = self._snapshots.lister.by_key(key)
-        if snapshot is None:
-            return None
-        if is_deleting(snapshot):
-            return await self._end(snapshot)
-        try:
-            await self._sync(snapshot)
-        except rules.Fault as fault:
-            await self._store.tell(SNAPSHOTS, snapshot, fault)
-            return _AGAIN
-        return None
 
     # ---- contents
 
@@ -241,13 +209,6 @@ class Snapshots:
         self._recorder.event(snapshot, "Normal", "CreatingSnapshot", message)
         return made
 
-    async def _bind(self, snapshot: Object, content: Object) -> Object:
-        """A content that somebody has made for a snapshot of this name."""
-        spec: Object = {"volumeSnapshotRef": {"uid": uid_of(snapshot)}}
-        if name := snapshot["spec"].get("volumeSnapshotClassName"):
-            spec["volumeSnapshotClassName"] = name
-        return await self._store.patch(CONTENTS, content, {"spec": spec})
-
     async def _write_status(self, snapshot: Object, content: Object) -> None:
         """Raises: Fault."""
         group = self._groups.holder_of(content) if self._groups is not None else None
@@ -289,7 +250,7 @@ class Snapshots:
 
     # ---- and the end
 
-    async def _end(self, snapshot: Object) -> float | None:
+    async def _finalize(self, snapshot: Object) -> float | None:
         if not rules.is_candidate(snapshot):
             await self._free_claim(snapshot, ends=True)
             return None
@@ -302,10 +263,10 @@ class Snapshots:
         if content is not None and rules.is_restored(snapshot, claims):
             message = "Snapshot is being used to restore a PVC"
             self._recorder.event(snapshot, "Warning", "SnapshotDeletePending", message)
-            return _AGAIN
+            return RETRY_SECONDS
         if self._groups is not None and (why := self._groups.why_kept(snapshot)):
             self._recorder.event(snapshot, "Warning", "SnapshotDeletePending", why)
-            return _AGAIN
+            return RETRY_SECONDS
         goes = content is not None and content["spec"]["deletionPolicy"] == "Delete"
         if content is not None:
             await self._mark(content)

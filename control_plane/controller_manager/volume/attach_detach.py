@@ -16,6 +16,7 @@ from collections.abc import Iterable, Sequence
 
 from prometheus_client import Counter
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -34,6 +35,7 @@ from control_plane.api.resources import (
     VOLUME_ATTACHMENTS,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.volume import attachments
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, claims_of, index_by_claim
@@ -54,7 +56,7 @@ def _volume_of(attachment: Object) -> str:
     return str((attachment["spec"].get("source") or {}).get("persistentVolumeName") or "")
 
 
-def _attached_to(node: Object) -> list[str]:
+def _attached_to(node: v1.Node) -> list[str]:
     return [one["name"] for one in (node.get("status") or {}).get("volumesAttached") or ()]
 
 
@@ -70,7 +72,8 @@ class AttachDetachController:
             "persistentvolume-attach-detach-controller", self.reconcile, workers=10, clock=context.clock
         )
         informers = context.informers
-        self._pods, self._nodes = informers.informer(PODS), informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = informers.informer(PODS)
+        self._nodes: Informer[v1.Node] = informers.informer(NODES)
         self._claims = informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._volumes = informers.informer(PERSISTENT_VOLUMES)
         self._drivers = informers.informer(CSI_DRIVERS)
@@ -88,7 +91,7 @@ class AttachDetachController:
         )
         self._node_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         #: Nodes as they were when they were deleted: their machines may still run.
-        self._gone: dict[str, Object] = {}
+        self._gone: dict[str, v1.Node] = {}
         #: By name of the attachment: those about to be deleted, and since when no pod needs them.
         self._leaving: set[str] = set()
         self._unneeded_since: dict[str, float] = {}
@@ -101,27 +104,27 @@ class AttachDetachController:
         if volume:
             self._controller.enqueue(str(volume))
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         if (pod.get("spec") or {}).get("nodeName"):
             for name in claims_of(pod):
                 claim = self._claims.lister.get(name, namespace_of(pod))
                 self._enqueue(claim and claim["spec"].get("volumeName"))
 
-    def _on_node_deleted(self, node: Object) -> None:
+    def _on_node_deleted(self, node: v1.Node) -> None:
         if self._attachments.lister.by_index(_BY_NODE, name_of(node)):
             self._gone[name_of(node)] = node
         self._on_node(node)
 
-    def _on_node_added(self, node: Object) -> None:
+    def _on_node_added(self, node: v1.Node) -> None:
         self._gone.pop(name_of(node), None)
         self._on_node(node)
 
-    def _on_node(self, node: Object) -> None:
+    def _on_node(self, node: v1.Node) -> None:
         for one in self._attachments.lister.by_index(_BY_NODE, name_of(node)):
             self._enqueue(_volume_of(one))
 
-    def _on_node_update(self, old: Object, new: Object) -> None:
-        def relevant(node: Object) -> object:
+    def _on_node_update(self, old: v1.Node, new: v1.Node) -> None:
+        def relevant(node: v1.Node) -> object:
             status = node.get("status") or {}
             return (
                 status.get("volumesInUse"),
@@ -156,7 +159,7 @@ class AttachDetachController:
         present = [
             one for one in self._attachments.lister.by_index(_BY_VOLUME, name) if attachments.is_ours(one)
         ]
-        wanted: dict[str, list[Object]] = {}
+        wanted: dict[str, list[v1.Pod]] = {}
         if volume is not None and self._needs_attaching(volume):
             pods = self._pods_of(volume)
             nodes = {str(pod["spec"].get("nodeName")) for pod in pods}
@@ -182,7 +185,7 @@ class AttachDetachController:
         driver = (volume["spec"].get("csi") or {}).get("driver") or ""
         return attachments.needs_attaching(volume, self._drivers.lister.get(driver))
 
-    def _pods_of(self, volume: Object) -> list[Object]:
+    def _pods_of(self, volume: Object) -> list[v1.Pod]:
         reference = volume["spec"].get("claimRef") or {}
         key = ObjectKey(str(reference.get("namespace") or ""), str(reference.get("name") or ""))
         claim = self._claims.lister.by_key(key)
@@ -193,7 +196,7 @@ class AttachDetachController:
         return self._pods.lister.by_index(CLAIM_INDEX, str(key))
 
     # ---- attaching
-    async def _attach(self, volume: Object, node: str, pods: Sequence[Object], present: list[Object]) -> None:
+    async def _attach(self, volume: Object, node: str, pods: Sequence[v1.Pod], present: list[Object]) -> None:
         """Adds to ``present``: the next node that wants the volume has to know."""
         if present and not attachments.may_be_on_many(volume):
             others = {one["spec"]["nodeName"] for one in present}
@@ -213,14 +216,14 @@ class AttachDetachController:
             self._attachments.learn(made)
             log.info("attaching volume %s to node %s", name_of(volume), node)
 
-    def _not_told(self, volume: Object, pods: Iterable[Object]) -> list[Object]:
+    def _not_told(self, volume: Object, pods: Iterable[v1.Pod]) -> list[v1.Pod]:
         """Pods that have not heard yet that they wait for this volume."""
         told = self._told[name_of(volume)]
         fresh = [pod for pod in pods if uid_of(pod) not in told]
         told.update(uid_of(pod) for pod in fresh)
         return fresh
 
-    async def _attached(self, volume: Object, attachment: Object, pods: Sequence[Object]) -> None:
+    async def _attached(self, volume: Object, attachment: Object, pods: Sequence[v1.Pod]) -> None:
         """Lets the kubelet mount what is attached, and tells of what is not."""
         self._unneeded_since.pop(name_of(attachment), None)
         if is_deleting(attachment):
@@ -240,7 +243,7 @@ class AttachDetachController:
             message = f'AttachVolume.Attach failed for volume "{name_of(volume)}" : {problem}'
             self._tell(pods, "Warning", "FailedAttachVolume", message)
 
-    def _tell(self, pods: Iterable[Object], kind: str, reason: str, message: str) -> None:
+    def _tell(self, pods: Iterable[v1.Pod], kind: str, reason: str, message: str) -> None:
         for pod in pods:
             self._recorder.event({"apiVersion": "v1", "kind": "Pod", **pod}, kind, reason, message)
 
@@ -278,14 +281,15 @@ class AttachDetachController:
         self._announced.discard(uid_of(attachment))
         return True
 
-    async def _live_node(self, name: str) -> Object | None:
+    async def _live_node(self, name: str) -> v1.Node | None:
         """Of one that has gone, its last state."""
         try:
-            return await self._client.get(NODES, name)
+            node: v1.Node = await self._client.get(NODES, name)
         except StatusError as error:
             if is_not_found(error):
                 return self._gone.get(name)
             raise
+        return node
 
     # ---- the nodes' status
     async def _report(self, node_name: str) -> bool:

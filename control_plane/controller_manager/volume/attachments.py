@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from control_plane.api import volume_names
+from control_plane.api import v1, volume_names
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -60,11 +60,11 @@ def is_attached(attachment: Object) -> bool:
     return bool((attachment.get("status") or {}).get("attached"))
 
 
-def is_managed(node: Object | None) -> bool:
+def is_managed(node: v1.Node | None) -> bool:
     return node is not None and annotations_of(node).get(_MANAGED) == "true"
 
 
-def _is_over(pod: Object) -> bool:
+def _is_over(pod: v1.Pod) -> bool:
     """Nothing of the pod runs, or ever will again."""
     status = pod.get("status") or {}
     if status.get("phase") in ("Succeeded", "Failed"):
@@ -73,9 +73,9 @@ def _is_over(pod: Object) -> bool:
     return is_deleting(pod) and all("terminated" in state or "waiting" in state for state in states)
 
 
-def wanted_on(pods: Iterable[Object], nodes: Mapping[str, Object | None]) -> dict[str, list[Object]]:
+def wanted_on(pods: Iterable[v1.Pod], nodes: Mapping[str, v1.Node | None]) -> dict[str, list[v1.Pod]]:
     """The pods that need the volume, by node."""
-    found: dict[str, list[Object]] = {}
+    found: dict[str, list[v1.Pod]] = {}
     for pod in pods:
         node = str((pod.get("spec") or {}).get("nodeName") or "")
         keep = annotations_of(nodes.get(node) or {}).get(_KEEP) == "true"
@@ -88,7 +88,7 @@ def may_be_on_many(volume: Object) -> bool:
     return bool({"ReadWriteMany", "ReadOnlyMany"} & set(volume["spec"].get("accessModes") or ()))
 
 
-def forced(node: Object | None, waited: float, *, after_timeout: bool = True) -> str:
+def forced(node: v1.Node | None, waited: float, *, after_timeout: bool = True) -> str:
     """Why a volume may be taken from a node that says it uses it; empty: it may not.
 
     ``node`` is None for one that has gone; ``waited``: seconds since no pod there needs the volume.
@@ -100,12 +100,12 @@ def forced(node: Object | None, waited: float, *, after_timeout: bool = True) ->
     return "timeout" if after_timeout and waited >= MAX_WAIT_FOR_UNMOUNT and not healthy else ""
 
 
-def is_in_use(node: Object | None, name: str) -> bool:
+def is_in_use(node: v1.Node | None, name: str) -> bool:
     """Of a node that nobody has seen one must assume it."""
     return node is None or name in ((node.get("status") or {}).get("volumesInUse") or ())
 
 
-def occupied_message(volume: str, pod: Object, holders: Sequence[Object]) -> str:
+def occupied_message(volume: str, pod: v1.Pod, holders: Sequence[v1.Pod]) -> str:
     """Why a pod waits for a volume that another node has; pods of other namespaces are only counted."""
     start = f'Waiting for detach for volume "{volume}" Volume is already '
     if not holders:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 
-from control_plane.api import pvc_matching
+from control_plane.api import pvc_matching, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -31,6 +31,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.volume import binding
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, index_by_claim
@@ -57,7 +58,7 @@ class VolumeBinder:
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._volumes = context.informers.informer(PERSISTENT_VOLUMES)
         self._classes = context.informers.informer(STORAGE_CLASSES)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index(CLAIM_INDEX, index_by_claim)
         self._claims.on_change(self._on_claim)
         self._volumes.on_change(self._on_volume)

@@ -5,6 +5,7 @@ Source: k8s.io/kubernetes/pkg/controller/volume/ephemeral.
 
 from __future__ import annotations
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists
 from control_plane.api.meta import (
     GroupVersionKind,
@@ -20,6 +21,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PODS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_terminated
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, index_by_claim
@@ -27,14 +29,14 @@ from control_plane.controller_manager.volume.protection import CLAIM_INDEX, inde
 _POD = GroupVersionKind("", "v1", "Pod")
 
 
-def claims_for(pod: Object) -> dict[str, Object]:
+def claims_for(pod: v1.Pod) -> dict[str, Object]:
     """The claims that a pod's ephemeral volumes ask for, by volume."""
     made: dict[str, Object] = {}
     for volume in (pod.get("spec") or {}).get("volumes") or ():
         template = (volume.get("ephemeral") or {}).get("volumeClaimTemplate")
         if not template:
             continue
-        meta: Object = {
+        meta: v1.ObjectMeta = {
             "name": f"{name_of(pod)}-{volume['name']}",
             "namespace": namespace_of(pod),
             "ownerReferences": [new_controller_reference(pod, _POD)],
@@ -63,13 +65,13 @@ class EphemeralVolumeController:
             workers=context.workers("concurrent-ephemeralvolume-syncs"),
             clock=context.clock,
         )
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._pods.add_index(CLAIM_INDEX, index_by_claim)
         self._pods.add_handler(on_add=self._on_pod)
         self._claims.add_handler(on_delete=self._on_claim_deleted)
 
-    def _on_pod(self, pod: Object) -> None:
+    def _on_pod(self, pod: v1.Pod) -> None:
         if any(volume.get("ephemeral") for volume in (pod.get("spec") or {}).get("volumes") or ()):
             self._controller.enqueue(key_of(pod))
 
@@ -96,7 +98,7 @@ class EphemeralVolumeController:
                 raise
         return None
 
-    async def _ensure(self, pod: Object, claim: Object) -> None:
+    async def _ensure(self, pod: v1.Pod, claim: Object) -> None:
         """Raises StatusError, also if the name belongs to a claim of somebody else's, whose data it is."""
         there = self._claims.lister.by_key(key_of(claim))
         if there is None:

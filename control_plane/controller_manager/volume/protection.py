@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
+from typing import cast
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -29,6 +31,7 @@ from control_plane.api.resources import (
     GroupVersionResource,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
 from control_plane.controller_manager.context import ControllerContext
 
@@ -40,7 +43,7 @@ _IN_USE = ("PodUsingPVC", "A pod is currently referencing this PVC")
 _UNUSED = ("NoPodsUsingPVC", "No pods are currently referencing this PVC")
 
 
-def claims_of(pod: Object) -> list[str]:
+def claims_of(pod: v1.Pod) -> list[str]:
     """Names of the claims a pod mounts, ephemeral ones too."""
     names: list[str] = []
     for volume in (pod.get("spec") or {}).get("volumes") or ():
@@ -51,7 +54,7 @@ def claims_of(pod: Object) -> list[str]:
     return names
 
 
-def _uses(pod: Object, claim: Object) -> str:
+def _uses(pod: v1.Pod, claim: Object) -> str:
     """How the pod's volumes name the claim: ``persistentVolumeClaim``, ``ephemeral`` (made for this pod, not
     for one before it) or empty."""
     for volume in (pod.get("spec") or {}).get("volumes") or ():
@@ -62,7 +65,7 @@ def _uses(pod: Object, claim: Object) -> str:
     return ""
 
 
-def keeps(pod: Object, claim: Object) -> bool:
+def keeps(pod: v1.Pod, claim: Object) -> bool:
     """The pod runs (or is about to) on a node with this claim.
 
     An ephemeral one is let go when the pod is shut down: a finalizer may hold the pod until that is gone.
@@ -75,7 +78,7 @@ def keeps(pod: Object, claim: Object) -> bool:
     return use == "persistentVolumeClaim" or (use == "ephemeral" and not shut_down)
 
 
-def refers(pod: Object, claim: Object) -> bool:
+def refers(pod: v1.Pod, claim: Object) -> bool:
     """The pod uses the claim or is going to, scheduled or not (KEP-5541)."""
     return (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed") and bool(_uses(pod, claim))
 
@@ -93,7 +96,7 @@ def unused_condition(used: bool, now: datetime) -> Object:
     }
 
 
-def index_by_claim(pod: Object) -> Iterable[str]:
+def index_by_claim(pod: v1.Pod) -> Iterable[str]:
     return [f"{namespace_of(pod)}/{name}" for name in claims_of(pod)]
 
 
@@ -132,7 +135,7 @@ class ClaimProtectionController:
             "persistentvolumeclaim-protection-controller", self.reconcile, workers=2, clock=context.clock
         )
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index(CLAIM_INDEX, index_by_claim)
         self._claims.add_handler(on_add=self._on_claim, on_update=lambda _, new: self._on_claim(new))
         self._pods.add_handler(
@@ -146,7 +149,7 @@ class ClaimProtectionController:
         if is_deleting(claim) == protected or (_is_bound(claim) and _told_unused(claim) is None):
             self._controller.enqueue(key_of(claim))
 
-    def _on_pod(self, pod: Object, *, gone: bool = False) -> None:
+    def _on_pod(self, pod: v1.Pod, *, gone: bool = False) -> None:
         for name in claims_of(pod):
             claim = self._claims.lister.get(name, namespace_of(pod))
             if claim is None:
@@ -188,12 +191,12 @@ class ClaimProtectionController:
         changed = {**claim, "status": {**status, "conditions": conditions}}
         return await self._client.update(PERSISTENT_VOLUME_CLAIMS, changed, subresource="status")
 
-    async def _has_pod(self, key: ObjectKey, claim: Object, uses: Callable[[Object, Object], bool]) -> bool:
+    async def _has_pod(self, key: ObjectKey, claim: Object, uses: Callable[[v1.Pod, Object], bool]) -> bool:
         """By the cache, and if that knows no pod, by the live list: data is at stake."""
         if any(uses(pod, claim) for pod in self._pods.lister.by_index(CLAIM_INDEX, str(key))):
             return True
         live = await self._client.list(PODS, key.namespace)
-        return any(uses(pod, claim) for pod in live.items)
+        return any(uses(pod, claim) for pod in cast("list[v1.Pod]", live.items))
 
 
 class VolumeProtectionController:

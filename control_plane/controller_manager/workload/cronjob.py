@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
@@ -107,8 +108,8 @@ def zone_of(cron_job: Object) -> tzinfo:
 def job_for(cron_job: Object, at: datetime, zone: tzinfo) -> Object:
     """The job of one scheduled time; its name is the same whoever makes it, so there is only one."""
     template = cron_job["spec"].get("jobTemplate") or {}
-    meta = template.get("metadata") or {}
-    made: Object = {
+    meta = metadata(template)
+    made: v1.ObjectMeta = {
         "name": job_name(cron_job, at),
         "namespace": namespace_of(cron_job),
         "annotations": {
@@ -262,7 +263,7 @@ class CronJobController:
                 )
                 _forget(status, str(item.get("uid")))
 
-    async def _is_there(self, reference: Object) -> bool:
+    async def _is_there(self, reference: v1.ObjectReference) -> bool:
         """A job can be missing in a cache that is behind only; another one must not run beside it."""
         try:
             job = await self._client.get(JOBS, str(reference["name"]), str(reference["namespace"]))
@@ -280,7 +281,7 @@ class CronJobController:
                 with contextlib.suppress(StatusError):
                     await self._delete(cron_job, _reference(job), status)
 
-    async def _delete(self, cron_job: Object, job: Object, status: Object) -> None:
+    async def _delete(self, cron_job: Object, job: v1.ObjectReference, status: Object) -> None:
         """``job`` is a reference."""
         name = str(job["name"])
         try:
@@ -388,7 +389,7 @@ def _forget(status: Object, uid: str) -> None:
         status.pop("active", None)
 
 
-def _reference(job: Object) -> Object:
+def _reference(job: Object) -> v1.ObjectReference:
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",

@@ -10,7 +10,7 @@ from datetime import datetime
 
 import msgspec
 
-from control_plane.api import node_affinity
+from control_plane.api import node_affinity, v1
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of, metadata, name_of
 from control_plane.api.tolerations import any_tolerates
 from control_plane.controller_manager.node.lifecycle import taints_of
@@ -38,20 +38,20 @@ _TOLERATED = (
 _HOST_NETWORK_TOLERATED = ("node.kubernetes.io/network-unavailable", "NoSchedule")
 
 
-def with_tolerations(spec: Object) -> list[Object]:
+def with_tolerations(spec: v1.PodSpec) -> list[v1.Toleration]:
     """The template's tolerations and those every daemon pod has."""
     wanted = [*_TOLERATED, _HOST_NETWORK_TOLERATED] if spec.get("hostNetwork") else list(_TOLERATED)
     result = list(spec.get("tolerations") or ())
     for key, effect in wanted:
-        added = {"key": key, "operator": "Exists", "effect": effect}
+        added: v1.Toleration = {"key": key, "operator": "Exists", "effect": effect}
         if added not in result:
             result.append(added)
     return result
 
 
-def pinned(affinity: Object | None, node_name: str) -> Object:
+def pinned(affinity: v1.Affinity | None, node_name: str) -> v1.Affinity:
     """The affinity with its required node terms replaced by the node's name."""
-    node_affinity = {
+    node_affinity: v1.NodeAffinity = {
         **((affinity or {}).get("nodeAffinity") or {}),
         "requiredDuringSchedulingIgnoredDuringExecution": {
             "nodeSelectorTerms": [
@@ -62,9 +62,9 @@ def pinned(affinity: Object | None, node_name: str) -> Object:
     return {**(affinity or {}), "nodeAffinity": node_affinity}
 
 
-def pod_template(daemon_set: Object, digest: str, node_name: str) -> Object:
+def pod_template(daemon_set: Object, digest: str, node_name: str) -> v1.PodTemplateSpec:
     """The template of a pod for one node."""
-    template = daemon_set["spec"]["template"]
+    template: v1.PodTemplateSpec = daemon_set["spec"]["template"]
     meta = template.get("metadata") or {}
     labels = {**(meta.get("labels") or {}), HASH_LABEL: digest}
     generation = template_generation(daemon_set)
@@ -85,7 +85,7 @@ def template_generation(daemon_set: Object) -> str:
     return str(annotations_of(daemon_set).get(TEMPLATE_GENERATION) or "")
 
 
-def node_of(pod: Object) -> str:
+def node_of(pod: v1.Pod) -> str:
     """The node a daemon pod is on, or is pinned to. Empty if it is no daemon pod."""
     spec = pod.get("spec") or {}
     if spec.get("nodeName"):
@@ -101,9 +101,10 @@ def node_of(pod: Object) -> str:
     return ""
 
 
-def should_run(daemon_set: Object, node: Object) -> tuple[bool, bool]:
+def should_run(daemon_set: Object, node: v1.Node) -> tuple[bool, bool]:
     """(a pod is to be started there, a running one may stay)."""
-    spec = daemon_set["spec"]["template"].get("spec") or {}
+    template: v1.PodTemplateSpec = daemon_set["spec"]["template"]
+    spec = template.get("spec") or {}
     if spec.get("nodeName") not in (None, "", name_of(node)) or not node_affinity.matches(spec, node):
         return False, False
     tolerations = with_tolerations(spec)
@@ -114,7 +115,7 @@ def should_run(daemon_set: Object, node: Object) -> tuple[bool, bool]:
     return True, True
 
 
-def by_age(pods: Iterable[Object]) -> list[Object]:
+def by_age(pods: Iterable[v1.Pod]) -> list[v1.Pod]:
     """Scheduled ones first, then the oldest."""
     return sorted(
         pods,
@@ -126,7 +127,7 @@ def by_age(pods: Iterable[Object]) -> list[Object]:
     )
 
 
-def is_updated(pod: Object, digest: str, generation: str) -> bool:
+def is_updated(pod: v1.Pod, digest: str, generation: str) -> bool:
     labels = labels_of(pod)
     return labels.get(HASH_LABEL) == digest or (
         bool(generation) and labels.get(GENERATION_LABEL) == generation
@@ -154,13 +155,13 @@ class NodePlan(msgspec.Struct):
     """What is to happen on one node. ``failed`` are among ``delete``, subject to back-off."""
 
     create: bool = False
-    delete: list[Object] = msgspec.field(default_factory=list)
-    failed: list[Object] = msgspec.field(default_factory=list)
-    succeeded: list[Object] = msgspec.field(default_factory=list)
+    delete: list[v1.Pod] = msgspec.field(default_factory=list)
+    failed: list[v1.Pod] = msgspec.field(default_factory=list)
+    succeeded: list[v1.Pod] = msgspec.field(default_factory=list)
 
 
 def plan_node(
-    daemon_set: Object, node: Object, pods: Sequence[Object], digest: str, now: datetime
+    daemon_set: Object, node: v1.Node, pods: Sequence[v1.Pod], digest: str, now: datetime
 ) -> NodePlan:
     """Source: podsShouldBeOnNode."""
     start, stay = should_run(daemon_set, node)
@@ -169,7 +170,7 @@ def plan_node(
     if not pods:
         return NodePlan(create=start)
     plan = NodePlan()
-    running: list[Object] = []
+    running: list[v1.Pod] = []
     for pod in pods:
         if is_deleting(pod):
             continue
@@ -196,13 +197,13 @@ def plan_node(
     return plan
 
 
-_NodeState = tuple[Object | None, Object | None, bool]
+_NodeState = tuple[v1.Pod | None, v1.Pod | None, bool]
 
 
-def _updated_and_old(pods: Iterable[Object], digest: str, generation: str) -> _NodeState:
+def _updated_and_old(pods: Iterable[v1.Pod], digest: str, generation: str) -> _NodeState:
     """The one new and the one old pod of a node; False if there are more. Source: findUpdatedPodsOnNode."""
-    new: Object | None = None
-    old: Object | None = None
+    new: v1.Pod | None = None
+    old: v1.Pod | None = None
     for pod in pods:
         if is_deleting(pod):
             continue
@@ -219,11 +220,11 @@ def _updated_and_old(pods: Iterable[Object], digest: str, generation: str) -> _N
 
 def plan_rolling_update(
     daemon_set: Object,
-    nodes: Iterable[Object],
-    pods_by_node: Mapping[str, Sequence[Object]],
+    nodes: Iterable[v1.Node],
+    pods_by_node: Mapping[str, Sequence[v1.Pod]],
     digest: str,
     now: datetime,
-) -> tuple[list[Object], list[str]]:
+) -> tuple[list[v1.Pod], list[str]]:
     """Old pods that may go and nodes that get a second, new pod. Source: update.go (rollingUpdate)."""
     wanted = [name_of(node) for node in nodes if should_run(daemon_set, node)[0]]
     surge, unavailable = rolling_limits(daemon_set, len(wanted))
@@ -234,7 +235,7 @@ def plan_rolling_update(
     }
     wait = int(daemon_set["spec"].get("minReadySeconds") or 0)
 
-    def serves(pod: Object) -> bool:
+    def serves(pod: v1.Pod) -> bool:
         return is_pod_available(pod, wait, now)
 
     if surge == 0:
@@ -243,11 +244,11 @@ def plan_rolling_update(
 
 
 def _replace_in_place(
-    states: Iterable[_NodeState], limit: int, serves: Callable[[Object], bool]
-) -> list[Object]:
+    states: Iterable[_NodeState], limit: int, serves: Callable[[v1.Pod], bool]
+) -> list[v1.Pod]:
     """Old pods to delete: those that serve nobody, and as many others as may be unavailable."""
-    delete: list[Object] = []
-    candidates: list[Object] = []
+    delete: list[v1.Pod] = []
+    candidates: list[v1.Pod] = []
     spent = 0
     for new, old, ok in states:
         if not ok or (new is None) == (old is None):
@@ -264,14 +265,14 @@ def _replace_in_place(
 
 
 def _replace_beside(
-    states: Mapping[str, _NodeState], wanted: Set[str], limit: int, serves: Callable[[Object], bool]
-) -> tuple[list[Object], list[str]]:
+    states: Mapping[str, _NodeState], wanted: Set[str], limit: int, serves: Callable[[v1.Pod], bool]
+) -> tuple[list[v1.Pod], list[str]]:
     """Old pods whose successor serves, and the nodes that get one.
 
     A node on which none could start any more keeps its old pod until enough others serve.
     """
-    delete: list[Object] = []
-    leaving: list[Object] = []
+    delete: list[v1.Pod] = []
+    leaving: list[v1.Pod] = []
     replace_now: list[str] = []
     may_surge: list[str] = []
     spent = serving = 0
@@ -298,8 +299,8 @@ def _replace_beside(
 
 def daemon_set_status(
     daemon_set: Object,
-    nodes: Iterable[Object],
-    pods_by_node: Mapping[str, Sequence[Object]],
+    nodes: Iterable[v1.Node],
+    pods_by_node: Mapping[str, Sequence[v1.Pod]],
     digest: str,
     now: datetime,
     *,
@@ -345,9 +346,9 @@ def daemon_set_status(
     return status
 
 
-def group_by_node(pods: Iterable[Object]) -> dict[str, list[Object]]:
+def group_by_node(pods: Iterable[v1.Pod]) -> dict[str, list[v1.Pod]]:
     """Daemon pods by their node; finished ones that are being deleted are as good as gone."""
-    found: dict[str, list[Object]] = {}
+    found: dict[str, list[v1.Pod]] = {}
     for pod in pods:
         if is_pod_terminated(pod) and is_deleting(pod):
             continue

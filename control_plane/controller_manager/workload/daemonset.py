@@ -5,10 +5,9 @@ Source: k8s.io/kubernetes/pkg/controller/daemon.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
-from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api import v1
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
@@ -23,6 +22,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.node.lifecycle import taints_of
@@ -31,14 +31,13 @@ from control_plane.controller_manager.pod_events import PodEvents
 from control_plane.controller_manager.pods import (
     OWNER_INDEX,
     PodControl,
-    is_namespace_terminating,
     next_availability,
     pod_from_template,
-    slow_start,
 )
 from control_plane.controller_manager.workload import daemon_util as util
 from control_plane.controller_manager.workload.backoff import Backoff
 from control_plane.controller_manager.workload.history import Collision, RevisionHistory, hash_of
+from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +50,6 @@ class DaemonSetController:
         self._client = context.client
         self._clock = context.clock
         self._recorder = context.recorder("daemonset-controller")
-        self._pod_control = PodControl(context.client, self._recorder)
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
         self._failed = Backoff[tuple[str, int, str]](context.clock, first=1.0, longest=900.0)
         self._controller: Controller[ObjectKey] = Controller(
@@ -61,10 +59,11 @@ class DaemonSetController:
             clock=context.clock,
         )
         self._sets = context.informers.informer(DAEMON_SETS)
-        self._pods = context.informers.informer(PODS)
-        self._nodes = context.informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
         self._revisions = context.informers.informer(CONTROLLER_REVISIONS)
         self._history = RevisionHistory(context.client, self._sets, self._revisions, KIND)
+        self._batches = PodBatches(PodControl(context.client, self._recorder), self._expectations, self._pods)
         self._ownership = Ownership(context.client, KIND, self._sets, self._pods)
         self._sets.add_handler(
             on_add=self._enqueue, on_update=lambda _, new: self._enqueue(new), on_delete=self._on_set_deleted
@@ -97,11 +96,11 @@ class DaemonSetController:
             for item in self._history.ownership.matching(revision):
                 self._enqueue(item)
 
-    def _on_node(self, _: Object) -> None:
+    def _on_node(self, _: v1.Node) -> None:
         for item in self._sets.lister.list():
             self._enqueue(item)
 
-    def _on_node_updated(self, old: Object, new: Object) -> None:
+    def _on_node_updated(self, old: v1.Node, new: v1.Node) -> None:
         if labels_of(old) == labels_of(new) and taints_of(old) == taints_of(new):
             return
         for item in self._sets.lister.list():
@@ -151,7 +150,7 @@ class DaemonSetController:
             delete, create = util.plan_rolling_update(
                 daemon_set, self._nodes.lister.list(), pods, digest, self._clock.now()
             )
-            await self._sync_nodes(key, daemon_set, digest, create, delete)
+            await self._sync_nodes(daemon_set, digest, create, delete)
 
     async def _clean_up(self, daemon_set: Object, current: Object, revisions: list[Object]) -> None:
         """Deletes revisions beyond the limit that no pod has."""
@@ -159,7 +158,7 @@ class DaemonSetController:
         live = {name_of(item) for item in revisions if hash_of(item) in used}
         await self._history.truncate(daemon_set, revisions, {*live, name_of(current)})
 
-    async def _pods_by_node(self, daemon_set: Object) -> dict[str, list[Object]]:
+    async def _pods_by_node(self, daemon_set: Object) -> dict[str, list[v1.Pod]]:
         return util.group_by_node(await self._ownership.claim(daemon_set))
 
     async def _manage(self, key: ObjectKey, daemon_set: Object, digest: str) -> None:
@@ -167,7 +166,7 @@ class DaemonSetController:
         nodes = self._nodes.lister.list()
         pods_by_node = await self._pods_by_node(daemon_set)
         create: list[str] = []
-        delete: list[Object] = []
+        delete: list[v1.Pod] = []
         for node in nodes:
             name = name_of(node)
             plan = util.plan_node(daemon_set, node, pods_by_node.get(name, ()), digest, self._clock.now())
@@ -184,13 +183,13 @@ class DaemonSetController:
             for pod in pods
             if not (pod.get("spec") or {}).get("nodeName") and not is_deleting(pod)
         )
-        await self._sync_nodes(key, daemon_set, digest, create, delete)
+        await self._sync_nodes(daemon_set, digest, create, delete)
 
     def _replaced(
         self, key: ObjectKey, daemon_set: Object, node_name: str, plan: util.NodePlan
-    ) -> list[Object]:
+    ) -> list[v1.Pod]:
         """Finished pods that are killed now; a node whose pods keep failing is tried ever more rarely."""
-        delete: list[Object] = []
+        delete: list[v1.Pod] = []
         # A changed template is tried at once.
         generation = int((daemon_set.get("status") or {}).get("observedGeneration") or 0)
         tried = (uid_of(daemon_set), generation, node_name)
@@ -218,46 +217,11 @@ class DaemonSetController:
         return delete
 
     async def _sync_nodes(
-        self, key: ObjectKey, daemon_set: Object, digest: str, create: list[str], delete: list[Object]
+        self, daemon_set: Object, digest: str, create: list[str], delete: list[v1.Pod]
     ) -> None:
-        create, delete = create[:BURST], delete[:BURST]
-        if not create and not delete:
-            return
-        self._expectations.expect(key, len(create), [uid_of(pod) for pod in delete])
-        attempted = 0
-
-        async def make(index: int) -> None:
-            nonlocal attempted
-            attempted += 1
-            template = util.pod_template(daemon_set, digest, create[index])
-            try:
-                made = await self._pod_control.create(
-                    pod_from_template(template, daemon_set, KIND), daemon_set
-                )
-            except BaseException as error:
-                self._expectations.created(key)
-                if not (isinstance(error, StatusError) and is_namespace_terminating(error)):
-                    raise
-            else:
-                self._pods.learn(made)
-
-        async def remove(pod: Object) -> None:
-            try:
-                await self._pod_control.delete(pod, daemon_set)
-            except BaseException as error:
-                self._expectations.deleted(key, uid_of(pod))
-                if not is_not_found(error):
-                    raise
-
-        try:
-            await slow_start(len(create), make)
-        finally:
-            for _ in range(len(create) - attempted):
-                self._expectations.created(key)
-            results = await asyncio.gather(*(remove(pod) for pod in delete), return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+        templates = (util.pod_template(daemon_set, digest, node) for node in create[:BURST])
+        pods = [pod_from_template(template, daemon_set, KIND) for template in templates]
+        await self._batches.apply(daemon_set, create=pods, delete=delete[:BURST])
 
     async def _count_collision(self, daemon_set: Object) -> None:
         status = {**(daemon_set.get("status") or {})}

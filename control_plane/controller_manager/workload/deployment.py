@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -30,6 +31,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import DEPLOYMENTS, PODS, REPLICA_SETS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.pods import (
@@ -59,7 +61,7 @@ class DeploymentController:
         )
         self._deployments = context.informers.informer(DEPLOYMENTS)
         self._sets = context.informers.informer(REPLICA_SETS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._ownership = Ownership(context.client, KIND, self._deployments, self._sets)
         self._pods.add_index(OWNER_INDEX, index_by_controller)
         self._deployments.on_change(self._enqueue)
@@ -87,7 +89,7 @@ class DeploymentController:
             self._on_set(old)
         self._on_set(new)
 
-    def _on_pod_deleted(self, pod: Object) -> None:
+    def _on_pod_deleted(self, pod: v1.Pod) -> None:
         """A Recreate deployment waits for the last old pod to go."""
         reference = controller_of(pod)
         if reference is None or reference.get("kind") != "ReplicaSet":

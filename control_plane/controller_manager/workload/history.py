@@ -8,7 +8,7 @@ Source: k8s.io/kubernetes/pkg/controller/history.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
@@ -183,5 +183,5 @@ class RevisionHistory:
                     raise
 
 
-def hash_of(revision: Object) -> str:
+def hash_of(revision: Mapping[str, Any]) -> str:
     return str(labels_of(revision).get(HASH_LABEL) or "")

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import Counter
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     GroupVersionKind,
@@ -29,6 +30,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import JOBS, PODS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.expectations import Expectations
@@ -38,12 +40,11 @@ from control_plane.controller_manager.pods import (
     OWNER_INDEX,
     PodControl,
     deletion_rank,
-    is_namespace_terminating,
     pod_from_template,
-    slow_start,
 )
 from control_plane.controller_manager.workload import job_progress
 from control_plane.controller_manager.workload import job_util as util
+from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +57,6 @@ class JobController:
         self._client = context.client
         self._clock = context.clock
         self._recorder = context.recorder("job-controller")
-        self._pod_control = PodControl(context.client, self._recorder)
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
         self._failures: dict[ObjectKey, util.Failures] = {}
         self._controller: Controller[ObjectKey] = Controller(
@@ -66,7 +66,8 @@ class JobController:
             clock=context.clock,
         )
         self._jobs = context.informers.informer(JOBS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._batches = PodBatches(PodControl(context.client, self._recorder), self._expectations, self._pods)
         self._ownership = Ownership(context.client, KIND, self._jobs, self._pods, finalizer=util.FINALIZER)
         self._jobs.add_handler(
             on_add=self._enqueue, on_update=lambda _, new: self._enqueue(new), on_delete=self._on_job_deleted
@@ -93,7 +94,7 @@ class JobController:
         for pod in self._pods.lister.by_index(OWNER_INDEX, uid_of(job)):
             self._on_orphan(pod)
 
-    def _on_orphan(self, pod: Object) -> None:
+    def _on_orphan(self, pod: v1.Pod) -> None:
         """A pod whose job is gone must not hold on to its finalizer. Its key is marked by a slash."""
         there = self._pods.lister.by_key(key_of(pod)) is not None
         if there and util.has_finalizer(pod) and self._ownership.owner_key(pod) is None:
@@ -118,7 +119,7 @@ class JobController:
             return None
         return await self._sync(key, job, pods)
 
-    async def _sync(self, key: ObjectKey, job: Object, pods: list[Object]) -> float | None:
+    async def _sync(self, key: ObjectKey, job: Object, pods: list[v1.Pod]) -> float | None:
         now = self._clock.now()
         self._failures.setdefault(key, util.Failures()).note(job, pods)
         suspended = bool(job["spec"].get("suspend"))
@@ -132,7 +133,7 @@ class JobController:
         failure: BaseException | None = None
         if end is not None:
             counted = job_progress.account(job, status, pods, ended=end.kind)
-            await self._delete(key, job, [pod for pod in pods if util.is_active(pod)])
+            await self._batches.apply(job, delete=[pod for pod in pods if util.is_active(pod)])
         elif self._expectations.satisfied(key) and not is_deleting(job):
             try:
                 wait = await self._manage(key, job, counted, pods)
@@ -148,12 +149,12 @@ class JobController:
         return wait
 
     async def _manage(
-        self, key: ObjectKey, job: Object, counted: job_progress.Counted, pods: list[Object]
+        self, key: ObjectKey, job: Object, counted: job_progress.Counted, pods: list[v1.Pod]
     ) -> float | None:
         """Starts and stops pods; seconds to come back after when failures have to cool down."""
         active = [pod for pod in pods if util.is_active(pod)]
         if job["spec"].get("suspend"):
-            await self._stop(key, job, active)
+            await self._stop(job, active)
             return None
         indexed = util.is_indexed(job)
         victims = job_progress.duplicates(job, active) if indexed else []
@@ -165,7 +166,7 @@ class JobController:
             active.sort(key=lambda pod: deletion_rank(pod, now, related))
             victims.extend(active[: len(active) - wanted])
         if victims:
-            await self._stop(key, job, victims[:BURST])
+            await self._stop(job, victims[:BURST])
             return None
         missing = wanted - len(active)
         only_failed = util.replaces_only_failed(job)
@@ -178,7 +179,7 @@ class JobController:
         left = self._failures[key].seconds_left(self._clock.now())
         if left > 0:
             return left
-        await self._create(key, job, [util.pod_template(job)] * min(missing, BURST), None)
+        await self._create(job, [util.pod_template(job)] * min(missing, BURST), None)
         return None
 
     async def _create_indexed(
@@ -186,7 +187,7 @@ class JobController:
         key: ObjectKey,
         job: Object,
         counted: job_progress.Counted,
-        pods: list[Object],
+        pods: list[v1.Pod],
         missing: int,
         only_failed: bool,
     ) -> float | None:
@@ -198,7 +199,7 @@ class JobController:
                 return left
         wait: float | None = None
         template = util.pod_template(job)
-        templates: list[Object] = []
+        templates: list[v1.PodTemplateSpec] = []
         chosen: list[int] = []
         for index in job_progress.free_indexes(job, counted, pods, missing, terminating=only_failed):
             last = counted.waiting.get(index)
@@ -209,58 +210,23 @@ class JobController:
             failures = job_progress.failures_of_next(job, last) if per_index else None
             templates.append(util.with_index(template, name_of(job), index, failures))
             chosen.append(index)
-        await self._create(key, job, templates, chosen)
+        await self._create(job, templates, chosen)
         return wait
 
     async def _create(
-        self, key: ObjectKey, job: Object, templates: list[Object], indexes: list[int] | None
+        self, job: Object, templates: list[v1.PodTemplateSpec], indexes: list[int] | None
     ) -> None:
-        count = len(templates)
-        if not count:
-            return
-        self._expectations.expect(key, creations=count)
-        attempted = 0
-
-        async def make(number: int) -> None:
-            nonlocal attempted
-            attempted += 1
+        pods = []
+        for number, template in enumerate(templates):
             prefix = f"{name_of(job)}-" if indexes is None else f"{name_of(job)}-{indexes[number]}-"
-            pod = pod_from_template(templates[number], job, KIND, generate_name=prefix)
-            try:
-                made = await self._pod_control.create(pod, job)
-            except BaseException as error:
-                self._expectations.created(key)
-                if not (isinstance(error, StatusError) and is_namespace_terminating(error)):
-                    raise
-            else:
-                self._pods.learn(made)
+            pods.append(pod_from_template(template, job, KIND, generate_name=prefix))
+        await self._batches.apply(job, create=pods)
 
-        try:
-            await slow_start(count, make)
-        finally:
-            for _ in range(count - attempted):
-                self._expectations.created(key)
-
-    async def _stop(self, key: ObjectKey, job: Object, pods: list[Object]) -> None:
+    async def _stop(self, job: Object, pods: list[v1.Pod]) -> None:
         """Deletes pods that the job no longer wants. Without their finalizers first, so that none counts as
         failed. Source: deleteJobPods."""
         await self._remove_finalizers([pod for pod in pods if util.has_finalizer(pod)])
-        await self._delete(key, job, pods)
-
-    async def _delete(self, key: ObjectKey, job: Object, victims: list[Object]) -> None:
-        self._expectations.expect(key, deletions=[uid_of(pod) for pod in victims])
-
-        async def delete(pod: Object) -> None:
-            try:
-                await self._pod_control.delete(pod, job)
-            except BaseException as error:
-                self._expectations.deleted(key, uid_of(pod))
-                if not is_not_found(error):
-                    raise
-
-        for result in await asyncio.gather(*(delete(pod) for pod in victims), return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
+        await self._batches.apply(job, delete=pods)
 
     # --- status
 
@@ -269,7 +235,7 @@ class JobController:
         key: ObjectKey,
         job: Object,
         counted: job_progress.Counted,
-        pods: list[Object],
+        pods: list[v1.Pod],
         end: job_progress.End | None,
     ) -> None:
         """Status first, then finalizers: the order that makes the counting exact."""
@@ -290,7 +256,7 @@ class JobController:
         await self._release(job, counted.release)
 
     def _status(
-        self, job: Object, counted: job_progress.Counted, pods: list[Object], end: job_progress.End | None
+        self, job: Object, counted: job_progress.Counted, pods: list[v1.Pod], end: job_progress.End | None
     ) -> Object:
         now = self._clock.now()
         active, ready, terminating = util.count_pods(pods)
@@ -357,23 +323,23 @@ class JobController:
                 case "Suspended", "False":
                     self._recorder.event(job, "Normal", "Resumed", "Job resumed")
 
-    async def _release(self, job: Object, pods: list[Object]) -> None:
+    async def _release(self, job: Object, pods: list[v1.Pod]) -> None:
         await self._remove_finalizers(pods)
         if pods:
             self._enqueue(job)
 
-    async def _remove_finalizers(self, pods: list[Object]) -> None:
+    async def _remove_finalizers(self, pods: list[v1.Pod]) -> None:
         for result in await asyncio.gather(
             *(self._remove_finalizer(pod) for pod in pods), return_exceptions=True
         ):
             if isinstance(result, BaseException):
                 raise result
 
-    async def _remove_finalizer(self, pod: Object) -> None:
+    async def _remove_finalizer(self, pod: v1.Pod) -> None:
         # Taken out by the server: others may have put theirs beside it since.
         meta = {"uid": uid_of(pod), "$deleteFromPrimitiveList/finalizers": [util.FINALIZER]}
         try:
-            updated = await self._client.patch(
+            updated: v1.Pod = await self._client.patch(
                 PODS, name_of(pod), {"metadata": meta}, namespace_of(pod), patch_type=STRATEGIC
             )
         except StatusError as error:

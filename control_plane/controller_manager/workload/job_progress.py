@@ -14,6 +14,7 @@ from datetime import datetime
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, is_deleting, metadata, parse_time, uid_of
 from control_plane.controller_manager.pods import is_pod_terminated, phase_of
 from control_plane.controller_manager.workload import job_util as util
@@ -31,7 +32,7 @@ class Verdict(msgspec.Struct, frozen=True):
     message: str = ""
 
 
-def judge(job: Object, pod: Object) -> Verdict:
+def judge(job: Object, pod: v1.Pod) -> Verdict:
     """Source: matchPodFailurePolicy. The first rule that matches decides."""
     policy = job["spec"].get("podFailurePolicy")
     name = f"{metadata(pod).get('namespace')}/{metadata(pod).get('name')}"
@@ -62,7 +63,7 @@ def judge(job: Object, pod: Object) -> Verdict:
     return Verdict()
 
 
-def _matching_container(pod: Object, requirement: Object) -> tuple[str, int] | None:
+def _matching_container(pod: v1.Pod, requirement: Object) -> tuple[str, int] | None:
     status = pod.get("status") or {}
     wanted = requirement.get("containerName")
     values = requirement.get("values") or ()
@@ -92,12 +93,12 @@ class Counted(msgspec.Struct):
     uncounted_failed: list[str]
     completed: util.Indexes
     failed_indexes: util.Indexes
-    release: list[Object]
-    waiting: dict[int, Object]
+    release: list[v1.Pod]
+    waiting: dict[int, v1.Pod]
     changed: bool = False
 
 
-def settle(job: Object, pods: Iterable[Object]) -> Object:
+def settle(job: Object, pods: Iterable[v1.Pod]) -> Object:
     """The status with every uncounted pod counted that has lost its finalizer or is gone.
 
     Source: trackJobStatusAndRemoveFinalizers, cleanUncountedPodsWithoutFinalizers.
@@ -116,7 +117,7 @@ def settle(job: Object, pods: Iterable[Object]) -> Object:
     return status
 
 
-def account(job: Object, status: Object, pods: Sequence[Object], *, ended: str) -> Counted:
+def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) -> Counted:
     """Counts terminated pods that still hold the finalizer. ``ended`` is how the job has: Complete, Failed or
     empty. At the end its running pods are let go as well, and count as failed if the job has failed.
 
@@ -168,7 +169,7 @@ def account(job: Object, status: Object, pods: Sequence[Object], *, ended: str) 
     return result
 
 
-def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[Object]) -> util.Indexes:
+def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[v1.Pod]) -> util.Indexes:
     """Indexes that have used up ``backoffLimitPerIndex``, or that the failure policy gives up.
 
     Source: calculateFailedIndexes.
@@ -186,7 +187,7 @@ def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[Object]) ->
     return frozenset(index for index in found if 0 <= index < (util.completions_of(job) or 0))
 
 
-def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[Object]) -> dict[int, Object]:
+def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[v1.Pod]) -> dict[int, v1.Pod]:
     """Source: getPodsWithDelayedDeletionPerIndex."""
     if job["spec"].get("backoffLimitPerIndex") is None:
         return {}
@@ -195,7 +196,7 @@ def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[Object
         *counted.failed_indexes,
         *(util.index_of(pod) for pod in pods if util.is_active(pod) or phase_of(pod) == "Succeeded"),
     }
-    found: dict[int, Object] = {}
+    found: dict[int, v1.Pod] = {}
     for pod in sorted(pods, key=lambda pod: sum(util.index_failures(pod))):
         index = util.index_of(pod)
         if (
@@ -211,7 +212,7 @@ def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[Object
     return found
 
 
-def failures_of_next(job: Object, last: Object | None) -> tuple[int, int]:
+def failures_of_next(job: Object, last: v1.Pod | None) -> tuple[int, int]:
     """What the next pod of an index is to carry on. Source: getNewIndexFailureCounts."""
     if last is None:
         return 0, 0
@@ -247,7 +248,7 @@ def success_by_policy(job: Object, completed: util.Indexes) -> End | None:
     return None
 
 
-def restarts_of(pods: Iterable[Object]) -> int:
+def restarts_of(pods: Iterable[v1.Pod]) -> int:
     return sum(
         int(item.get("restartCount") or 0)
         for pod in pods
@@ -267,7 +268,7 @@ def seconds_past_deadline(job: Object, now: datetime) -> float | None:
     return (now - parse_time(str(start))).total_seconds() - float(limit)
 
 
-def why_ended(job: Object, counted: Counted, pods: Sequence[Object], now: datetime) -> End | None:
+def why_ended(job: Object, counted: Counted, pods: Sequence[v1.Pod], now: datetime) -> End | None:
     """None while the job goes on. Failures are looked at before successes, as upstream does."""
     interim = next(
         (
@@ -342,7 +343,7 @@ def wanted_active(job: Object, counted: Counted, active: int) -> int:
 
 
 def free_indexes(
-    job: Object, counted: Counted, pods: Iterable[Object], count: int, *, terminating: bool
+    job: Object, counted: Counted, pods: Iterable[v1.Pod], count: int, *, terminating: bool
 ) -> list[int]:
     """The lowest indexes without a pod that are neither done nor given up."""
     busy = {
@@ -359,10 +360,10 @@ def free_indexes(
     return found
 
 
-def duplicates(job: Object, active: Iterable[Object]) -> list[Object]:
+def duplicates(job: Object, active: Iterable[v1.Pod]) -> list[v1.Pod]:
     """Active pods whose index is out of range or has an older pod already."""
     seen: set[int] = set()
-    extra: list[Object] = []
+    extra: list[v1.Pod] = []
     for pod in sorted(active, key=lambda item: str(metadata(item).get("creationTimestamp") or "")):
         index = util.index_of(pod)
         if index in seen or not 0 <= index < (util.completions_of(job) or 0):

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -79,13 +80,13 @@ def parallelism_of(job: Object) -> int:
     return 1 if value is None else int(value)
 
 
-def index_of(pod: Object) -> int:
+def index_of(pod: v1.Pod) -> int:
     """The completion index; -1 for none."""
     text = annotations_of(pod).get(INDEX_ANNOTATION, "")
     return int(text) if text.isdigit() else -1
 
 
-def has_finalizer(pod: Object) -> bool:
+def has_finalizer(pod: v1.Pod) -> bool:
     return FINALIZER in (metadata(pod).get("finalizers") or ())
 
 
@@ -102,7 +103,7 @@ def replaces_only_failed(job: Object) -> bool:
     return policy == "Failed" or (policy is None and bool(job["spec"].get("podFailurePolicy")))
 
 
-def counts_as_failed(job: Object, pod: Object) -> bool:
+def counts_as_failed(job: Object, pod: v1.Pod) -> bool:
     """Failed, or on its way out. Source: isPodFailed."""
     if phase_of(pod) == "Failed":
         return True
@@ -111,14 +112,14 @@ def counts_as_failed(job: Object, pod: Object) -> bool:
     return is_deleting(pod) and phase_of(pod) != "Succeeded"
 
 
-def is_active(pod: Object) -> bool:
+def is_active(pod: v1.Pod) -> bool:
     return not is_pod_terminated(pod) and not is_deleting(pod)
 
 
 # --- back-off
 
 
-def finish_time(pod: Object) -> datetime | None:
+def finish_time(pod: v1.Pod) -> datetime | None:
     """When the last container ended; if the kubelet never told, when the pod was no longer ready, or asked
     to go. Source: getFinishedTime."""
     status, meta = pod.get("status") or {}, metadata(pod)
@@ -149,7 +150,7 @@ class Failures(msgspec.Struct):
     ended: dict[str, datetime] = {}
     success: datetime | None = None
 
-    def note(self, job: Object, pods: Iterable[Object]) -> None:
+    def note(self, job: Object, pods: Iterable[v1.Pod]) -> None:
         for pod in pods:
             moment = finish_time(pod)
             if moment is None or (is_deleting(pod) and not has_finalizer(pod)):
@@ -169,14 +170,14 @@ class Failures(msgspec.Struct):
         return _delay(len(self.ended)) - (now - max(self.ended.values())).total_seconds()
 
 
-def index_failures(pod: Object) -> tuple[int, int]:
+def index_failures(pod: v1.Pod) -> tuple[int, int]:
     """(failures that count, ignored ones) of the pods that the index had before this one."""
     found = (annotations_of(pod).get(name, "") for name in (FAILURE_COUNT_ANNOTATION, IGNORED_ANNOTATION))
     counted, ignored = (int(text) if text.isdigit() else 0 for text in found)
     return counted, ignored
 
 
-def index_backoff_left(last: Object, now: datetime) -> float:
+def index_backoff_left(last: v1.Pod, now: datetime) -> float:
     """Seconds before the index of a failed pod may have its next one."""
     moment = finish_time(last)
     return 0.0 if moment is None else _delay(sum(index_failures(last)) + 1) - (now - moment).total_seconds()
@@ -185,17 +186,19 @@ def index_backoff_left(last: Object, now: datetime) -> float:
 # --- pods and status
 
 
-def pod_template(job: Object) -> Object:
+def pod_template(job: Object) -> v1.PodTemplateSpec:
     """The template with the tracking finalizer."""
-    template = job["spec"]["template"]
-    meta = template.get("metadata") or {}
+    template: v1.PodTemplateSpec = job["spec"]["template"]
+    meta: v1.ObjectMeta = template.get("metadata") or {}
     finalizers = [*(meta.get("finalizers") or ())]
     if FINALIZER not in finalizers:
         finalizers.append(FINALIZER)
     return {**template, "metadata": {**meta, "finalizers": finalizers}}
 
 
-def with_index(template: Object, job_name: str, index: int, failures: tuple[int, int] | None) -> Object:
+def with_index(
+    template: v1.PodTemplateSpec, job_name: str, index: int, failures: tuple[int, int] | None
+) -> v1.PodTemplateSpec:
     """The template of one index: annotation, label, host name and ``JOB_COMPLETION_INDEX``. ``failures`` are
     those of ``index_failures``."""
     meta, spec = template.get("metadata") or {}, template.get("spec") or {}
@@ -204,18 +207,18 @@ def with_index(template: Object, job_name: str, index: int, failures: tuple[int,
         annotations[FAILURE_COUNT_ANNOTATION] = str(failures[0])
         if failures[1]:
             annotations[IGNORED_ANNOTATION] = str(failures[1])
-    variable = {
+    variable: v1.EnvVar = {
         "name": "JOB_COMPLETION_INDEX",
         "valueFrom": {"fieldRef": {"fieldPath": f"metadata.labels['{INDEX_ANNOTATION}']"}},
     }
 
-    def with_variable(container: Object) -> Object:
+    def with_variable(container: v1.Container) -> v1.Container:
         env = list(container.get("env") or ())
         if any(item.get("name") == variable["name"] for item in env):
             return container
         return {**container, "env": [*env, variable]}
 
-    changed = {**spec, "hostname": f"{job_name}-{index}"}
+    changed: v1.PodSpec = {**spec, "hostname": f"{job_name}-{index}"}
     for field in ("initContainers", "containers"):
         if spec.get(field):
             changed[field] = [with_variable(item) for item in spec[field]]
@@ -246,7 +249,7 @@ def with_condition(conditions: Iterable[Object], new: Object) -> list[Object]:
     return [*result, new] if new["status"] == "True" else result
 
 
-def count_pods(pods: Iterable[Object]) -> tuple[int, int, int]:
+def count_pods(pods: Iterable[v1.Pod]) -> tuple[int, int, int]:
     """(active, ready, terminating)."""
     active = ready = terminating = 0
     for pod in pods:

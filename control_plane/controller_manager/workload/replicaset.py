@@ -5,14 +5,13 @@ Source: k8s.io/kubernetes/pkg/controller/replicaset, pkg/controller/replication.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime
 
-from control_plane.api import selectors
-from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api import selectors, v1
+from control_plane.api.errors import StatusError
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
@@ -29,6 +28,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import PODS, GroupVersionResource
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.expectations import Expectations
@@ -39,15 +39,14 @@ from control_plane.controller_manager.pods import (
     PodControl,
     deletion_rank,
     index_by_controller,
-    is_namespace_terminating,
     is_pod_active,
     is_pod_available,
     is_pod_ready,
     is_pod_terminated,
     next_availability,
     pod_from_template,
-    slow_start,
 )
+from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)
 
@@ -66,14 +65,14 @@ class ReplicaSetController:
         self._resource = resource
         self._kind = GroupVersionKind(resource.group, resource.version, resource.kind)
         recorder = context.recorder(source)
-        self._pod_control = PodControl(context.client, recorder)
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
         workers = context.workers(f"concurrent-{'replicaset' if resource.group else 'rc'}-syncs")
         self._controller: Controller[ObjectKey] = Controller(
             source, self.reconcile, workers=workers, clock=context.clock
         )
         self._sets = context.informers.informer(resource)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._batches = PodBatches(PodControl(context.client, recorder), self._expectations, self._pods)
         self._ownership = Ownership(context.client, self._kind, self._sets, self._pods, self._selector)
         self._sets.add_index(OWNER_INDEX, index_by_controller)
         self._sets.add_handler(
@@ -119,7 +118,7 @@ class ReplicaSetController:
         failure: Exception | None = None
         if may_act and not is_deleting(current):
             try:
-                await self._scale(key, current, active)
+                await self._scale(current, active)
             except (StatusError, Unavailable, TimeoutError) as error:
                 failure = error
         terminating = sum(
@@ -131,40 +130,20 @@ class ReplicaSetController:
             raise failure
         return next_availability(active, int(current["spec"].get("minReadySeconds") or 0), self._clock.now())
 
-    async def _scale(self, key: ObjectKey, owner: Object, active: list[Object]) -> None:
+    async def _scale(self, owner: Object, active: list[v1.Pod]) -> None:
         """Adds the new pods to ``active``, which saves a status update that would be outdated at once."""
         wanted = owner["spec"].get("replicas")
         difference = len(active) - int(1 if wanted is None else wanted)
         if difference < 0:
-            await self._create(key, owner, active, min(-difference, BURST))
+            await self._create(owner, active, min(-difference, BURST))
         elif difference > 0:
-            await self._delete(key, owner, active, min(difference, BURST))
+            await self._delete(owner, active, min(difference, BURST))
 
-    async def _create(self, key: ObjectKey, owner: Object, active: list[Object], count: int) -> None:
-        pod = pod_from_template(owner["spec"].get("template") or {}, owner, self._kind)
-        self._expectations.expect(key, creations=count)
-        attempted = 0
+    async def _create(self, owner: Object, active: list[v1.Pod], count: int) -> None:
+        pod = pod_from_template(owner["spec"].get("template", {}), owner, self._kind)
+        await self._batches.apply(owner, create=[pod] * count, on_created=active.append)
 
-        async def create(_: int) -> None:
-            nonlocal attempted
-            attempted += 1
-            try:
-                made = await self._pod_control.create(pod, owner)
-            except BaseException as error:
-                self._expectations.created(key)
-                if not (isinstance(error, StatusError) and is_namespace_terminating(error)):
-                    raise
-            else:
-                self._pods.learn(made)
-                active.append(made)
-
-        try:
-            await slow_start(count, create)
-        finally:
-            for _ in range(count - attempted):
-                self._expectations.created(key)
-
-    def _related(self, owner: Object, active: list[Object]) -> Iterable[Object]:
+    def _related(self, owner: Object, active: list[v1.Pod]) -> Iterable[v1.Pod]:
         """The active pods of all sets with the same controller: during a rollout, the ones that share a node
         are those of the whole Deployment. Source: getIndirectlyRelatedPods."""
         controller = controller_of(owner)
@@ -177,27 +156,14 @@ class ReplicaSetController:
             if is_pod_active(pod)
         )
 
-    async def _delete(self, key: ObjectKey, owner: Object, active: list[Object], count: int) -> None:
+    async def _delete(self, owner: Object, active: list[v1.Pod], count: int) -> None:
         now = self._clock.now()
         related = Counter(str(pod["spec"].get("nodeName") or "") for pod in self._related(owner, active))
         victims = sorted(active, key=lambda pod: deletion_rank(pod, now, related))[:count]
-        self._expectations.expect(key, deletions=[uid_of(pod) for pod in victims])
-
-        async def delete(pod: Object) -> None:
-            try:
-                await self._pod_control.delete(pod, owner)
-            except BaseException as error:
-                self._expectations.deleted(key, uid_of(pod))
-                if not is_not_found(error):
-                    raise
-
-        results = await asyncio.gather(*(delete(pod) for pod in victims), return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+        await self._batches.apply(owner, delete=victims)
 
     async def _update_status(
-        self, current: Object, active: list[Object], terminating: int, failure: Exception | None
+        self, current: Object, active: list[v1.Pod], terminating: int, failure: Exception | None
     ) -> None:
         status = replica_set_status(current, active, terminating, failure, self._clock.now())
         if self._resource.kind == "ReplicationController":
@@ -212,7 +178,7 @@ class ReplicaSetController:
 
 
 def replica_set_status(
-    current: Object, active: list[Object], terminating: int, failure: Exception | None, now: datetime
+    current: Object, active: list[v1.Pod], terminating: int, failure: Exception | None, now: datetime
 ) -> Object:
     """The status that describes what was found. Source: calculateStatus."""
     spec = current["spec"]

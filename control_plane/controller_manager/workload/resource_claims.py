@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from control_plane.api import resource_claims
+from control_plane.api import resource_claims, v1
 from control_plane.api.errors import StatusError, is_not_found, not_found
 from control_plane.api.meta import (
     GroupVersionKind,
@@ -32,6 +32,7 @@ from control_plane.api.meta import (
 from control_plane.api.resource_claims import ENTRY_ANNOTATION, FINALIZER
 from control_plane.api.resources import PODS, RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_terminated
@@ -49,11 +50,11 @@ class Work(NamedTuple):
     key: ObjectKey
 
 
-def _by_claim(pod: Object) -> Iterable[str]:
+def _by_claim(pod: v1.Pod) -> Iterable[str]:
     return {f"{namespace_of(pod)}/{name}" for name in resource_claims.claim_names(pod)}
 
 
-def _by_template(pod: Object) -> Iterable[str]:
+def _by_template(pod: v1.Pod) -> Iterable[str]:
     names = {entry.get("resourceClaimTemplateName") for entry in resource_claims.entries(pod)}
     return {f"{namespace_of(pod)}/{name}" for name in names if name}
 
@@ -63,7 +64,7 @@ def _by_owner(claim: Object) -> Iterable[str]:
     return [owner["uid"]] if owner is not None else []
 
 
-def is_over(pod: Object) -> bool:
+def is_over(pod: v1.Pod) -> bool:
     """None of its containers runs, or ever will."""
     unplaced = not (pod.get("spec") or {}).get("nodeName")
     return is_pod_terminated(pod) or (is_deleting(pod) and unplaced)
@@ -78,10 +79,10 @@ def generated_base(pod: str, entry: str) -> str:
     return "-".join(parts)
 
 
-def claim_for(pod: Object, entry: Object, template: Object) -> Object:
+def claim_for(pod: v1.Pod, entry: v1.PodResourceClaim, template: Object) -> Object:
     spec = template["spec"]
     given = spec.get("metadata") or {}
-    meta: Object = {
+    meta: v1.ObjectMeta = {
         "generateName": generated_base(name_of(pod), entry["name"]),
         "namespace": namespace_of(pod),
         "ownerReferences": [new_controller_reference(pod, _POD)],
@@ -107,7 +108,7 @@ class ResourceClaimController:
             workers=context.workers("concurrent-resourceclaim-syncs"),
             clock=context.clock,
         )
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(RESOURCE_CLAIMS)
         self._templates = context.informers.informer(RESOURCE_CLAIM_TEMPLATES)
         self._pods.add_index(_BY_CLAIM, _by_claim)
@@ -121,7 +122,7 @@ class ResourceClaimController:
         self._claims.on_change(self._on_claim)
         self._templates.on_change(lambda template: self._enqueue_pods(_BY_TEMPLATE, template))
 
-    def _on_pod(self, pod: Object, *, gone: bool = False) -> None:
+    def _on_pod(self, pod: v1.Pod, *, gone: bool = False) -> None:
         if gone or is_over(pod):
             for name in resource_claims.claim_names(pod):
                 self._controller.enqueue(Work(False, ObjectKey(namespace_of(pod), name)))
@@ -155,9 +156,9 @@ class ResourceClaimController:
 
     # --- a pod's claims
 
-    async def _provide(self, pod: Object) -> None:
-        made: list[Object] = []
-        for entry in resource_claims.entries(pod):
+    async def _provide(self, pod: v1.Pod) -> None:
+        made: list[v1.PodResourceClaimStatus] = []
+        for entry in pod["spec"].get("resourceClaims") or ():
             try:
                 claim = await self._missing(pod, entry)
             except StatusError as error:
@@ -175,7 +176,7 @@ class ResourceClaimController:
         if pod["spec"].get("nodeName"):
             await self._reserve(pod)
 
-    async def _missing(self, pod: Object, entry: Object) -> Object | None:
+    async def _missing(self, pod: v1.Pod, entry: v1.PodResourceClaim) -> Object | None:
         """The claim that was made for an entry and that the pod's status does not name yet.
 
         Raises StatusError.
@@ -199,7 +200,7 @@ class ResourceClaimController:
         self._claims.learn(claim)
         return claim
 
-    async def _belongs(self, pod: Object, name: str) -> bool:
+    async def _belongs(self, pod: v1.Pod, name: str) -> bool:
         """Whether there is a claim of that name, made for the pod."""
         claim = self._claims.lister.get(name, namespace_of(pod))
         if claim is None:
@@ -211,7 +212,7 @@ class ResourceClaimController:
                 raise
         return is_controlled_by(claim, pod)
 
-    async def _reserve(self, pod: Object) -> None:
+    async def _reserve(self, pod: v1.Pod) -> None:
         """For pods that came to their node without the scheduler, as far as their claims have devices."""
         for entry in resource_claims.entries(pod):
             name = resource_claims.claim_name(pod, entry)
@@ -254,11 +255,12 @@ class ResourceClaimController:
         if pod is None:
             # The scheduler may have reserved it for a pod that is not in the cache yet.
             try:
-                pod = await self._client.get(PODS, user["name"], namespace_of(claim))
+                live: v1.Pod = await self._client.get(PODS, user["name"], namespace_of(claim))
             except StatusError as error:
                 if is_not_found(error):
                     return False
                 raise
+            pod = live
         return uid_of(pod) == user["uid"] and not is_over(pod)
 
     def _has_lost_its_pod(self, claim: Object) -> bool:

@@ -12,7 +12,8 @@ from typing import Any
 
 import msgspec
 
-from control_plane.api.meta import Object, annotations_of, metadata, name_of, uid_of
+from control_plane.api import v1
+from control_plane.api.meta import Object, annotations_of, labels_of, metadata, name_of, uid_of
 
 REVISION = "deployment.kubernetes.io/revision"
 REVISION_HISTORY = "deployment.kubernetes.io/revision-history"
@@ -28,7 +29,7 @@ NOT_COPIED = frozenset(
 _SAFE = "bcdfghjklmnpqrstvwxz2456789"
 
 
-def template_hash(template: Object, collisions: int | None = None) -> str:
+def template_hash(template: v1.PodTemplateSpec, collisions: int | None = None) -> str:
     """A short stable name for a pod template, in upstream's alphabet. Any stable hash serves: the API does
     not promise which one, and an existing ReplicaSet is recognised by its template, never by its name."""
     data = msgspec.json.encode(template, order="sorted")
@@ -38,15 +39,15 @@ def template_hash(template: Object, collisions: int | None = None) -> str:
     return "".join(_SAFE[ord(char) % len(_SAFE)] for char in str(number))
 
 
-def same_template(first: Object, second: Object) -> bool:
+def same_template(first: v1.PodTemplateSpec, second: v1.PodTemplateSpec) -> bool:
     """Equal but for the hash label the controller itself adds."""
     return _without_hash(first) == _without_hash(second)
 
 
-def _without_hash(template: Object) -> Object:
+def _without_hash(template: v1.PodTemplateSpec) -> Object:
     meta = {key: value for key, value in (template.get("metadata") or {}).items() if value}
     meta.pop("creationTimestamp", None)
-    labels = {key: value for key, value in (meta.get("labels") or {}).items() if key != HASH_LABEL}
+    labels = {key: value for key, value in labels_of(template).items() if key != HASH_LABEL}
     if labels:
         meta["labels"] = labels
     else:
@@ -115,9 +116,9 @@ def by_age(sets: Iterable[Object]) -> list[Object]:
 
 def find_new(deployment: Object, sets: Iterable[Object]) -> Object | None:
     """The oldest ReplicaSet with the deployment's present template."""
-    template = deployment["spec"].get("template") or {}
+    template = deployment["spec"].get("template", {})
     for item in by_age(sets):
-        if same_template(item["spec"].get("template") or {}, template):
+        if same_template(item["spec"].get("template", {}), template):
             return item
     return None
 

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from typing import cast
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_conflict, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -33,6 +35,7 @@ from control_plane.api.resources import (
     STATEFUL_SETS,
 )
 from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.pod_events import PodEvents
@@ -55,9 +58,9 @@ class _Sync(msgspec.Struct):
     owner: Object
     current: Object
     update: Object
-    pods: list[Object]
+    pods: list[v1.Pod]
 
-    def add(self, pod: Object) -> None:
+    def add(self, pod: v1.Pod) -> None:
         self.pods = [item for item in self.pods if name_of(item) != name_of(pod)] + [pod]
 
 
@@ -73,7 +76,7 @@ class StatefulSetController:
             clock=context.clock,
         )
         self._sets = context.informers.informer(STATEFUL_SETS)
-        self._pods = context.informers.informer(PODS)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._revisions = context.informers.informer(CONTROLLER_REVISIONS)
         self._history = RevisionHistory(context.client, self._sets, self._revisions, util.KIND)
@@ -154,7 +157,7 @@ class StatefulSetController:
         return True
 
     def _first_unhealthy(
-        self, owner: Object, members: dict[int, Object], condemned: list[Object]
+        self, owner: Object, members: dict[int, v1.Pod], condemned: list[v1.Pod]
     ) -> str | None:
         now, wait = self._clock.now(), util.min_ready(owner)
         for ordinal in util.ordinals(owner):
@@ -165,7 +168,7 @@ class StatefulSetController:
                 return name_of(pod)
         return next((name_of(pod) for pod in condemned[::-1] if not util.is_healthy(pod, wait, now)), None)
 
-    async def _bring_member(self, sync: _Sync, ordinal: int, pod: Object | None) -> bool:
+    async def _bring_member(self, sync: _Sync, ordinal: int, pod: v1.Pod | None) -> bool:
         """One member; True if the next step may follow."""
         owner = sync.owner
         monotonic = util.is_monotonic(owner)
@@ -195,7 +198,7 @@ class StatefulSetController:
         await self._keep_claims(owner, pod, condemned=False)
         return True
 
-    async def _remove_condemned(self, owner: Object, pod: Object, sick: str | None) -> bool:
+    async def _remove_condemned(self, owner: Object, pod: v1.Pod, sick: str | None) -> bool:
         """One pod that is not to be; False: the next one waits until it is gone."""
         if is_deleting(pod):
             return False
@@ -206,7 +209,7 @@ class StatefulSetController:
 
     # --- pods and claims
 
-    async def _create_pod(self, owner: Object, pod: Object) -> Object | None:
+    async def _create_pod(self, owner: Object, pod: v1.Pod) -> v1.Pod | None:
         """The created pod; None while a claim of it is being deleted, or goes with the pod before."""
         if self._has_stale_claim(owner, pod):
             self._controller.queue.add_after(key_of(owner), 1.0)
@@ -214,7 +217,7 @@ class StatefulSetController:
         if not await self._create_claims(owner, pod):
             return None
         try:
-            made = await self._client.create(PODS, pod)
+            made: v1.Pod = await self._client.create(PODS, pod)
         except StatusError as error:
             if is_namespace_terminating(error):
                 return None
@@ -225,7 +228,7 @@ class StatefulSetController:
         self._pods.learn(made)
         return made
 
-    async def _delete_pod(self, owner: Object, pod: Object) -> None:
+    async def _delete_pod(self, owner: Object, pod: v1.Pod) -> None:
         try:
             answer = await self._client.delete(PODS, name_of(pod), namespace_of(pod), uid=uid_of(pod))
         except StatusError as error:
@@ -234,12 +237,12 @@ class StatefulSetController:
                 raise
             return
         if answer.get("kind") == "Pod" and is_deleting(answer):
-            self._pods.learn(answer)
+            self._pods.learn(cast("v1.Pod", answer))
         self._record(owner, pod, "delete", None)
 
-    async def _update_pod(self, owner: Object, pod: Object) -> None:
+    async def _update_pod(self, owner: Object, pod: v1.Pod) -> None:
         try:
-            updated = await self._client.update(PODS, util.with_identity(owner, pod, name_of(pod)))
+            updated: v1.Pod = await self._client.update(PODS, util.with_identity(owner, pod, name_of(pod)))
         except StatusError as error:
             if not is_conflict(error):
                 self._record(owner, pod, "update", error)
@@ -247,7 +250,7 @@ class StatefulSetController:
         self._pods.learn(updated)
         self._record(owner, pod, "update", None)
 
-    def _record(self, owner: Object, pod: Object, verb: str, error: StatusError | None) -> None:
+    def _record(self, owner: Object, pod: v1.Pod, verb: str, error: StatusError | None) -> None:
         what = f"{verb} Pod {name_of(pod)} in StatefulSet {name_of(owner)}"
         if error is None:
             self._recorder.event(owner, "Normal", f"Successful{verb.title()}", f"{what} successful")
@@ -256,13 +259,13 @@ class StatefulSetController:
                 owner, "Warning", f"Failed{verb.title()}", f"{what} failed error: {error.message}"
             )
 
-    def _has_stale_claim(self, owner: Object, pod: Object) -> bool:
+    def _has_stale_claim(self, owner: Object, pod: v1.Pod) -> bool:
         present = (
             self._claims.lister.by_key(key_of(claim)) for claim in util.claims_for(owner, name_of(pod))
         )
         return any(claim is not None and util.is_stale(owner, claim, name_of(pod)) for claim in present)
 
-    async def _create_claims(self, owner: Object, pod: Object) -> bool:
+    async def _create_claims(self, owner: Object, pod: v1.Pod) -> bool:
         """Makes the pod's missing claims; False while one of them is going."""
         for claim in util.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
@@ -288,7 +291,7 @@ class StatefulSetController:
             self._recorder.event(owner, "Normal", "SuccessfulCreate", f"{what} success")
         return True
 
-    async def _keep_claims(self, owner: Object, pod: Object, *, condemned: bool) -> None:
+    async def _keep_claims(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
         """Brings the claims' owners in line with the retention policy."""
         for claim in util.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
@@ -312,7 +315,7 @@ class StatefulSetController:
             )
 
     async def _count(
-        self, owner: Object, pods: list[Object], current: str | None, update: str | None
+        self, owner: Object, pods: list[v1.Pod], current: str | None, update: str | None
     ) -> None:
         """Writes what there is; ``current`` and ``update`` are revisions' names."""
         now = self._clock.now()
@@ -332,6 +335,6 @@ class StatefulSetController:
         self._sets.learn(updated)
 
 
-def _shown(owners: list[Object]) -> set[tuple[str, bool]]:
+def _shown(owners: list[v1.OwnerReference]) -> set[tuple[str, bool]]:
     """What is compared of owner references."""
     return {(str(item.get("uid")), bool(item.get("controller"))) for item in owners}

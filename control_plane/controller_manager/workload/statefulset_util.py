@@ -8,7 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from typing import Any
 
+from control_plane.api import v1
 from control_plane.api.meta import (
     GroupVersionKind,
     Object,
@@ -68,11 +70,11 @@ def max_unavailable(owner: Object) -> int:
     return 1 if value is None else max(1, scaled(value, len(ordinals(owner)), up=False))
 
 
-def is_running_and_ready(pod: Object) -> bool:
+def is_running_and_ready(pod: v1.Pod) -> bool:
     return phase_of(pod) == "Running" and is_pod_ready(pod)
 
 
-def is_healthy(pod: Object, wait: int, now: datetime) -> bool:
+def is_healthy(pod: v1.Pod, wait: int, now: datetime) -> bool:
     return is_running_and_ready(pod) and is_pod_available(pod, wait, now) and not is_deleting(pod)
 
 
@@ -108,7 +110,7 @@ def retention(owner: Object) -> tuple[bool, bool]:
     return policy.get("whenDeleted") == "Delete", policy.get("whenScaled") == "Delete"
 
 
-def names_it(reference: Object, owner: Object, kind: GroupVersionKind) -> bool:
+def names_it(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: GroupVersionKind) -> bool:
     """A reference to an object of that name, be it this one or one before it."""
     return (
         reference.get("apiVersion") == kind.api_version
@@ -126,7 +128,7 @@ def is_stale(owner: Object, claim: Object, pod_name: str) -> bool:
     )
 
 
-def has_other_controller(owner: Object, claim: Object, pod: Object) -> bool:
+def has_other_controller(owner: Object, claim: Object, pod: v1.Pod) -> bool:
     """Somebody else says when the claim goes. Source: hasUnexpectedController."""
     if retention(owner) == (False, False):
         return False
@@ -142,7 +144,7 @@ def has_other_controller(owner: Object, claim: Object, pod: Object) -> bool:
     )
 
 
-def claim_owners(owner: Object, claim: Object, pod: Object, *, condemned: bool) -> list[Object]:
+def claim_owners(owner: Object, claim: Object, pod: v1.Pod, *, condemned: bool) -> list[v1.OwnerReference]:
     """A claim's owner references under the retention policy; what others have put there stays.
 
     Source: isClaimOwnerUpToDate, updateClaimOwnerRefForSetAndPod.
@@ -167,15 +169,15 @@ def claim_owners(owner: Object, claim: Object, pod: Object, *, condemned: bool) 
     return kept
 
 
-def with_identity(owner: Object, pod: Object, name: str) -> Object:
+def with_identity(owner: Object, pod: v1.Pod, name: str) -> v1.Pod:
     """The pod with the name, labels and volumes that make it this member of the set."""
     labels = {
         **labels_of(pod),
         POD_NAME_LABEL: name,
         POD_INDEX_LABEL: str(ordinal_of(owner, name)),
     }
-    spec = dict(pod.get("spec") or {})
-    claimed = {
+    spec = (pod.get("spec") or {}).copy()
+    claimed: dict[str, v1.Volume] = {
         name_of(template): {
             "name": name_of(template),
             "persistentVolumeClaim": {"claimName": claim_name(template, name)},
@@ -188,7 +190,7 @@ def with_identity(owner: Object, pod: Object, name: str) -> Object:
     return {**pod, "metadata": {**metadata(pod), "name": name, "labels": labels}, "spec": spec}
 
 
-def identity_matches(owner: Object, pod: Object) -> bool:
+def identity_matches(owner: Object, pod: v1.Pod) -> bool:
     """Source: identityMatches, storageMatches."""
     wanted = with_identity(owner, pod, name_of(pod))
     if dict(labels_of(pod)) != wanted["metadata"]["labels"]:
@@ -203,16 +205,16 @@ def identity_matches(owner: Object, pod: Object) -> bool:
     )
 
 
-def new_pod(owner: Object, revision: Object, ordinal: int) -> Object:
+def new_pod(owner: Object, revision: Object, ordinal: int) -> v1.Pod:
     """Member ``ordinal`` at a revision."""
     at_revision = with_revision(owner, revision)
-    template = at_revision["spec"]["template"]
-    meta = template.get("metadata") or {}
+    template: v1.PodTemplateSpec = at_revision["spec"]["template"]
+    meta: v1.ObjectMeta = template.get("metadata") or {}
     name = f"{name_of(owner)}-{ordinal}"
-    spec = {**(template.get("spec") or {}), "hostname": name}
+    spec: v1.PodSpec = {**(template.get("spec") or {}), "hostname": name}
     if owner["spec"].get("serviceName"):
         spec["subdomain"] = owner["spec"]["serviceName"]
-    made: Object = {
+    made: v1.Pod = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
@@ -222,9 +224,10 @@ def new_pod(owner: Object, revision: Object, ordinal: int) -> Object:
         },
         "spec": spec,
     }
-    for field in ("annotations", "finalizers"):
-        if meta.get(field):
-            made["metadata"][field] = meta[field]
+    if meta.get("annotations"):
+        made["metadata"]["annotations"] = meta["annotations"]
+    if meta.get("finalizers"):
+        made["metadata"]["finalizers"] = meta["finalizers"]
     return with_identity(owner, made, name)
 
 
@@ -240,15 +243,15 @@ def revision_for(
     return current if ordinal < start + limit else update
 
 
-def revision_name(pod: Object) -> str:
+def revision_name(pod: v1.Pod) -> str:
     return str(labels_of(pod).get(HASH_LABEL) or "")
 
 
-def split(owner: Object, pods: Iterable[Object]) -> tuple[dict[int, Object], list[Object]]:
+def split(owner: Object, pods: Iterable[v1.Pod]) -> tuple[dict[int, v1.Pod], list[v1.Pod]]:
     """Members by ordinal, and condemned ones, highest first."""
     wanted = ordinals(owner)
-    members: dict[int, Object] = {}
-    condemned: list[Object] = []
+    members: dict[int, v1.Pod] = {}
+    condemned: list[v1.Pod] = []
     for pod in pods:
         ordinal = ordinal_of(owner, name_of(pod))
         if ordinal in wanted:
@@ -260,8 +263,8 @@ def split(owner: Object, pods: Iterable[Object]) -> tuple[dict[int, Object], lis
 
 
 def update_victims(
-    owner: Object, members: Mapping[int, Object], update_name: str, now: datetime
-) -> list[Object]:
+    owner: Object, members: Mapping[int, v1.Pod], update_name: str, now: datetime
+) -> list[v1.Pod]:
     """Members to delete next so that they come back at the new revision, highest ordinals first.
 
     As many at once as ``maxUnavailable`` leaves. With Parallel management, members that serve nobody are
@@ -286,7 +289,7 @@ def update_victims(
 
 
 def stateful_set_status(
-    owner: Object, pods: Iterable[Object], current_name: str, update_name: str, now: datetime
+    owner: Object, pods: Iterable[v1.Pod], current_name: str, update_name: str, now: datetime
 ) -> Object:
     """Source: updateStatus, completeUpdate."""
     wait = min_ready(owner)

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 import msgspec
 import numpy as np
 
-from control_plane.api import resource_claims
+from control_plane.api import resource_claims, v1
 from control_plane.api.meta import (
     Object,
     annotations_of,
@@ -50,7 +50,7 @@ class DevicePlan(msgspec.Struct, frozen=True):
     has to be made, for extended resources, and this is what the pod's status tells of it."""
 
     claims: tuple[tuple[Object, Object | None], ...]
-    mappings: tuple[Object, ...] = ()
+    mappings: tuple[v1.ContainerExtendedResourceRequest, ...] = ()
 
 
 def _nothing(name: str, namespace: str = "") -> Object | None:
@@ -170,7 +170,7 @@ class Devices:
 
     def _order(
         self, info: PodInfo, lacking: Mapping[str, Object]
-    ) -> tuple[device_requests.Order | str, Object | None, list[Object]]:
+    ) -> tuple[device_requests.Order | str, Object | None, list[v1.ContainerExtendedResourceRequest]]:
         """What has to be found; also the claim to make for resources that a node lacks, with its mappings."""
         claims = self._without_devices(info)
         if not lacking:

@@ -6,10 +6,11 @@ Source: k8s.io/dynamic-resource-allocation/structured (allocator).
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, key_of, name_of, new_uid
 from control_plane.scheduler.devices import capacity
 from control_plane.scheduler.devices.slices import Device
@@ -204,17 +205,17 @@ def preference(claim: Object, chosen: Container[str]) -> int:
     )
 
 
-def _node_selector(given: Sequence[Given], node: str) -> Object | None:
+def _node_selector(given: Sequence[Given], node: str) -> v1.NodeSelector | None:
     """Where the devices can be used; None if that is everywhere."""
     term: Object = {}
     for one in given:
         place = one.device.place
         if place.get("nodeName") or one.device.spec.get("bindsToNode"):
-            only = {"key": "metadata.name", "operator": "In", "values": [node]}
+            only: v1.NodeSelectorRequirement = {"key": "metadata.name", "operator": "In", "values": [node]}
             return {"nodeSelectorTerms": [{"matchFields": [only]}]}
         for part in (place.get("nodeSelector") or {}).get("nodeSelectorTerms") or ():
             for field in ("matchFields", "matchExpressions"):
                 known = term.setdefault(field, [])
                 known += [item for item in part.get(field) or () if item not in known]
     term = {field: items for field, items in term.items() if items}
-    return {"nodeSelectorTerms": [term]} if term else None
+    return {"nodeSelectorTerms": [cast("v1.NodeSelectorTerm", term)]} if term else None

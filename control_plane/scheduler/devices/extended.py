@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from control_plane.api import quantity
+from control_plane.api import quantity, v1
 from control_plane.api.meta import (
     Object,
     metadata,
@@ -43,10 +43,10 @@ class Wanted(NamedTuple):
     """What a claim asks for, and which of it each container gets, as the pod's status says it."""
 
     requests: list[Object]
-    mappings: list[Object]
+    mappings: list[v1.ContainerExtendedResourceRequest]
 
 
-def wanted(pod: Object, classes: Mapping[str, Object]) -> Wanted:
+def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
     """``classes``: by the resources that have to be claimed.
 
     Init containers are over when others start, and use the devices of those first.
@@ -59,7 +59,7 @@ def wanted(pod: Object, classes: Mapping[str, Object]) -> Wanted:
         for index, container in enumerate(containers)
     ]
     requests: list[Object] = []
-    mappings: list[Object] = []
+    mappings: list[v1.ContainerExtendedResourceRequest] = []
     for resource, device_class in sorted(classes.items()):
         lasting: dict[int, Object] = {}
         extra: dict[int, Object] = {}
@@ -97,7 +97,7 @@ def wanted(pod: Object, classes: Mapping[str, Object]) -> Wanted:
     return Wanted(sorted(requests, key=lambda one: str(one["name"])), mappings)
 
 
-def claim_for(pod: Object, requests: list[Object]) -> Object:
+def claim_for(pod: v1.Pod, requests: list[Object]) -> Object:
     """Not made yet: it has no name, and a UID that nobody else knows."""
     return {
         "metadata": {

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from control_plane.api import device_taints, quantity
+from control_plane.api import device_taints, quantity, v1
 from control_plane.api.meta import Object, ObjectKey, key_of, name_of, resource_version_of, uid_of
 from control_plane.api.node_affinity import matches_term
 
@@ -97,7 +97,7 @@ def _counters(sets: Iterable[Object], name: str) -> Counters:
     }
 
 
-def _reaches(place: Object, node: Object) -> bool:
+def _reaches(place: Object, node: v1.Node) -> bool:
     """Whether a slice, or a device, is there for a node."""
     if place.get("nodeName"):
         return bool(place["nodeName"] == name_of(node))
@@ -155,7 +155,7 @@ class Slices:
         if rules:
             self._read.clear()
 
-    def at(self, node: Object, version: int) -> tuple[Part, ...]:
+    def at(self, node: v1.Node, version: int) -> tuple[Part, ...]:
         """``version``: of the nodes' labels. Pools that have to prepare devices first come last."""
         if not self._is_current:
             self._gather()
@@ -201,7 +201,7 @@ class Slices:
                 where = self._local.setdefault(node, []) if node else self._wide
                 where.append((number, pool, devices))
 
-    def _parts_of(self, node: Object) -> tuple[Part, ...]:
+    def _parts_of(self, node: v1.Node) -> tuple[Part, ...]:
         reached: dict[int, tuple[Pool, list[Device]]] = {}
         for number, pool, devices in (*self._local.get(name_of(node), ()), *self._wide):
             here = [device for device in devices if _reaches(device.place, node)]

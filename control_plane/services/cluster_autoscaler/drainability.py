@@ -5,7 +5,8 @@ Source: k8s.io/autoscaler/cluster-autoscaler/simulator/drainability/rules, in th
 
 from __future__ import annotations
 
-from control_plane.api.meta import Object, annotations_of, controller_of, name_of, namespace_of
+from control_plane.api import v1
+from control_plane.api.meta import annotations_of, controller_of, name_of, namespace_of
 from control_plane.services.cluster_autoscaler.messages import Options
 from control_plane.services.cluster_autoscaler.simulation import is_over
 
@@ -15,7 +16,7 @@ _MIRROR = "kubernetes.io/config.mirror"
 _REPLICATED = ("ReplicationController", "Job", "ReplicaSet", "StatefulSet")
 
 
-def stays(pod: Object, options: Options) -> bool:
+def stays(pod: v1.Pod, options: Options) -> bool:
     """Whether the pod needs no new node: it is a mirror or DaemonSet pod, finished, or expendable."""
     owner = controller_of(pod)
     return (
@@ -26,7 +27,7 @@ def stays(pod: Object, options: Options) -> bool:
     )
 
 
-def obstacle(pod: Object, options: Options, *, has_budget: bool) -> str:
+def obstacle(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
     """Returns why the pod blocks its node's removal, or an empty string."""
     name = f"{namespace_of(pod)}/{name_of(pod)}"
     safe = annotations_of(pod).get(SAFE)
@@ -44,7 +45,7 @@ def obstacle(pod: Object, options: Options, *, has_budget: bool) -> str:
     return ""
 
 
-def _local_volume(pod: Object) -> str:
+def _local_volume(pod: v1.Pod) -> str:
     """The first volume whose data would be lost and that the pod does not name as safe."""
     safe = {name.strip() for name in annotations_of(pod).get(SAFE_VOLUMES, "").split(",")}
     for volume in pod["spec"].get("volumes") or ():

@@ -13,10 +13,11 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, labels_of, name_of
+from control_plane.api import v1
+from control_plane.api.meta import labels_of, name_of
 from control_plane.api.resources import NAMESPACES, NODES, PODS
 from control_plane.client.config import ConfigError, load_kubeconfig
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.scheduler.pod_info import parse
 from control_plane.scheduler.volume_binder import VolumeBinder
@@ -28,7 +29,7 @@ _MOST = 200
 """The maximum number of pods to explain. A longer list would not be read."""
 
 
-def waiting(pods: Sequence[Object]) -> list[Object]:
+def waiting(pods: Sequence[v1.Pod]) -> list[v1.Pod]:
     """Pods that the scheduler has found no node for, the oldest first."""
     found = [
         pod
@@ -63,8 +64,11 @@ async def serve(kubeconfig: str) -> None:
     try:
         async with Client(load_kubeconfig(kubeconfig), user_agent="kubeforge-dashboard") as client:
             informers = SharedInformerFactory(client)
-            nodes, namespaces = informers.informer(NODES), informers.informer(NAMESPACES)
-            pods = informers.informer(PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed")
+            nodes: Informer[v1.Node] = informers.informer(NODES)
+            namespaces = informers.informer(NAMESPACES)
+            pods: Informer[v1.Pod] = informers.informer(
+                PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed"
+            )
             volumes = VolumeBinder(client, informers, lambda _: None)
 
             def namespace_labels(name: str) -> Mapping[str, str]:

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from control_plane.api.meta import Object, annotations_of, is_condition_true, labels_of, name_of
+from control_plane.api import v1
+from control_plane.api.meta import annotations_of, is_condition_true, labels_of, name_of
 from control_plane.api.node_storage import NODE_LABEL
 from control_plane.scheduler.pod_info import PodInfo, parse
 from control_plane.scheduler.preemption import Budget, budgets_of
@@ -27,7 +28,7 @@ class Unneeded(msgspec.Struct, frozen=True):
     name: str
     since: float
     utilization: float
-    pods: tuple[Object, ...] = ()
+    pods: tuple[v1.Pod, ...] = ()
 
 
 class Shrinking(msgspec.Struct, frozen=True):
@@ -46,7 +47,7 @@ def find(
     """
     nodes = {name_of(node): node for node in cluster.nodes}
     budgets = budgets_of(cluster.budgets)
-    pods: dict[str, list[Object]] = {}
+    pods: dict[str, list[v1.Pod]] = {}
     for pod in cluster.pods:
         pods.setdefault(str(pod["spec"].get("nodeName") or ""), []).append(pod)
     room = {pool.name: len(pool.nodes) - pool.min for pool in request.pools}
@@ -98,7 +99,7 @@ def _utilization(simulation: Simulation, name: str) -> float:
     return max(part("cpu"), part("memory"))
 
 
-def _excluded(node: Object, utilization: float, options: Options) -> str:
+def _excluded(node: v1.Node, utilization: float, options: Options) -> str:
     if annotations_of(node).get(DISABLED) == "true":
         return f"has the annotation {DISABLED}"
     if not is_condition_true(node, "Ready"):
@@ -112,7 +113,7 @@ def _minimum(pool: Pool, room: Mapping[str, int]) -> str:
     return "" if room[pool.name] > 0 else f"pool {pool.name} is at its minimum size, {pool.min}"
 
 
-def _blocked(moving: Sequence[Object], budgets: Sequence[Budget], options: Options) -> str:
+def _blocked(moving: Sequence[v1.Pod], budgets: Sequence[Budget], options: Options) -> str:
     """Returns why the pods cannot be evicted. If they can, charges the evictions to their PDBs."""
     left = [msgspec.structs.replace(budget) for budget in budgets]
     for pod in moving:
@@ -131,7 +132,7 @@ def _blocked(moving: Sequence[Object], budgets: Sequence[Budget], options: Optio
     return ""
 
 
-def _move(simulation: Simulation, node: Object, moving: Sequence[Object]) -> str:
+def _move(simulation: Simulation, node: v1.Node, moving: Sequence[v1.Pod]) -> str:
     """Simulates removing the node and rescheduling its pods. Rolls back if a pod does not fit."""
     table, name = simulation.table, name_of(node)
     table.remove_node(name)

@@ -12,8 +12,8 @@ from datetime import datetime
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.meta import (
-    Object,
     annotations_of,
     get_condition,
     is_deleting,
@@ -40,7 +40,7 @@ class Growth(msgspec.Struct, frozen=True):
     left: tuple[tuple[PodInfo, str], ...] = ()
 
 
-def waits_for_room(pod: Object, cutoff: int, now: datetime) -> bool:
+def waits_for_room(pod: v1.Pod, cutoff: int, now: datetime) -> bool:
     """Whether the pod is unschedulable and may trigger a scale-up. Pods awaiting preemption do not."""
     spec, status = pod["spec"], pod.get("status") or {}
     if spec.get("nodeName") or is_deleting(pod) or status.get("nominatedNodeName"):
@@ -51,12 +51,12 @@ def waits_for_room(pod: Object, cutoff: int, now: datetime) -> bool:
     return int(spec.get("priority") or 0) >= cutoff and _age(pod, now) >= _delay(pod)
 
 
-def _age(pod: Object, now: datetime) -> float:
+def _age(pod: v1.Pod, now: datetime) -> float:
     created = pod["metadata"].get("creationTimestamp")
     return (now - parse_time(created)).total_seconds() if created else float("inf")
 
 
-def _delay(pod: Object) -> float:
+def _delay(pod: v1.Pod) -> float:
     try:
         return parse_duration(annotations_of(pod).get(DELAY) or "0")
     except ValueError:
@@ -100,7 +100,7 @@ class Option(msgspec.Struct, frozen=True):
     """A pool that may grow, and the nodes that it would get."""
 
     pool: Pool
-    nodes: tuple[Object, ...]
+    nodes: tuple[v1.Node, ...]
 
 
 def _option(pool: Pool, cluster: Cluster) -> Option | None:
@@ -118,7 +118,7 @@ class Trial:
         self.placed: list[PodInfo] = []
         self._simulation = simulation
         self._cluster = cluster
-        self._added: dict[str, Object] = {}
+        self._added: dict[str, v1.Node] = {}
         self._used: set[str] = set()
         self._daemons: list[PodInfo] = []
 
@@ -145,7 +145,7 @@ class Trial:
                 return name
         return ""
 
-    def _add(self, node: Object) -> None:
+    def _add(self, node: v1.Node) -> None:
         self._simulation.table.set_node(node)
         self._added[name_of(node)] = node
         for info in templates.daemons(self._cluster.daemon_sets, node):
@@ -177,7 +177,7 @@ class Trial:
             self._simulation.table.remove_node(name)
 
 
-def _zone(node: Object) -> str:
+def _zone(node: v1.Node) -> str:
     return labels_of(node).get("topology.kubernetes.io/zone", "")
 
 

@@ -13,8 +13,9 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_not_found
-from control_plane.api.meta import Object, labels_of
+from control_plane.api.meta import labels_of
 from control_plane.api.resources import (
     CONFIG_MAPS,
     DAEMON_SETS,
@@ -25,7 +26,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.events import EventRecorder
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.client.rest import Client, Unavailable
 from control_plane.scheduler.volume_binder import VolumeBinder
 from control_plane.services.cluster_autoscaler import decisions, status
@@ -47,8 +48,10 @@ class Service:
         self._informers = informers
         self._recorder = recorder
         self._since: Mapping[str, float] = {}
-        self._nodes = informers.informer(NODES)
-        self._pods = informers.informer(PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed")
+        self._nodes: Informer[v1.Node] = informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = informers.informer(
+            PODS, field_selector="status.phase!=Succeeded,status.phase!=Failed"
+        )
         self._namespaces = informers.informer(NAMESPACES)
         self._daemon_sets = informers.informer(DAEMON_SETS)
         self._budgets = informers.informer(POD_DISRUPTION_BUDGETS)
@@ -84,7 +87,7 @@ class Service:
 
     async def _write(
         self,
-        nodes: Sequence[Object],
+        nodes: Sequence[v1.Node],
         request: Request,
         decision: decisions.Decision,
         now: datetime.datetime,

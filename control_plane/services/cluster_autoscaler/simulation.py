@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import quantity
+from control_plane.api import quantity, v1
 from control_plane.api.meta import Object, name_of
 from control_plane.api.node_storage import NODE_LABEL
 from control_plane.scheduler import filters
@@ -25,8 +25,8 @@ def _no_labels(namespace: str) -> Mapping[str, str]:
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """A snapshot of the API objects that the autoscaler needs."""
 
-    nodes: Sequence[Object]
-    pods: Sequence[Object]
+    nodes: Sequence[v1.Node]
+    pods: Sequence[v1.Pod]
     daemon_sets: Sequence[Object] = ()
     budgets: Sequence[Object] = ()
     volumes: Volumes = msgspec.field(default_factory=Volumes)
@@ -61,7 +61,7 @@ class Simulation:
         self.table.add_pod(info, name)
         return name
 
-    def reasons(self, info: PodInfo, node: Object) -> tuple[str, ...]:
+    def reasons(self, info: PodInfo, node: v1.Node) -> tuple[str, ...]:
         """Returns why a pod would not fit on a prospective node."""
         if info.claims and (problem := self._view.volumes.problem(info)):
             return (problem,)
@@ -113,5 +113,5 @@ def _with_new_disks(cluster: Cluster) -> Volumes:
     return volumes
 
 
-def is_over(pod: Object) -> bool:
+def is_over(pod: v1.Pod) -> bool:
     return (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")

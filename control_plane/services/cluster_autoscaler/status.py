@@ -6,12 +6,13 @@ processors/status/eventing_scale_up_processor.go, core/scaledown/actuation.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
 import yaml
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, format_time, is_condition_true, name_of, namespace_of
 from control_plane.services.cluster_autoscaler.decisions import Decision
 from control_plane.services.cluster_autoscaler.messages import Pool, Request
@@ -24,7 +25,7 @@ Event = tuple[Object, str, str, str]
 
 
 def config_map(
-    nodes: Sequence[Object], request: Request, decision: Decision, now: datetime, before: Object | None
+    nodes: Sequence[v1.Node], request: Request, decision: Decision, now: datetime, before: Object | None
 ) -> Object:
     """Builds the status ConfigMap. Transition times carry over from the current one, ``before``."""
     said = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
@@ -49,7 +50,7 @@ def config_map(
 
 
 def _conditions(
-    nodes: Sequence[Object], pool: Pool | None, decision: Decision, now: datetime, before: dict[str, Any]
+    nodes: Sequence[v1.Node], pool: Pool | None, decision: Decision, now: datetime, before: dict[str, Any]
 ) -> dict[str, Any]:
     own = [node for node in nodes if pool is None or name_of(node) in pool.nodes]
     ready = sum(is_condition_true(node, "Ready") for node in own)
@@ -90,7 +91,7 @@ def _conditions(
     return found
 
 
-def events(request: Request, decision: Decision, nodes: Sequence[Object]) -> Iterator[Event]:
+def events(request: Request, decision: Decision, nodes: Sequence[v1.Node]) -> Iterator[Event]:
     """Yields the Events to record on pods, nodes and the ConfigMap."""
     growth = decision.growth
     pools = {pool.name: pool for pool in request.pools}
@@ -129,7 +130,7 @@ def events(request: Request, decision: Decision, nodes: Sequence[Object]) -> Ite
         )
 
 
-def _removal(node: Object, pods: Sequence[Object], utilization: float) -> Iterator[Event]:
+def _removal(node: v1.Node, pods: Sequence[v1.Pod], utilization: float) -> Iterator[Event]:
     name = name_of(node)
     yield _reference("Node", node), "Normal", "ScaleDown", "marked the node as toBeDeleted/unschedulable"
     for pod in pods:
@@ -142,7 +143,7 @@ def _removal(node: Object, pods: Sequence[Object], utilization: float) -> Iterat
     yield REFERENCE, "Normal", "ScaleDown", text
 
 
-def _reference(kind: str, obj: Object) -> Object:
+def _reference(kind: str, obj: Mapping[str, Any]) -> Object:
     """Adds ``apiVersion`` and ``kind``, which list items lack."""
     return {"apiVersion": "v1", "kind": kind, **obj}
 

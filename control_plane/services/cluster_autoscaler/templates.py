@@ -6,7 +6,9 @@ Source: k8s.io/autoscaler/cluster-autoscaler/simulator (node templates from node
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import cast
 
+from control_plane.api import v1
 from control_plane.api.meta import Object, is_condition_true, labels_of, name_of, namespace_of, uid_of
 from control_plane.controller_manager.workload import daemon_util
 from control_plane.scheduler.pod_info import PodInfo, parse
@@ -17,7 +19,7 @@ _SHARED = ("kubernetes.io/arch", "kubernetes.io/os")
 UNKNOWN = "the node group has never had a node, so its node size is unknown; start it with one node"
 
 
-def offered(pool: Pool, nodes: Sequence[Object]) -> tuple[Object, Object] | None:
+def offered(pool: Pool, nodes: Sequence[v1.Node]) -> tuple[Object, v1.Node] | None:
     """Returns a new machine's allocatable resources and a similar Node, or None if they are unknown."""
     ready = [node for node in nodes if is_condition_true(node, "Ready")]
     own = [node for node in ready if name_of(node) in pool.nodes]
@@ -30,29 +32,29 @@ def offered(pool: Pool, nodes: Sequence[Object]) -> tuple[Object, Object] | None
     return None
 
 
-def node(machine: Machine, allocatable: Object, like: Object) -> Object:
+def node(machine: Machine, allocatable: Object, like: v1.Node) -> v1.Node:
     """Builds a template Node for the simulation."""
     shared = {key: value for key, value in labels_of(like).items() if key in _SHARED}
     labels = {**shared, "kubernetes.io/hostname": machine.name, **machine.labels}
     features = (like.get("status") or {}).get("declaredFeatures") or []
     return {
         "metadata": {"name": machine.name, "labels": labels},
-        "spec": {"taints": [dict(taint) for taint in machine.taints]},
+        "spec": {"taints": [cast("v1.Taint", dict(taint)) for taint in machine.taints]},
         "status": {"allocatable": allocatable, "declaredFeatures": features},
     }
 
 
-def daemons(daemon_sets: Iterable[Object], node: Object) -> list[PodInfo]:
+def daemons(daemon_sets: Iterable[Object], node: v1.Node) -> list[PodInfo]:
     """Returns the DaemonSet pods that would run on the node."""
     found = []
     for one in daemon_sets:
         if not daemon_util.should_run(one, node)[0]:
             continue
         template = daemon_util.pod_template(one, "", name_of(node))
-        identity = {
+        identity: v1.ObjectMeta = {
             "name": f"{name_of(one)}-{name_of(node)}",
             "namespace": namespace_of(one),
             "uid": f"{uid_of(one)}/{name_of(node)}",
         }
-        found.append(parse({**template, "metadata": {**template["metadata"], **identity}}))
+        found.append(parse({"spec": template["spec"], "metadata": {**template["metadata"], **identity}}))
     return found

@@ -1,0 +1,79 @@
+"""The reconciliation loop that VolumeSnapshots and VolumeGroupSnapshots share."""
+
+from __future__ import annotations
+
+import abc
+from typing import Final
+
+from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, uid_of
+from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
+from control_plane.controller_manager.context import ControllerContext
+from control_plane.controller_manager.snapshot import rules
+from control_plane.controller_manager.snapshot.store import SOURCE, Store
+
+#: Seconds until a snapshot that has failed or cannot be deleted yet is retried, if no event comes first.
+RETRY_SECONDS: Final = 15.0
+
+
+class SnapshotReconciler(abc.ABC):
+    """Reconciles one kind of snapshot and its content objects from a single work queue.
+
+    A key with a namespace is a snapshot, and a key without one is a content object.
+    """
+
+    #: The field in a content's spec that refers to its snapshot.
+    reference_field: str
+    #: The field in the spec of both kinds that names the snapshot class.
+    class_field: str
+
+    def __init__(
+        self, context: ControllerContext, name: str, store: Store, snapshots: Informer, contents: Informer
+    ) -> None:
+        self._recorder = context.recorder(SOURCE)
+        self._controller: Controller[ObjectKey] = Controller(name, self.reconcile, clock=context.clock)
+        self._store = store
+        self._snapshots = snapshots
+        self._contents = contents
+        store.add({snapshots.resource: snapshots, contents.resource: contents})
+        contents.on_change(self._on_content)
+
+    def _on_content(self, content: Object) -> None:
+        self._controller.enqueue(key_of(content))
+        reference = content["spec"][self.reference_field]
+        self._controller.enqueue(ObjectKey(str(reference.get("namespace")), str(reference.get("name"))))
+
+    async def reconcile(self, key: ObjectKey) -> float | None:
+        current = (self._snapshots if key.namespace else self._contents).lister.by_key(key)
+        if current is None:
+            return None
+        if not key.namespace:
+            await self._sync_content(current)
+            return None
+        if is_deleting(current):
+            return await self._finalize(current)
+        try:
+            await self._sync(current)
+        except rules.Fault as error:
+            await self._store.tell(self._snapshots.resource, current, error)
+            return RETRY_SECONDS
+        return None
+
+    async def _bind(self, snapshot: Object, content: Object) -> Object:
+        """Binds a pre-provisioned content object to the snapshot that it names."""
+        spec: Object = {self.reference_field: {"uid": uid_of(snapshot)}}
+        if name := snapshot["spec"].get(self.class_field):
+            spec[self.class_field] = name
+        return await self._store.patch(self._contents.resource, content, {"spec": spec})
+
+    @abc.abstractmethod
+    async def _sync_content(self, content: Object, /) -> None:
+        """Reconciles a content object."""
+
+    @abc.abstractmethod
+    async def _sync(self, snapshot: Object, /) -> None:
+        """Reconciles a snapshot that is not being deleted."""
+
+    @abc.abstractmethod
+    async def _finalize(self, snapshot: Object, /) -> float | None:
+        """Cleans up a snapshot that is being deleted. Returns the seconds until a retry, if one is needed."""

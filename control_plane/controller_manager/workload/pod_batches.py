@@ -1,0 +1,88 @@
+"""Creates and deletes batches of pods for the ReplicaSet, Job and DaemonSet controllers.
+
+Source: k8s.io/kubernetes/pkg/controller (manageReplicas, manageJob, syncNodes).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from control_plane.api import v1
+from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.meta import Object, ObjectKey, key_of, uid_of
+from control_plane.client.informer import Informer
+from control_plane.controller_manager.expectations import Expectations
+from control_plane.controller_manager.pods import PodControl, is_namespace_terminating, slow_start
+
+
+class PodBatches:
+    """Sends a controller's pod requests and keeps its expectations in step with them.
+
+    A request that fails or is never sent produces no watch event, so its expectation is cleared here.
+    """
+
+    def __init__(
+        self, control: PodControl, expectations: Expectations[ObjectKey], pods: Informer[v1.Pod]
+    ) -> None:
+        self._control = control
+        self._expectations = expectations
+        self._pods = pods
+
+    async def apply(
+        self,
+        owner: Object,
+        *,
+        create: Sequence[v1.Pod] = (),
+        delete: Sequence[v1.Pod] = (),
+        on_created: Callable[[v1.Pod], None] = lambda _: None,
+    ) -> None:
+        """Creates pods with a slow start, then deletes pods concurrently, and raises the first error.
+
+        The deletions are sent even if a creation has failed.
+        """
+        if not create and not delete:
+            return
+        self._expectations.expect(key_of(owner), len(create), [uid_of(pod) for pod in delete])
+        try:
+            await self._create_all(owner, create, on_created)
+        finally:
+            results = await asyncio.gather(
+                *(self._delete(owner, pod) for pod in delete), return_exceptions=True
+            )
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+
+    async def _create_all(
+        self, owner: Object, pods: Sequence[v1.Pod], on_created: Callable[[v1.Pod], None]
+    ) -> None:
+        key = key_of(owner)
+        attempted = 0
+
+        async def create(index: int) -> None:
+            nonlocal attempted
+            attempted += 1
+            try:
+                created = await self._control.create(pods[index], owner)
+            except BaseException as error:
+                self._expectations.created(key)
+                if not (isinstance(error, StatusError) and is_namespace_terminating(error)):
+                    raise
+            else:
+                self._pods.learn(created)
+                on_created(created)
+
+        try:
+            await slow_start(len(pods), create)
+        finally:
+            for _ in range(len(pods) - attempted):
+                self._expectations.created(key)
+
+    async def _delete(self, owner: Object, pod: v1.Pod) -> None:
+        try:
+            await self._control.delete(pod, owner)
+        except BaseException as error:
+            self._expectations.deleted(key_of(owner), uid_of(pod))
+            if not is_not_found(error):
+                raise
