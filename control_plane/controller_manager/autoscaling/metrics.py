@@ -137,5 +137,5 @@ class MetricsClient:
         """The sum of all series that match."""
         path = f"{_EXTERNAL}/namespaces/{namespace}/{metric}"
         with _from("external"):
-            items = await self._items("external", path, _Value, metricLabelSelector=metric_selector)
+            items = await self._items("external", path, _Value, labelSelector=metric_selector)
             return sum(quantity.milli_value(item.value) for item in items)

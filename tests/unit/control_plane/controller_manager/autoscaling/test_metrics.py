@@ -18,8 +18,12 @@ from control_plane.lib.http import server as http
 AT = {"timestamp": "2026-01-01T00:00:00Z"}
 
 
-async def asked(body: str, ask: Callable[[MetricsClient], Awaitable[Any]]) -> Any:
-    async def answer(_: http.Request) -> http.Response:
+async def asked(
+    body: str, ask: Callable[[MetricsClient], Awaitable[Any]], seen: list[http.Request] | None = None
+) -> Any:
+    async def answer(request: http.Request) -> http.Response:
+        if seen is not None:
+            seen.append(request)
         return http.text(body)
 
     server = http.Server(answer)
@@ -79,3 +83,9 @@ async def test_what_adapters_tell_is_read() -> None:
     pod = {**AT, "metadata": {"name": "p"}, "window": "30s", "containers": usage}
     samples = await asked(msgspec.json.encode({"items": [pod]}).decode(), cpu)
     assert (samples["p"].value, samples["p"].window) == (3000, 30.0)
+
+
+async def test_the_selector_of_an_external_metric_is_sent_as_label_selector() -> None:
+    seen: list[http.Request] = []
+    await asked('{"items": [{"value": "1"}]}', lambda client: client.external("m", "ns", "queue=a"), seen)
+    assert [request.query for request in seen] == [{"labelSelector": ["queue=a"]}]
