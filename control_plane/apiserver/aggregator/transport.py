@@ -75,35 +75,9 @@ def escaped(key: str) -> str:
 class Connection(upstream.Upstream):
     """An exchange after the other over one connection, as long as both sides keep it."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.lost = False
-        self.keep = False
-        self.idle_since = 0.0
-
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         _watch_peer(transport)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.lost = True
-        super().connection_lost(exc)
-
-    def on_message_complete(self) -> None:
-        if self.status and self.status != 101:
-            self.keep = self._parser.should_keep_alive()
-        super().on_message_complete()
-
-    @property
-    def reusable(self) -> bool:
-        return self.keep and self._eof and not self.lost and not self._chunks
-
-    def begin(self) -> None:
-        """Makes it ready for the next exchange."""
-        transport = self._transport
-        upstream.Upstream.__init__(self)
-        self._transport = transport
-        self.keep = False
 
 
 def _watch_peer(transport: asyncio.BaseTransport) -> None:
@@ -235,7 +209,7 @@ class Transport:
         connections = self._idle.get(key)
         while connections:
             connection = connections.pop()
-            if not connection.lost and now - connection.idle_since < _IDLE:
+            if connection.finished and now - connection.idle_since < _IDLE:
                 connection.begin()
                 return connection
             connection.close()
@@ -252,7 +226,7 @@ class Transport:
     def release(self, remote: Remote, connection: Connection) -> None:
         """After an exchange: the connection is kept when it can be, else closed."""
         try:
-            place = self.resolve(remote) if connection.reusable else None
+            place = self.resolve(remote) if connection.finished else None
         except NoService:
             place = None
         if place is None:
@@ -282,7 +256,7 @@ class Transport:
                 await connection.head(timeout)
                 body = await connection.read_all(limit + 1)
                 if len(body) > limit:
-                    connection.keep = False
+                    connection.reusable = False
                     raise ConnectionError(f"the response body is larger than {limit} bytes")
                 if connection.broken:
                     raise ConnectionError("unexpected EOF")

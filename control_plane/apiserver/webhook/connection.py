@@ -10,18 +10,16 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Iterable
-from typing import cast
 
-import httptools
 import msgspec
 
 from control_plane.apiserver.webhook import failure
 from control_plane.lib import sockets
+from control_plane.lib.http import protocol
 
 #: Seconds a connection may wait for its next exchange, and how many may wait.
 IDLE = 90.0
 MAX_IDLE = 25
-_HEADER_LIMIT = 1 << 20
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -38,116 +36,36 @@ class Stale(ConnectionError):
     """A kept connection was closed by the other side before it answered anything."""
 
 
-class Connection(asyncio.Protocol):
-    """One exchange at a time."""
+class Connection(protocol.ClientProtocol):
+    """A connection to a webhook. Its errors are worded like those of Go's HTTP client."""
 
-    def __init__(self) -> None:
-        self.closed = False
-        self.used = False
-        self.keep = True
-        self.idle_since = 0.0
-        self._transport: asyncio.Transport | None = None
-        self._answered = False
-        self._reset(0)
-        self._waiter: asyncio.Future[Answer] | None = None
+    max_header_bytes = 1 << 20
+    header_limit_message = f"net/http: server response headers exceeded {max_header_bytes} bytes; aborted"
+    accepts_bare_lf = False
 
-    def _reset(self, limit: int) -> None:
-        self._parser = httptools.HttpResponseParser(self)
-        self._headers: dict[str, str] = {}
-        self._head_size = 0
-        self._body: list[bytes] = []
-        self._size = 0
-        self._limit = limit
-        self._answered = False
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.closed = True
-        waiter = self._waiter
-        if waiter is None or waiter.done():
-            return
-        if (
-            exc is None
-            and self._answered
-            and "content-length" not in self._headers
-            and self._headers.get("transfer-encoding", "") != "chunked"
-        ):
-            self._finish()
-        elif self.used and not self._answered:
-            waiter.set_exception(Stale("EOF"))
-        else:
-            waiter.set_exception(exc or ConnectionError("unexpected EOF" if self._answered else "EOF"))
-
-    def data_received(self, data: bytes) -> None:
-        if self._waiter is None:
-            # Nobody asked for anything: the other side is out of step.
-            self.abort()
-            return
-        try:
-            self._parser.feed_data(data)
-        except httptools.HttpParserError as error:
-            self._fail(ConnectionError(f"malformed HTTP response: {error}"))
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self._answered = True
-        self._head_size += len(name) + len(value)
-        if self._head_size > _HEADER_LIMIT:
-            self._fail(ConnectionError("net/http: server response headers exceeded 1048576 bytes; aborted"))
-        self._headers[name.decode("latin-1").lower()] = value.decode("latin-1")
-
-    def on_headers_complete(self) -> None:
-        self._answered = True
-        if self._parser.get_status_code() in (100, 102, 103):
-            self._headers.clear()
-
-    def on_body(self, data: bytes) -> None:
-        self._size += len(data)
-        if self._size > self._limit:
-            self._fail(TooLarge(f"the response body is larger than {self._limit} bytes"))
-            return
-        self._body.append(data)
-
-    def on_message_complete(self) -> None:
-        if self._parser.get_status_code() in (100, 102, 103):
-            return
-        self.keep = self._parser.should_keep_alive()
-        self._finish()
-
-    def _finish(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            answer = Answer(self._parser.get_status_code(), self._headers, b"".join(self._body))
-            self._waiter.set_result(answer)
-
-    def _fail(self, error: Exception) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_exception(error)
-        self.abort()
+    def _closed_error(self, cause: Exception | None) -> Exception:
+        if self.used and not self._any_byte:
+            return Stale("EOF")
+        return cause or ConnectionError("unexpected EOF" if self.status or self.fields else "EOF")
 
     async def exchange(self, head: bytes, body: bytes, limit: int) -> Answer:
-        """Raises OSError (``Stale`` when the request may be sent again at once)."""
-        if self._transport is None or self.closed:
-            # A new connection that is closed already is the other side's answer: no reason to hammer it.
-            raise Stale("EOF") if self.used else ConnectionError("EOF")
-        self._reset(limit)
-        self._waiter = asyncio.get_running_loop().create_future()
-        complete = False
-        try:
-            self._transport.write(head + body)
-            answer = await self._waiter
-            complete = True
-            return answer
-        finally:
-            self._waiter = None
-            self.used = True
-            if not complete or not self.keep:
-                self.abort()
+        """Sends a request and reads a response of at most ``limit`` body bytes.
 
-    def abort(self) -> None:
-        self.closed = True
-        if self._transport is not None:
-            self._transport.abort()
+        Raises: OSError, or its subclass ``Stale`` if the request can be retried immediately.
+        """
+        try:
+            self.send("", head, body)
+            data = await self.read_all(limit + 1)
+            if len(data) > limit:
+                self.reusable = False
+                raise TooLarge(f"the response body is larger than {limit} bytes")
+            if self._error is not None:
+                raise self._error
+            return Answer(self.status, {name.lower(): value for name, value in self.fields}, data)
+        finally:
+            self.used = True
+            if not self.finished:
+                self.abort()
 
 
 class Pool:
@@ -166,7 +84,7 @@ class Pool:
                 answer = await connection.exchange(head, body, limit)
             except Stale:
                 continue
-            if not connection.closed:
+            if connection.finished:
                 self._give_back((host, port), connection)
             return answer
 
@@ -174,7 +92,7 @@ class Pool:
         now = asyncio.get_running_loop().time()
         while self._idle:
             where, connection = self._idle.pop()
-            if where == place and not connection.closed and now - connection.idle_since < IDLE:
+            if where == place and connection.finished and now - connection.idle_since < IDLE:
                 return connection
             # Services move: what led elsewhere is not needed any more.
             connection.abort()
@@ -204,8 +122,5 @@ class Pool:
 
 
 def head_of(method: str, target: str, host: str, length: int, headers: Iterable[tuple[str, str]]) -> bytes:
-    lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", f"Content-Length: {length}"]
-    lines += [f"{name}: {value}" for name, value in headers]
-    if any(character in line for line in lines for character in "\r\n"):
-        raise ValueError("a header contains a line break")
-    return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
+    fields = [("Host", host), ("Content-Length", str(length)), *headers]
+    return protocol.request_head(method, target, fields).encode("latin-1")

@@ -14,15 +14,15 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
-from typing import TypeVar, cast
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import TypeVar
 
-import httptools
 from multidict import CIMultiDict
 
 from control_plane.api import memo
 from control_plane.lib import sockets
+from control_plane.lib.http import protocol
+from control_plane.lib.http.protocol import ConnectionBroken as ConnectionBroken
 
 CONNECT_TIMEOUT = 5.0
 #: A handshake has as long, and after each that was not answered twice that, up to this. Who gives up on a
@@ -31,7 +31,6 @@ LONGEST_HANDSHAKE = 30.0
 #: Idle connections are not used again after this time (seconds): shorter than servers keep them.
 KEEP_ALIVE = 60.0
 HEAD_LIMIT = 1 << 18
-_READ_AHEAD = 1 << 20
 #: TLS handshakes at the same time. A component opens dozens of connections when it starts: on a busy
 #: machine all of them together would miss the deadline that a few at a time keep.
 _HANDSHAKES = 4
@@ -47,180 +46,28 @@ Dial = Callable[[asyncio.Protocol], None]
 Made = TypeVar("Made", bound=sockets.Abortable)
 
 
-class ConnectionBroken(ConnectionError):
-    """The connection ended in the middle of an exchange, or what came was no HTTP."""
-
-
 class _Stale(ConnectionBroken):
     """A connection that had been idle turned out to be closed: nothing of an answer came."""
 
 
-class Connection(asyncio.Protocol):
-    """One connection; httptools calls the ``on_*`` methods while it parses an answer."""
+class Connection(protocol.ClientProtocol):
+    """A pooled connection and its current response."""
 
-    def __init__(self) -> None:
-        self.transport: asyncio.Transport | None = None
-        self.lost = False
-        self.reusable = False
-        self.used = False
-        self.idle_since = 0.0
-        self.status = 0
-        self.headers: Headers = CIMultiDict()
-        self._parser = httptools.HttpResponseParser(self)
-        # Small servers, such as CGI scripts, end lines without a carriage return: Go's client takes that too.
-        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)
-        self._chunks: deque[bytes] = deque()
-        self._buffered = 0
-        self._head_size = 0
-        #: Bytes since the last of the body. The parser buffers a header or trailer until it is complete.
-        self._framing = 0
-        self._paused = False
-        self._head_read = False
-        self._complete = True
-        self._any_byte = False
-        self._without_body = False
-        self._error: Exception | None = None
-        self._waiter: asyncio.Future[None] | None = None
+    max_header_bytes = HEAD_LIMIT
+    header_overhead = 32  # As in HTTP/2, so that empty headers count too.
+    header_limit_message = "malformed HTTP response: the response headers are too large"
 
-    # -- transport
+    def _closed_error(self, cause: Exception | None) -> Exception:
+        kind = ConnectionBroken if self._any_byte or not self.used else _Stale
+        return kind(str(cause) if cause else "the server closed the connection")
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's TLS transport has the methods, but is no subclass.
-        self.transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        if self._complete:
-            self.abort()  # Nobody asked: whatever this is, the next answer must not be taken for it.
-            return
-        self._any_byte = True
-        self._framing += len(data)
-        try:
-            self._parser.feed_data(data)
-            if self._framing > HEAD_LIMIT:
-                raise ValueError("the response headers are too large")
-        except (httptools.HttpParserError, ValueError) as error:
-            self._fail(ConnectionBroken(f"malformed HTTP response: {error}"))
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.lost = True
-        self.reusable = False
-        if exc is None and self._error is None and self._head_read and self._to_the_end():
-            self._complete = True
-        elif not self._complete:
-            kind = ConnectionBroken if self._any_byte or not self.used else _Stale
-            self._error = self._error or kind(str(exc) if exc else "the server closed the connection")
-        self._wake()
-
-    def _to_the_end(self) -> bool:
-        """Whether the body ends where the connection does (RFC 9112 section 6.3)."""
-        return "Content-Length" not in self.headers and "Transfer-Encoding" not in self.headers
-
-    # -- parser callbacks
-
-    def on_status(self, status: bytes) -> None:
-        self._count(len(status))
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self._count(len(name) + len(value) + 32)  # as HTTP/2 counts: empty headers are not free
-        self.headers.add(name.decode("latin-1"), value.decode("latin-1"))
-
-    def _count(self, size: int) -> None:
-        self._head_size += size
-        if self._head_size > HEAD_LIMIT:
-            raise ValueError("the response headers are too large")
-
-    def on_headers_complete(self) -> None:
-        self.status = self._parser.get_status_code()
-        if self.status < 200 and self.status != 101:
-            return
-        self._head_read = True
-        self.reusable = self._parser.should_keep_alive()
-        if self._without_body:
-            self._complete, self.reusable = True, False
-        self._wake()
-
-    def on_body(self, body: bytes) -> None:
-        self._framing = 0
-        self._chunks.append(body)
-        self._buffered += len(body)
-        if self._buffered > _READ_AHEAD and not self._paused and self.transport is not None:
-            self._paused = True
-            sockets.pause_reading(self.transport)
-        self._wake()
-
-    def on_message_complete(self) -> None:
-        if not self._head_read:  # 100 Continue and the like: the answer proper follows
-            self.headers = CIMultiDict()
-            return
-        self._complete = True
-        self._wake()
-
-    # -- one exchange
-
-    def send(self, method: str, head: bytes, body: bytes | None) -> None:
-        """Begins an exchange."""
-        self.headers = CIMultiDict()
-        self._head_size = self._framing = 0
-        self._head_read = self._complete = self._any_byte = False
-        self._without_body = method == "HEAD"
-        self._error = _Stale("the server closed the connection") if self.lost else None
-        assert self.transport is not None
-        self.transport.write(head + body if body else head)
+    @property
+    def headers(self) -> Headers:
+        return CIMultiDict(self.fields)
 
     @property
     def retry_after(self) -> str:
         return self.headers.get("Retry-After", "")
-
-    async def wait_head(self) -> None:
-        while not self._head_read:
-            await self._event()
-
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
-        """The body as it comes."""
-        while True:
-            while self._chunks:
-                chunk = self._chunks.popleft()
-                self._buffered -= len(chunk)
-                yield chunk
-            # Also after the last piece: the next answer comes on the same connection.
-            if self._paused and self.transport is not None:
-                self._paused = False
-                self.transport.resume_reading()
-            if self._complete:
-                return
-            await self._event()
-
-    async def body(self) -> bytes:
-        parts = [chunk async for chunk in self.chunks()]
-        return parts[0] if len(parts) == 1 else b"".join(parts)
-
-    @property
-    def finished(self) -> bool:
-        """Whether the exchange was read to its end and the connection can serve another."""
-        return self._complete and not self._chunks and self.reusable and not self.lost
-
-    def abort(self) -> None:
-        self.reusable = False
-        if self.transport is not None:
-            self.transport.abort()
-
-    async def _event(self) -> None:
-        if self._error is not None:
-            raise self._error
-        self._waiter = asyncio.get_running_loop().create_future()
-        await self._waiter
-        if self._error is not None and not self._chunks:
-            raise self._error
-
-    def _fail(self, error: Exception) -> None:
-        self._error = self._error or error
-        self.abort()
-        self._wake()
-
-    def _wake(self) -> None:
-        waiter, self._waiter = self._waiter, None
-        if waiter is not None and not waiter.done():
-            waiter.set_result(None)
 
 
 class Pool:
@@ -320,13 +167,9 @@ class Pool:
         fields = [(name, value) for name, value in headers]
         if not any(name.lower() == "host" for name, _ in fields):
             fields.insert(0, ("Host", self.authority))
-        lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
         if body is not None or method in ("POST", "PUT", "PATCH"):
-            lines.append(f"Content-Length: {len(body or b'')}")
-        text = "\r\n".join(lines)
-        if text.count("\n") != len(lines) - 1:
-            raise ValueError("a header or the request target contains a line break")
-        return text.encode("latin-1") + b"\r\n\r\n"
+            fields.append(("Content-Length", str(len(body or b""))))
+        return protocol.request_head(method, target, fields).encode("latin-1")
 
     def _take(self) -> Connection | None:
         now = asyncio.get_running_loop().time()

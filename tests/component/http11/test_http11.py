@@ -276,7 +276,7 @@ async def test_old_clients_get_a_stream_that_ends_with_the_connection() -> None:
 
 async def test_an_answer_that_ended_as_reading_was_paused_does_not_silence_the_next() -> None:
     """Its last bytes are those with which more lie there unread than may."""
-    size = http_client._READ_AHEAD + 10
+    size = http_client.Connection.read_ahead + 10
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head(reader)

@@ -1,0 +1,275 @@
+"""The client side of an HTTP/1.1 connection: response parsing, header limits and backpressure.
+
+The components' client, webhook calls and the API server's proxies all use it. Each subclass sets its own
+limits and error messages.
+
+Source: RFC 9112.
+"""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import sys
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable
+from typing import ClassVar, NoReturn, cast
+
+import httptools
+
+from control_plane.lib import sockets
+
+
+class ConnectionBroken(ConnectionError):
+    """The connection closed in the middle of a response, or the response is not valid HTTP."""
+
+
+def request_head(method: str, target: str, headers: Iterable[tuple[str, str]]) -> str:
+    """Formats the request line and headers.
+
+    Raises: ValueError for a line break, which would allow header injection.
+    """
+    lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers)]
+    text = "".join(lines)
+    if "\r" in text or "\n" in text:
+        raise ValueError("a header or the request target contains a line break")
+    return "\r\n".join(lines) + "\r\n\r\n"
+
+
+class ClientProtocol(asyncio.Protocol, abc.ABC):
+    """Reads one response at a time, for one waiting task. httptools calls the ``on_*`` methods."""
+
+    max_header_bytes: ClassVar[int]
+    max_header_lines: ClassVar[int] = sys.maxsize
+    #: Extra bytes that each header line counts towards ``max_header_bytes``.
+    header_overhead: ClassVar[int] = 0
+    header_limit_message: ClassVar[str]
+    #: Reading pauses when more body bytes than this are buffered.
+    read_ahead: ClassVar[int] = 1 << 20
+    #: Small servers, such as CGI scripts, end lines without a carriage return. Go's client accepts that too.
+    accepts_bare_lf: ClassVar[bool] = True
+    #: Whether the bytes after a 101 response are delivered as its body.
+    accepts_upgrade: ClassVar[bool] = False
+
+    def __init__(self) -> None:
+        self.transport: asyncio.Transport | None = None
+        self.lost = False
+        self.used = False
+        self.idle_since = 0.0
+        self._parser = httptools.HttpResponseParser(self)
+        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=self.accepts_bare_lf)
+        self._chunks: deque[bytes] = deque()
+        self._buffered = 0
+        self._paused = False
+        self._upgraded = False
+        self._waiter: asyncio.Future[None] | None = None
+        self.begin()
+        self._complete = True  # No request has been sent yet.
+
+    @abc.abstractmethod
+    def _closed_error(self, cause: Exception | None) -> Exception:
+        """Returns the error to raise when the connection closes before the response is complete."""
+
+    # -- requests and responses
+
+    def begin(self, method: str = "") -> None:
+        """Prepares for the next response."""
+        self.status = 0
+        self.reason = ""
+        self.fields: list[tuple[str, str]] = []
+        self.reusable = False
+        self._head_size = 0
+        #: Bytes since the last body data. The parser buffers a header or trailer until it is complete.
+        self._framing = 0
+        self._complete = self._any_byte = False
+        self._without_body = method == "HEAD"
+        self._error = self._closed_error(None) if self.lost else None
+
+    def send(self, method: str, head: bytes, body: bytes | None) -> None:
+        """Sends a complete request."""
+        self.begin(method)
+        assert self.transport is not None
+        if not self.lost:
+            self.transport.write(head + body if body else head)
+
+    async def wait_head(self) -> None:
+        while not self.status:
+            await self._wait()
+
+    def header(self, name: str) -> str:
+        """Returns the comma-separated values of the header with this lower-case name."""
+        return ", ".join(value for key, value in self.fields if key.lower() == name)
+
+    async def chunks(self) -> AsyncGenerator[bytes, None]:
+        """Yields the body as it arrives."""
+        while True:
+            while self._chunks:
+                chunk = self._chunks.popleft()
+                self._buffered -= len(chunk)
+                yield chunk
+            self._resume()  # Also after the last chunk, for the next response on this connection.
+            if self._complete:
+                return
+            await self._wait()
+
+    async def body(self) -> bytes:
+        parts = [chunk async for chunk in self.chunks()]
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    async def read(self) -> bytes:
+        """Returns all buffered body data. It is empty at the end, where the caller must check ``broken``."""
+        while not self._chunks:
+            if self._complete or self.broken:
+                return b""
+            if self._paused:
+                self._resume()
+            else:
+                await self._wait()
+        data = b"".join(self._chunks)
+        self._chunks.clear()
+        self._buffered = 0
+        if self.transport is not None and not self.transport.is_closing():
+            self._resume()
+        return data
+
+    async def read_all(self, limit: int) -> bytes:
+        """Returns the body, truncated to ``limit`` bytes. The caller must check ``broken``."""
+        body = bytearray()
+        while len(body) < limit and (data := await self.read()):
+            body += data
+        del body[limit:]
+        return bytes(body)
+
+    @property
+    def broken(self) -> bool:
+        """Whether the response is malformed or was cut off."""
+        return self._error is not None
+
+    @property
+    def finished(self) -> bool:
+        """Whether the response was read completely and the connection can be reused."""
+        return self._complete and not self._chunks and self.reusable and not self.lost
+
+    def close(self) -> None:
+        if self.transport is not None:
+            self.transport.close()
+
+    def abort(self) -> None:
+        self.reusable = False
+        if self.transport is not None:
+            self.transport.abort()
+
+    # -- transport callbacks
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's TLS transport has the same methods, but is not a subclass.
+        self.transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._complete or self._error is not None:
+            self.abort()  # Unsolicited data must not be mistaken for the next response.
+        elif self._upgraded:
+            self.on_body(data)
+        else:
+            self._parse(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.lost = True
+        self.reusable = False
+        if not self._complete and self._error is None:
+            if exc is None and self.status and self._ends_at_close():
+                self._complete = True
+            else:
+                self._error = self._closed_error(exc)
+        self._wake()
+
+    def _ends_at_close(self) -> bool:
+        """Whether closing the connection marks the end of the body (RFC 9112 section 6.3)."""
+        return self._upgraded or not (self.header("content-length") or self.header("transfer-encoding"))
+
+    # -- parsing
+
+    def _parse(self, data: bytes) -> None:
+        self._any_byte = True
+        self._framing += len(data)
+        try:
+            self._parser.feed_data(data)
+        except httptools.HttpParserUpgrade as upgrade:
+            self._upgraded = self.accepts_upgrade
+            if self._upgraded and (rest := data[upgrade.args[0] :]):
+                self.on_body(rest)
+        except httptools.HttpParserError as error:
+            self._fail(f"malformed HTTP response: {error}")
+        if self._framing > self.max_header_bytes:
+            self._fail(self.header_limit_message)
+
+    def on_message_begin(self) -> None:
+        if self._complete:
+            self._stop_parser("unsolicited response")
+
+    def on_status(self, status: bytes) -> None:
+        self.reason = status.decode("latin-1")
+        self._count(len(status))
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.fields.append((name.decode("latin-1"), value.decode("latin-1")))
+        self._count(len(name) + len(value) + self.header_overhead)
+
+    def _count(self, size: int) -> None:
+        self._head_size += size
+        if self._head_size > self.max_header_bytes or len(self.fields) > self.max_header_lines:
+            self._stop_parser(self.header_limit_message)
+
+    def on_headers_complete(self) -> None:
+        status = self._parser.get_status_code()
+        if status < 200 and status != 101:  # An interim response, such as 100 Continue.
+            self.fields.clear()
+            return
+        self.status = status
+        self._framing = 0
+        self._complete = self._without_body
+        self.reusable = self._parser.should_keep_alive() and status != 101 and not self._without_body
+        self._wake()
+
+    def on_body(self, body: bytes) -> None:
+        self._framing = 0
+        self._chunks.append(body)
+        self._buffered += len(body)
+        if self._buffered > self.read_ahead and not self._paused and self.transport is not None:
+            self._paused = True
+            sockets.pause_reading(self.transport)
+        self._wake()
+
+    def on_message_complete(self) -> None:
+        if self.status and not (self.status == 101 and self.accepts_upgrade):
+            self._complete = True
+            self._wake()
+
+    def _stop_parser(self, message: str) -> NoReturn:
+        self._fail(message)
+        raise ValueError(message)
+
+    def _fail(self, message: str) -> None:
+        """Aborts the connection. A response that is already complete stays valid."""
+        if not self._complete and self._error is None:
+            self._error = ConnectionBroken(message)
+        self.abort()
+        self._wake()
+
+    # -- waiting
+
+    def _resume(self) -> None:
+        if self._paused and self.transport is not None:
+            self._paused = False
+            self.transport.resume_reading()
+
+    async def _wait(self) -> None:
+        if self._error is not None:
+            raise self._error
+        self._waiter = asyncio.get_running_loop().create_future()
+        await self._waiter
+
+    def _wake(self) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
