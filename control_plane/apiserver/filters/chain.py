@@ -139,7 +139,7 @@ class Chain:
             )
             if exchange.record is not None:
                 exchange.context.on_request_object = exchange.record.log_request_object
-                exchange.context.audit_level = exchange.record.decision.level
+                exchange.context.audit_level = exchange.record.level
             response = await self._endpoint(request, exchange.context, query)
             if exchange.context.warnings and response is not None:
                 responses.add_warnings(request, exchange.context)

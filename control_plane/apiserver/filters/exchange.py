@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from control_plane.api.meta import Object
 from control_plane.apiserver import http
 from control_plane.apiserver.request import Accidents, RequestContext, RequestInfo, UserInfo
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
-
-    from control_plane.apiserver.filters.audit.auditor import Record
-    from control_plane.apiserver.filters.flowcontrol.controller import Flow
 
 _NOBODY = UserInfo("")
 
@@ -23,6 +21,15 @@ class Answered(Exception):
     def __init__(self, response: http.Response) -> None:
         super().__init__(response.status)
         self.response = response
+
+
+class AuditRecord(Protocol):
+    """The part of a request's audit record that the handler chain uses."""
+
+    @property
+    def level(self) -> str: ...
+
+    def log_request_object(self, obj: Object) -> None: ...
 
 
 class Exchange:
@@ -36,7 +43,7 @@ class Exchange:
         "audit_id",
         "authenticated",
         "context",
-        "flow",
+        "flow_distinguisher",
         "impersonation",
         "info",
         "long_running",
@@ -61,8 +68,8 @@ class Exchange:
         #: The verb that constrained impersonation was allowed by.
         self.impersonation = ""
         self.audit_id = ""
-        self.flow: Flow | None = None
-        self.record: Record | None = None
+        self.flow_distinguisher = ""
+        self.record: AuditRecord | None = None
         self.span: Span | None = None
         #: Seconds that it stood in a queue.
         self.waited = 0.0

@@ -13,7 +13,6 @@ Source: RFC 9112; limits as net/http's server in kube-apiserver (headers 1 MiB).
 
 from __future__ import annotations
 
-from control_plane.apiserver.http.carrier import Carrier, Server, Swept
 from control_plane.apiserver.http.connection import HttpConnection
 from control_plane.apiserver.http.messages import (
     HEADER_LIMIT,
@@ -27,7 +26,7 @@ from control_plane.apiserver.http.messages import (
     http_date,
     text,
 )
-from control_plane.apiserver.http.request import Request
+from control_plane.apiserver.http.request import Carrier, Request, Server, Swept
 from control_plane.apiserver.http.streams import RawStream, Stream
 
 __all__ = [

@@ -24,7 +24,7 @@ from control_plane.apiserver.http.messages import (
     Pairs,
     Response,
 )
-from control_plane.apiserver.http.request import Request
+from control_plane.apiserver.http.request import Request, Server
 from control_plane.apiserver.http.streams import RawStream, Stream
 from control_plane.apiserver.http.write_buffer import Outlet
 from control_plane.lib import sockets
@@ -45,7 +45,7 @@ _CACHED_NAME_BYTES = 64
 class HttpConnection(asyncio.Protocol):
     """The connection's state; httptools calls the ``on_*`` methods while it parses."""
 
-    def __init__(self, server: carrier.Server) -> None:
+    def __init__(self, server: Server) -> None:
         self.server = server
         self.transport: asyncio.Transport | None = None
         self._outlet: Outlet | None = None

@@ -10,20 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from typing import TYPE_CHECKING
 
 from control_plane.api import limits
-from control_plane.apiserver.http.carrier import Server
 from control_plane.apiserver.http.http2_head import read_fields, read_head
 from control_plane.apiserver.http.http2_reader import Broken, FrameReader, unpadded
 from control_plane.apiserver.http.http2_stream import Http2Stream
 from control_plane.apiserver.http.messages import READ_AHEAD, Pairs
-from control_plane.apiserver.http.request import Request
+from control_plane.apiserver.http.request import Carrier, Request, Server
 from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, Outlet
 from control_plane.lib.grpc import frames, hpack
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.http.connection import HttpConnection
 
 HEAD_LIMIT = limits.HTTP2_HEADER_BYTES
 RUNNING_FACTOR = limits.HTTP2_HANDLERS_PER_STREAM
@@ -34,7 +29,7 @@ LINGER = 0.5
 _RECENT_RESETS = 256
 
 
-def take_over(first: HttpConnection, transport: asyncio.Transport) -> None:
+def take_over(first: Carrier, transport: asyncio.Transport) -> None:
     """The client has chosen HTTP/2 in the TLS handshake of a connection that has just been accepted."""
     connection = Http2Connection(first, transport)
     transport.set_protocol(connection)
@@ -46,7 +41,7 @@ class Http2Connection(asyncio.Protocol):
     current: Request | None = None
     task: asyncio.Task[None] | None = None
 
-    def __init__(self, first: HttpConnection, transport: asyncio.Transport) -> None:
+    def __init__(self, first: Carrier, transport: asyncio.Transport) -> None:
         self.server: Server = first.server
         self.certificate = first.certificate
         self.remote_address = first.remote_address

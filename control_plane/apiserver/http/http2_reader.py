@@ -13,7 +13,7 @@ from collections.abc import Generator
 from typing import Protocol
 
 from control_plane.api import limits
-from control_plane.apiserver.http.carrier import Server
+from control_plane.apiserver.http.request import Server
 from control_plane.lib import sockets
 from control_plane.lib.grpc import frames, hpack
 

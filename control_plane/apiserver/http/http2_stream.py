@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn, Protocol
 
 from control_plane.api import limits
+from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.http import carrier
 from control_plane.apiserver.http.messages import (
     READ_AHEAD,
@@ -19,17 +20,39 @@ from control_plane.apiserver.http.messages import (
     Response,
     http_date,
 )
-from control_plane.apiserver.http.request import Request
+from control_plane.apiserver.http.request import Request, Server
 from control_plane.apiserver.http.streams import Stream
 from control_plane.lib.grpc import frames
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.http.http2 import Http2Connection
 
 #: Headers that speak of one HTTP/1.1 connection (RFC 9113, 8.2.2).
 OF_A_CONNECTION = frozenset(("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"))
 #: The flow-control window of a request whose handler reads the body.
 _BODY_WINDOW = 2 * READ_AHEAD
+
+
+class Multiplexer(Protocol):
+    """What a stream needs from its HTTP/2 connection."""
+
+    server: Server
+    certificate: PeerCertificate | None
+    remote_address: str
+    phase: float
+    loop: asyncio.AbstractEventLoop
+    paused: bool
+
+    def write(self, data: bytes | memoryview) -> None: ...
+
+    def head(self, number: int, fields: Pairs, *, end: bool) -> None: ...
+
+    def send_now(self, stream: Http2Stream, parts: list[bytes], size: int, *, end: bool) -> bool: ...
+
+    def send_later(self, stream: Http2Stream) -> None: ...
+
+    def answered(self, stream: Http2Stream, request: Request) -> None: ...
+
+    def over(self, stream: Http2Stream) -> None: ...
+
+    def reset(self, stream: Http2Stream, code: int) -> None: ...
 
 
 class Http2Stream:
@@ -56,7 +79,7 @@ class Http2Stream:
         "window",
     )
 
-    def __init__(self, connection: Http2Connection, number: int, window: int) -> None:
+    def __init__(self, connection: Multiplexer, number: int, window: int) -> None:
         self._connection = connection
         self.number = number
         #: Bytes that the client takes now.

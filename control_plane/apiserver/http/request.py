@@ -3,20 +3,88 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Protocol
 from urllib.parse import unquote
 
 from control_plane.api import errors
 from control_plane.apiserver.authentication.interface import PeerCertificate
-from control_plane.apiserver.http.messages import READ_AHEAD, Disconnected, Pairs
-from control_plane.apiserver.http.streams import RawStream, Stream
-
-if TYPE_CHECKING:
-    from control_plane.apiserver.http.carrier import Carrier
+from control_plane.apiserver.http.messages import READ_AHEAD, Disconnected, Pairs, Response
+from control_plane.apiserver.http.streams import Channel, RawStream, Stream
 
 #: A client can send its body in chunks of one byte, each of which costs a callback.
 _CHUNKS_AHEAD = 1024
+
+
+class Server(Protocol):
+    """What a connection needs of the server that accepted it."""
+
+    connections: set[Swept]
+    #: In their place, streams of HTTP/2 while they answer without a deadline: a sweep has nothing to see.
+    endless: set[Swept]
+    draining: bool
+    large_heads: int
+    #: Requests that one connection of HTTP/2 may have at once.
+    stream_limit: int
+
+    def clock(self) -> float: ...
+
+    def certificate(self, ssl_object: ssl.SSLObject) -> PeerCertificate | None: ...
+
+    def failed(self, request: Request, error: BaseException) -> Response: ...
+
+    @property
+    def handler(self) -> Callable[[Request], Awaitable[Response | None]]: ...
+
+
+class Swept(Protocol):
+    """What the server looks at once a second. ``current`` is the request that is being answered.
+
+    ``head_since``: when the first byte of a head that is not complete came; 0: there is none.
+    """
+
+    current: Request | None
+    task: asyncio.Task[None] | None
+
+    @property
+    def idle_since(self) -> float: ...
+
+    @property
+    def head_since(self) -> float: ...
+
+    @property
+    def unsent(self) -> int:
+        """Bytes of answers that the client has not taken yet."""
+
+    def close(self) -> None:
+        """In good order: what was written still goes out."""
+
+    def abort(self) -> None:
+        """At once, so that the client sees that something is missing."""
+
+
+class Carrier(Swept, Channel, Protocol):
+    server: Server
+    certificate: PeerCertificate | None
+    remote_address: str
+
+    @property
+    def phase(self) -> float:
+        """By chance between 0 and 1, the same for all requests of a connection."""
+
+    def ask_for_body(self) -> None:
+        """``100 Continue``."""
+
+    def start_stream(self, request: Request, status: int, content_type: str, headers: Pairs) -> Stream: ...
+
+    def hijack(self, request: Request, head: bytes) -> RawStream: ...
+
+    def send(self, request: Request, response: Response) -> None:
+        """Writes a whole answer."""
+
+    def finish(self, request: Request) -> None:
+        """The handler is done with the request."""
 
 
 class Request:

@@ -4,13 +4,41 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from control_plane.apiserver.http.messages import READ_AHEAD, Disconnected
 
-if TYPE_CHECKING:
-    from control_plane.apiserver.http.carrier import Carrier
-    from control_plane.apiserver.http.request import Request
+
+class Channel(Protocol):
+    """The byte transport under a stream: an HTTP/1.1 connection or an HTTP/2 stream."""
+
+    lost: bool
+
+    @property
+    def paused(self) -> bool:
+        """Whether the client reads more slowly than the server writes."""
+
+    def pause_reading(self) -> None: ...
+
+    def resume_reading(self) -> None: ...
+
+    def write(self, data: bytes) -> None: ...
+
+    async def drain(self) -> None: ...
+
+    def close(self) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+class StreamedRequest(Protocol):
+    """The fields of a ``Request`` that its response stream reads and updates."""
+
+    method: str
+    http_10: bool
+    sent: int
+    keep_answer: int
+    kept: list[bytes]
 
 
 #: The last chunk of several parts.
@@ -33,7 +61,7 @@ class Stream:
 
     __slots__ = ("_chunked", "_connection", "_request", "_silent")
 
-    def __init__(self, connection: Carrier, request: Request) -> None:
+    def __init__(self, connection: Channel, request: StreamedRequest) -> None:
         self._connection = connection
         self._request = request
         self._chunked = not request.http_10
@@ -88,7 +116,7 @@ class RawStream:
 
     __slots__ = ("_chunks", "_connection", "_eof", "_size", "_waiter")
 
-    def __init__(self, connection: Carrier, tail: bytes) -> None:
+    def __init__(self, connection: Channel, tail: bytes) -> None:
         self._connection = connection
         self._chunks: deque[bytes] = deque([tail] if tail else [])
         self._size = len(tail)

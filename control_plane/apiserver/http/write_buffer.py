@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from control_plane.apiserver.http.messages import WRITE_HIGH_WATER
 
 if TYPE_CHECKING:
-    from control_plane.apiserver.http.carrier import Server
+    from control_plane.apiserver.http.request import Server
 
 #: Bytes: a piece is one client's share of ``_FOR_ALL``, within these bounds.
 SMALLEST_PIECE = 1 << 15

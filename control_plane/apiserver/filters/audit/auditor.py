@@ -44,6 +44,10 @@ class Record:
         self.request_object: Any = None
         self.metadata: Object = {}
 
+    @property
+    def level(self) -> str:
+        return self.decision.level
+
     def log_request_object(self, obj: Object) -> None:
         """The decoded object with its defaults, before admission changes it."""
         metadata = obj.get("metadata")
@@ -109,7 +113,7 @@ class Auditor:
     ) -> None:
         """When the answer is known, before it goes out."""
         record = exchange.record
-        if record is None:
+        if not isinstance(record, Record):
             return
         status = self._status(exchange, response, error)
         if record.began is not None:
@@ -126,7 +130,7 @@ class Auditor:
     async def panicked(self, exchange: Exchange, problem: BaseException) -> None:
         """The endpoint has failed unexpectedly."""
         record = exchange.record
-        if record is None:
+        if not isinstance(record, Record):
             return
         exchange.record = None
         status = {

@@ -93,7 +93,7 @@ def _request(ticket: Ticket, queue: int, index: int, clock: Clock, *, details: b
     yield ticket.statistics.schema
     yield str(queue)
     yield str(index)
-    yield exchange.flow.distinguisher if exchange.flow is not None else ""
+    yield exchange.flow_distinguisher
     yield arrived.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     yield str(ticket.seats)
     yield str(ticket.final_seats)

@@ -55,7 +55,7 @@ class PriorityAndFairness:
         if exchange.long_running and verb != "watch":
             return
         flow = self.controller.classify(exchange.user, exchange.info)
-        exchange.flow = flow
+        exchange.flow_distinguisher = flow.distinguisher
         request = exchange.request
         request.extra_headers.extend(flow.headers)
         level = flow.level

@@ -278,7 +278,3 @@ def replication_controller(obj: Object) -> list[FieldError]:
         text = "activeDeadlineSeconds in ReplicationController is not Supported"
         found.append(errors.field_forbidden("spec.template.spec.activeDeadlineSeconds", text))
     return found
-
-
-def replication_controller_update(new: Object, old: Object) -> list[FieldError]:
-    return common.only_new(replication_controller, new, old)

@@ -127,10 +127,6 @@ def ingress_create(obj: Object) -> list[FieldError]:
     return found
 
 
-def ingress_update(new: Object, old: Object) -> list[FieldError]:
-    return [] if new.get("spec") == old.get("spec") else common.only_new(ingress, new, old)
-
-
 def ingress_status_update(new: Object, old: Object) -> list[FieldError]:
     def check(obj: Object) -> list[FieldError]:
         found: Found = []

@@ -94,7 +94,3 @@ def network_policy(obj: Object) -> list[FieldError]:
     for index, kind in enumerate(types):
         common.optional_one_of(kind, ("Ingress", "Egress"), f"spec.policyTypes[{index}]", found)
     return found
-
-
-def network_policy_update(new: Object, old: Object) -> list[FieldError]:
-    return [] if new.get("spec") == old.get("spec") else common.only_new(network_policy, new, old)
