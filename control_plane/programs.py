@@ -11,13 +11,10 @@ import importlib
 import sys
 from typing import Any
 
-from control_plane import prometheus_core
-
 
 def _run(program: str, package: str) -> Any:
     gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
     try:
-        prometheus_core.load()
         module = importlib.import_module(f"control_plane.{package}.__main__")
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "control_plane":

@@ -59,6 +59,7 @@ MODULES = {
     "control_plane.component_base.cron": "control_plane.lib.cron",
     "control_plane.component_base.delegated": ".delegated_auth",
     "control_plane.component_base.duration": "control_plane.lib.duration",
+    "control_plane.component_base.exposition": ".metrics",
     "control_plane.component_base.follow": ".config_reload",
     "control_plane.component_base.leading": ".leader_process",
     "control_plane.component_base.reloads": ".config_reload_metrics",
@@ -106,6 +107,7 @@ MODULES = {
     "control_plane.network.speaker": ".bgp_speaker",
     "control_plane.node_storage": "control_plane.node.storage",
     "control_plane.node_storage.folders": ".directories",
+    "control_plane.prometheus_core": "control_plane.compat.prometheus_core",
     "control_plane.renewal": "control_plane.node.certificate_renewal",
     "control_plane.rpc": "control_plane.lib.grpc",
     "control_plane.s3": "control_plane.lib.s3",
@@ -217,6 +219,12 @@ A value that starts with a dot is a new name in the same package.
 """
 
 NAMES = {
+    "control_plane.component_base.metrics": {"text": "render_families"},
+    "control_plane.apiserver.endpoints.connect.websocket": {"unmask": "websockets.utils.apply_mask"},
+    "control_plane.apiserver.http.carrier": {
+        "Server": "control_plane.apiserver.http.request.Server",
+        "Swept": "control_plane.apiserver.http.request.Swept",
+    },
     "kubeforge.inventory.conversion": {"bring": "convert"},
     "kubeforge.inventory.importers.result": {"Brought": "Imported"},
     "kubeforge.pulumi.aws": {"AwsCluster": "kubeforge.pulumi.aws.cluster.AwsCluster"},

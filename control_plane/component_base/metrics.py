@@ -6,13 +6,13 @@ from collections.abc import Iterable, Mapping
 
 import yaml
 from prometheus_client.core import REGISTRY, Metric
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.metrics import disable_created_metrics
 from prometheus_client.samples import Sample
 
-from control_plane.component_base import exposition
 from control_plane.component_base.flags import UsageError, Values, read_file
 
-CONTENT_TYPE = exposition.CONTENT_TYPE
+CONTENT_TYPE = CONTENT_TYPE_LATEST
 _UNEXPECTED = "unexpected"
 
 # A series beside each counter and histogram that upstream's components do not have.
@@ -26,7 +26,15 @@ def render() -> bytes:
 
 def render_families(found: Iterable[Metric]) -> bytes:
     """The same of metrics that were collected already."""
-    return exposition.text(found)
+    return generate_latest(_Collected(found))
+
+
+class _Collected:
+    def __init__(self, families: Iterable[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families
 
 
 class Shown:

@@ -1,4 +1,6 @@
-"""The server's end of a WebSocket, on a hijacked connection.
+"""The server side of a WebSocket on a hijacked connection.
+
+The websockets library parses and serializes the frames. It is imported on first use, because it takes 1 MiB.
 
 Source: RFC 6455.
 """
@@ -7,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import functools
 import hashlib
 import struct
 
@@ -61,8 +62,10 @@ class ProtocolError(Exception):
 
 class WebSocket:
     def __init__(self, raw: http.RawStream) -> None:
+        from websockets.streams import StreamReader
+
         self._raw = raw
-        self._buffer = bytearray()
+        self._reader = StreamReader()
         self._closed = False
         self._frames = 0
 
@@ -92,55 +95,41 @@ class WebSocket:
                     raise ProtocolError("the message is too large", TOO_BIG)
                 if final:
                     return bytes(message)
-            elif opcode != PONG:
-                raise ProtocolError(f"unknown opcode {opcode}")
 
-    async def _need(self, size: int) -> bool:
-        while len(self._buffer) < size:
-            data = await self._raw.read()
-            if not data:
-                return False
-            self._buffer += data
-        return True
+    async def _fill(self) -> bool:
+        """Reads more data, and returns False at the end of the stream."""
+        data = await self._raw.read()
+        self._reader.feed_data(data)
+        return bool(data)
 
     async def _frame(self) -> tuple[bool, int, bytes] | None:
-        if not await self._need(2):
+        from websockets import exceptions, frames
+
+        if not self._reader.buffer and not await self._fill():
             return None
-        first, second = self._buffer[0], self._buffer[1]
-        if first & 0x70 or not second & 0x80:
-            raise ProtocolError("reserved bits are set or the frame is not masked")
-        size, offset = second & 0x7F, 2
-        if first & 0x08 and (size > _CONTROL_BYTES or not first & 0x80):
-            raise ProtocolError("a control frame is too large or fragmented")
-        if size >= 126:
-            width = 2 if size == 126 else 8
-            if not await self._need(2 + width):
-                return None
-            size = int.from_bytes(self._buffer[2 : 2 + width], "big")
-            offset += width
-        if size > MESSAGE_LIMIT:
-            raise ProtocolError("the frame is too large", TOO_BIG)
-        if not await self._need(offset + 4 + size):
-            return None
-        mask = bytes(self._buffer[offset : offset + 4])
-        masked = bytes(self._buffer[offset + 4 : offset + 4 + size])
-        del self._buffer[: offset + 4 + size]
-        return bool(first & 0x80), first & 0x0F, unmask(masked, mask)
+        control = self._reader.buffer[0] & 0x08
+        limit = _CONTROL_BYTES if control else MESSAGE_LIMIT
+        parser = frames.Frame.parse(self._reader.read_exact, mask=True, max_size=limit)
+        try:
+            while True:
+                next(parser)  # The parser yields whenever it needs more data.
+                if not await self._fill():
+                    return None
+        except StopIteration as parsed:
+            return parsed.value.fin, parsed.value.opcode, bytes(parsed.value.data)
+        except exceptions.PayloadTooBig as error:
+            raise ProtocolError("the frame is too large", PROTOCOL_ERROR if control else TOO_BIG) from error
+        except exceptions.ProtocolError as error:
+            raise ProtocolError(str(error)) from error
 
     async def send(self, data: bytes, *, text: bool = False) -> None:
         await self._send(TEXT if text else BINARY, data)
 
     async def _send(self, opcode: int, data: bytes) -> None:
-        if self._closed:
-            return
-        size = len(data)
-        if size < 126:
-            head = struct.pack(">BB", 0x80 | opcode, size)
-        elif size < 1 << 16:
-            head = struct.pack(">BBH", 0x80 | opcode, 126, size)
-        else:
-            head = struct.pack(">BBQ", 0x80 | opcode, 127, size)
-        await self._raw.write(head + data)
+        from websockets import frames
+
+        if not self._closed:
+            await self._raw.write(frames.Frame(frames.Opcode(opcode), data).serialize(mask=False))
 
     async def close(self, code: int = NORMAL, reason: str = "") -> None:
         """Says goodbye once; the connection is closed by whoever hijacked it."""
@@ -163,16 +152,3 @@ def decoded(digit: int, data: bytes) -> tuple[int, bytes]:
         return int(chr(digit)), base64.b64decode(data, validate=True)
     except ValueError as error:
         raise ProtocolError("a message is a channel's digit and base64") from error
-
-
-def unmask(data: bytes, mask: bytes) -> bytes:
-    """XORs the data with the repeated mask of four bytes."""
-    result = bytearray(data)
-    for offset, key in enumerate(mask):
-        result[offset::4] = result[offset::4].translate(_xor_table(key))
-    return bytes(result)
-
-
-@functools.cache
-def _xor_table(key: int) -> bytes:
-    return bytes(value ^ key for value in range(256))
