@@ -294,7 +294,7 @@ async def test_an_answer_that_ended_as_reading_was_paused_does_not_silence_the_n
 async def arrived(answer: http_client.Connection) -> None:
     """Wait until all of it is there, as on a busy machine."""
     while not answer._complete:
-        await answer._event()
+        await answer._wait()
 
 
 async def flood(writer: asyncio.StreamWriter, piece: bytes, most: int) -> None:

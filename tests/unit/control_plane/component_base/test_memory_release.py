@@ -46,6 +46,6 @@ async def test_an_unused_pool_drops_the_connections_that_were_closed():
         memo.clear_all()
         assert pool._idle == [connection]
         writers[0].close()
-        await connection._event()
+        await connection._wait()
         memo.clear_all()
         assert not pool._idle and not pool._open

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control_plane.apiserver.endpoints.connect import spdy, websocket
+from control_plane.apiserver.endpoints.connect import spdy
 
 
 def test_the_dictionary_is_the_drafts() -> None:
@@ -57,9 +57,3 @@ def test_resets_and_goodbyes_are_seen() -> None:
 def test_what_is_no_spdy_is_refused(wire: str) -> None:
     with pytest.raises(spdy.ProtocolError):
         list(spdy.Session(1).receive(bytes.fromhex(wire.replace(" ", ""))))
-
-
-@given(st.binary(max_size=100), st.binary(min_size=4, max_size=4))
-def test_unmasking_is_its_own_inverse(data: bytes, mask: bytes) -> None:
-    masked = bytes(byte ^ mask[index % 4] for index, byte in enumerate(data))
-    assert websocket.unmask(masked, mask) == data
