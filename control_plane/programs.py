@@ -1,6 +1,6 @@
-"""The programs of a cluster's machines, as they stand on the PATH.
+"""The console script entry points of the cluster components.
 
-An operator's installation has them there too, without the libraries that machines alone get.
+They are also installed on the admin host, which lacks the libraries of the ``node`` extra.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 
 def _run(program: str, package: str) -> Any:
-    gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
+    gc.disable()  # Imports create little garbage, and collecting would take a sixth of their time.
     try:
         module = importlib.import_module(f"control_plane.{package}.__main__")
     except ModuleNotFoundError as error:

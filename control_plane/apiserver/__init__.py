@@ -1,1 +1,1 @@
-"""kube-apiserver: a request flows server, filters, endpoints, registry, storage."""
+"""The Kubernetes API server. A request passes server, filters, endpoints, registry and storage."""

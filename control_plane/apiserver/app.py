@@ -1,5 +1,4 @@
-"""The API server put together: flags → store → authenticator, authorizer, admission, registries → endpoints →
-filters → server, and its life from start to stop.
+"""Assembles the API server from its flags, and runs its startup and shutdown.
 
 Source: kubernetes/cmd/kube-apiserver/app/server.go.
 """
@@ -68,10 +67,13 @@ _STORE_RETRY = 1.0
 
 
 class ApiServer:
-    """One worker. ``first`` is the worker that runs what must run once (bootstrap, compaction).
-    ``worker``: set when there are several. ``listening``: the socket, where the caller has it already.
-    ``routes``: where Services are that lead out of the cluster, see ``resolver.StoreResolver``.
-    ``simulated_nodes``: kubelets run in this process, so ``nodes/proxy`` may dial loopback addresses."""
+    """One worker process of the API server.
+
+    The ``first`` worker runs singleton tasks such as bootstrap and compaction. ``worker`` is set if there are
+    several, and ``listening`` is an already bound socket. ``routes`` overrides Service addresses (see
+    ``resolver.StoreResolver``). ``simulated_nodes`` lets ``nodes/proxy`` dial in-process kubelets on
+    loopback.
+    """
 
     def __init__(
         self,
@@ -90,7 +92,7 @@ class ApiServer:
         self._first = first
         self._worker = worker
         self._stopping = False
-        #: Set when requests are taken.
+        #: Set once the server accepts requests.
         self.serving = asyncio.Event()
         self._context = tls.ReloadingContext(tls_settings(values, settings.advertise_address))
         self._socket = listening or listener.bind(
@@ -281,7 +283,7 @@ class ApiServer:
 
     def _health_checks(self) -> health.HealthChecks:
         async def ping() -> None:
-            """Answering at all is the check."""
+            """Succeeds whenever the server responds."""
 
         async def informers() -> None:
             problem = self.store.ready()
@@ -295,7 +297,7 @@ class ApiServer:
         checks = health.HealthChecks(livez_grace=self._values.seconds("livez-grace-period"))
         checks.add("ping", ping)
         checks.add("log", ping)
-        # Both are usually the same question, which costs every member of etcd some work.
+        # Checks with the same timeout are shared, because each puts load on every etcd member.
         timeouts = {name: self._values.seconds(f"etcd-{name}check-timeout") for name in ("health", "ready")}
         asked = {seconds: self._etcd_check(seconds) for seconds in timeouts.values()}
         checks.add("etcd", asked[timeouts["health"]])
@@ -321,7 +323,7 @@ class ApiServer:
         return checks
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Serves until ``stop``, then goes down in order. The caller sees a failed part as its error."""
+        """Serves until ``stop`` is set, then shuts down gracefully. Failures propagate to the caller."""
         values = self._values
         try:
             for step in (self.store.start, self.registries.start):
@@ -357,7 +359,7 @@ class ApiServer:
                 migrator = storage_migration.Migrator(self.store, self.registries.catalog, RealClock())
                 parts.append(("storage version migration", migrator.run))
                 parts.append(("room in the store", self.room.run))
-            # Whatever ails one of them, a full store for instance, the server goes on serving.
+            # The server keeps serving if a background task fails, for example on a full datastore.
             enduring = [(name, partial(tasks.forever, name, part, RealClock())) for name, part in parts]
             await app.run_until_stopped(asyncio.Event(), *enduring, ("stop", lambda: self._stop(stop)))
         finally:
@@ -379,7 +381,7 @@ class ApiServer:
         return False
 
     async def _stop(self, stop: asyncio.Event) -> None:
-        """Load balancers learn of it first, then no connection is taken, then streams and requests end."""
+        """Fails readiness first, then stops accepting connections, then drains streams and requests."""
         await stop.wait()
         self._stopping = True
         if self._worker is not None:

@@ -75,7 +75,7 @@ class _Shares:
 
 
 class _Queues:
-    """What the requests on one event loop wait for."""
+    """The work queues of one event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -250,7 +250,7 @@ class Pacer:
 
 
 async def paced_map(function: Callable[[S], T], items: Iterable[S]) -> list[T]:
-    """`[function(item) for item in items]` in time slices."""
+    """Maps `function` over `items` in time slices."""
     pacer = Pacer()
     results: list[T] = []
     for item in items:

@@ -19,6 +19,8 @@ except ImportError:
 
 
 class Compressor(Protocol):
+    """The streaming compression interface that zlib and ISA-L share."""
+
     def compress(self, data: bytes, /) -> bytes: ...
 
     def flush(self) -> bytes: ...

@@ -1,4 +1,4 @@
-"""What every stage of a request may know about it: who asks, what for, and what has been decided so far.
+"""The user, request info and context that every layer of the API server shares.
 
 Source: k8s.io/apiserver/pkg/endpoints/request, pkg/authentication/user.
 """
@@ -51,7 +51,7 @@ class RequestInfo(msgspec.Struct, frozen=True, gc=False):
 
 
 class OpenedWatch(Protocol):
-    """What of a running watch those need who end it."""
+    """The interface that fault injection uses to end a running watch."""
 
     @property
     def revision(self) -> int: ...
@@ -60,13 +60,13 @@ class OpenedWatch(Protocol):
 
 
 class Accidents(Protocol):
-    """What goes wrong with a request behind the stages, because somebody has ordered it."""
+    """Hooks that inject faults into a request's watch and webhook calls."""
 
     def watching(self, watch: OpenedWatch) -> None:
         """The request's watch has begun."""
 
     def webhook_is_away(self, name: str) -> bool:
-        """Whether the admission webhook does not answer this time."""
+        """Whether to simulate that this admission webhook is unreachable."""
 
 
 class RequestContext(msgspec.Struct, kw_only=True):
@@ -83,7 +83,7 @@ class RequestContext(msgspec.Struct, kw_only=True):
     #: Whether the result of an update has to be checked against the nesting limit.
     may_deepen: bool = False
     warnings: list[str] = msgspec.field(default_factory=list)
-    #: What the client gave for fields of features that are off: the object, the name, the value.
+    #: The values that the client set for disabled features, as (parent, name, value).
     off: tuple[tuple[Object, str, Any], ...] = ()
     audit_annotations: dict[str, str] = msgspec.field(default_factory=dict)
     #: Takes the decoded object of a create or update, where the request is audited.

@@ -1,4 +1,4 @@
-"""What this API server calls itself: the Kubernetes version it is compatible with, and its own.
+"""The Kubernetes and KubeForge versions that the API server reports.
 
 Source: k8s.io/apimachinery/pkg/version/types.go.
 """
@@ -17,7 +17,7 @@ _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 @cache
 def info() -> Object:
-    """``/version``. ``goVersion`` names the language runtime, as clients show it."""
+    """Returns the ``/version`` document, with the Python runtime in ``goVersion``."""
     machine = platform.machine()
     return {
         "major": "1",

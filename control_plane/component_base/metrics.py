@@ -1,4 +1,4 @@
-"""Prometheus metrics, by the official client library; the text format is what upstream's components serve."""
+"""Renders the components' Prometheus metrics in the text format, with prometheus_client."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from control_plane.component_base.flags import UsageError, Values, read_file
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 _UNEXPECTED = "unexpected"
 
-# A series beside each counter and histogram that upstream's components do not have.
+# Upstream's components have no _created series.
 disable_created_metrics()  # type: ignore[no-untyped-call]
 
 
@@ -25,7 +25,7 @@ def render() -> bytes:
 
 
 def render_families(found: Iterable[Metric]) -> bytes:
-    """The same of metrics that were collected already."""
+    """Renders metrics that are already collected."""
     return generate_latest(_Collected(found))
 
 
@@ -38,10 +38,13 @@ class _Collected:
 
 
 class Shown:
-    """The registry as ``--disabled-metrics`` and ``--allow-metric-labels`` leave it; a collector."""
+    """A collector that applies ``--disabled-metrics`` and ``--allow-metric-labels`` to the registry."""
 
     def __init__(self, values: Values) -> None:
-        """Raises: UsageError for label lists that cannot be read."""
+        """Reads the flags.
+
+        Raises: UsageError for label lists that cannot be read.
+        """
         self._disabled = frozenset(values.strings("disabled-metrics"))
         self._allowed = _allowed_labels(values)
 

@@ -1,2 +1,1 @@
-"""What may still change or refuse an object on its way into the store, after the caller is allowed to write
-it."""
+"""Admission control: mutates or rejects an authorized write before it is stored."""

@@ -1,4 +1,4 @@
-"""The plug-ins in order, each phase on its own.
+"""Runs the admission plugins in order, first the mutating and then the validating phase.
 
 Source: k8s.io/apiserver/pkg/admission/chain.go.
 """
@@ -13,12 +13,14 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes, Ope
 from control_plane.apiserver.admission.metrics import METRICS
 from control_plane.apiserver.admission.plugin import Plugin, Target
 
-#: The plug-ins for a group, resource, subresource and operation.
+#: The plugins for a group, resource, subresource and operation.
 _Chosen = memo.Memo[tuple[str, str, str, Operation], tuple[Plugin, ...]]
 _MOST_CHOSEN = 4096
 
 
 class Chain:
+    """The enabled admission plugins, in the order in which they run."""
+
     def __init__(self, plugins: Sequence[Plugin]) -> None:
         self.plugins = tuple(plugins)
         self._mutating: _Chosen = memo.Memo(_MOST_CHOSEN)
@@ -36,7 +38,8 @@ class Chain:
                 await plugin.mutate(attributes)
             again = attributes.reinvocation
             if again is not None and again.required and not again.again:
-                # All plug-ins see what webhooks and policies have changed; these decide for themselves.
+                # Every plugin sees the changes of webhooks and policies, which follow their own
+                # reinvocationPolicy.
                 again.again = True
                 for plugin in chosen:
                     await plugin.mutate(attributes)

@@ -1,7 +1,7 @@
-"""``--admission-control-config-file``: which plug-in is configured how.
+"""Loads ``--admission-control-config-file``.
 
-The file is an AdmissionConfiguration; a plug-in's own document stands in it or in a file that it names. Each
-plug-in decodes its document itself.
+The file is an AdmissionConfiguration that embeds or references each plugin's configuration. Plugins decode
+their own documents.
 
 Source: k8s.io/apiserver/pkg/admission/config.go.
 """
@@ -26,30 +26,36 @@ API_VERSIONS = (
     "apiserver.config.k8s.io/v1alpha1",
     "apiserver.k8s.io/v1alpha1",
 )
-#: Files from before there was an AdmissionConfiguration: their one key, and the plug-in they are for.
+#: Maps the single key of a file that predates AdmissionConfiguration to its plugin.
 _LEGACY = {"imagePolicy": "ImagePolicyWebhook", "podNodeSelectorPluginConfig": "PodNodeSelector"}
 
 
 class PluginConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One plugin's configuration, either inline or as a file path."""
+
     name: str
     path: str = ""
     configuration: dict[str, Any] | None = None
 
 
 class AdmissionConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The contents of the admission configuration file."""
+
     plugins: list[PluginConfiguration] = []
 
 
 def read_document(path: str) -> Object:
-    """A YAML or JSON file with one mapping. Raises: UsageError."""
+    """Reads a YAML or JSON file that holds one mapping.
+
+    Raises: UsageError.
+    """
     return configfile.mapping(read_file(path, FLAG), path)
 
 
 def load(path: str, known: Collection[str]) -> Mapping[str, Object]:
-    """The plug-ins' documents by plug-in; empty without a file. ``known`` are the plug-ins' names.
+    """Returns the configuration documents by plugin name. ``known`` lists the valid names.
 
-    Raises:
-        UsageError: a file that cannot be read, an unknown key or plug-in.
+    Raises: UsageError for an unreadable file, or an unknown key or plugin.
     """
     if not path:
         return {}

@@ -1,4 +1,4 @@
-"""The chain of admission plug-ins, from the API server's flags.
+"""Builds the admission chain from the API server's flags.
 
 Source: kubernetes/pkg/kubeapiserver/options/plugins.go (order and defaults).
 """
@@ -47,7 +47,7 @@ from control_plane.lib.clock import Clock, RealClock
 
 
 class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Each field is the flag of that name; the toleration ones in seconds."""
+    """The admission flags. Each field is named after its flag."""
 
     enable_admission_plugins: tuple[str, ...] = ()
     disable_admission_plugins: tuple[str, ...] = ()
@@ -57,7 +57,7 @@ class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """What plug-ins are built from."""
+    """The dependencies that admission plugins are built from."""
 
     objects: objects.Objects
     authorizer: Authorization
@@ -70,13 +70,13 @@ class Parts(msgspec.Struct, frozen=True):
     find_kind: owner_references.FindKind = scheme.for_kind
 
     def configuration(self, name: str) -> Object | None:
-        """The plug-in's document out of ``--admission-control-config-file``."""
+        """Returns the plugin's document from ``--admission-control-config-file``."""
         return self.configurations.get(name)
 
 
 Builder = Callable[[Parts], plugin.Plugin]
 
-#: All plug-ins in the order in which they run.
+#: All plugins in the order in which they run.
 PLUGINS: Mapping[str, Builder] = {
     "AlwaysAdmit": lambda parts: always.AlwaysAdmit(),
     "NamespaceAutoProvision": lambda parts: namespace_lifecycle.NamespaceAutoProvision(
@@ -193,7 +193,7 @@ ON_BY_DEFAULT = frozenset(
         "ValidatingAdmissionWebhook",
     )
 )
-#: What asks webhooks and policies, and what must come after them: behind all others and the unnamed steps.
+#: Webhooks, policies and the plugins that must follow them. They run last, after the internal steps.
 _LAST = frozenset(
     (
         "MutatingAdmissionPolicy",
@@ -204,13 +204,15 @@ _LAST = frozenset(
         "AlwaysDeny",
     )
 )
-#: Upstream has it for a feature that no release has switched on yet.
+#: Upstream has this plugin for a feature that no release enables yet.
 UNSUPPORTED = frozenset(("JobValidation",))
 
 
 def chosen_plugins(options: AdmissionOptions) -> list[str]:
-    """Names of the plug-ins to run, in order. Raises: ValueError for a name that is not one, or not
-    supported."""
+    """Returns the names of the enabled plugins, in order.
+
+    Raises: ValueError for an unknown or unsupported name.
+    """
     known = {*PLUGINS, *UNSUPPORTED}
     for flag, names in (
         ("enable-admission-plugins", options.enable_admission_plugins),
@@ -240,9 +242,9 @@ def build_admission(
     clock: Clock | None = None,
     find_kind: owner_references.FindKind = scheme.for_kind,
 ) -> chain.Chain:
-    """``folders`` gets those with manifests, to be followed.
+    """Builds the admission chain and registers its static manifest directories in ``folders``.
 
-    Raises: ValueError for plug-in names that cannot be, UsageError for files.
+    Raises: ValueError for an invalid plugin name, UsageError for an invalid file.
     """
     configurations = configuration.load(options.admission_control_config_file, {*PLUGINS, *UNSUPPORTED})
     parts = Parts(

@@ -1,4 +1,4 @@
-"""Admission: mutating plug-ins change an object before it is validated, validating ones may only refuse it.
+"""The admission interface: mutating plugins change an object, and validating plugins can reject it.
 
 Source: k8s.io/apiserver/pkg/admission.
 """
@@ -16,9 +16,10 @@ Operation = Literal["CREATE", "UPDATE", "DELETE", "CONNECT"]
 
 
 class Reinvocation(msgspec.Struct):
-    """The second round of mutating admission. ``required``: something changed the object after plug-ins had
-    seen it; ``again``: this is the second round. ``values`` are what plug-ins remember between the rounds,
-    by their names.
+    """The state for the second round of mutating admission.
+
+    ``required`` is set when the object changed after plugins saw it, and ``again`` during the second round.
+    ``values`` holds each plugin's state between the rounds.
 
     Source: k8s.io/apiserver/pkg/admission/reinvocation.go.
     """
@@ -29,9 +30,10 @@ class Reinvocation(msgspec.Struct):
 
 
 class AdmissionAttributes(msgspec.Struct, kw_only=True):
-    """An object on its way to the store. ``object`` is None on DELETE, ``old_object`` on CREATE and CONNECT.
+    """A request under admission.
 
-    Mutating plug-ins change ``object`` in place (the dict is the request's own).
+    ``object`` is None on DELETE, and ``old_object`` on CREATE and CONNECT. Mutating plugins change ``object``
+    in place, because it belongs to the request.
     """
 
     operation: Operation
@@ -54,7 +56,7 @@ class AdmissionAttributes(msgspec.Struct, kw_only=True):
 
 
 class Admission(Protocol):
-    """The whole chain, in upstream's order. Both raise StatusError (403 and others) to refuse."""
+    """The admission chain. Both phases raise StatusError to reject a request."""
 
     async def mutate(self, attributes: AdmissionAttributes) -> None: ...
 

@@ -1,7 +1,7 @@
-"""Webhooks and policies out of files (``staticManifestsDir``).
+"""Loads admission webhooks and policies from static manifests (``staticManifestsDir``).
 
-They are in force before the first request, whatever the store does, and the API neither shows nor changes
-them. Only they watch over the webhooks and policies that the API has.
+They apply from the first request, independently of the datastore, and cannot be read or changed through the
+API. Only they can intercept changes to API-based webhooks and policies.
 
 Source: KEP-5793, k8s.io/apiserver/pkg/admission/plugin/manifest, .../{policy,webhook}/manifest/loader.
 """
@@ -25,15 +25,15 @@ from control_plane.component_base.flags import UsageError
 
 log = logging.getLogger(__name__)
 
-#: Names that the API leaves to manifests.
+#: The name suffix that is reserved for static manifests.
 SUFFIX = ".static.k8s.io"
 FIELD = "staticManifestsDir"
 _API_VERSION = "admissionregistration.k8s.io/v1"
 _ENDINGS = (".yaml", ".yml", ".json")
 
-#: A document as the API would take it, with its defaults. Raises StatusError.
+#: Validates and defaults a document as the API would. Raises StatusError.
 Check = Callable[[Object], Object]
-#: A folder's objects by kind, sorted by name.
+#: A directory's objects by kind, sorted by name.
 Found = Mapping[str, Sequence[Object]]
 
 
@@ -62,7 +62,7 @@ def _binding(obj: Object) -> None:
         raise ValueError("spec.paramRef is not supported for static manifests")
 
 
-#: Plug-in → the kinds its folder may hold, and what is asked of them besides the API's own rules.
+#: For each plugin, the kinds that its directory may hold and their additional checks.
 KINDS: Mapping[str, Mapping[str, Callable[[Object], None]]] = {
     "MutatingAdmissionWebhook": {"MutatingWebhookConfiguration": _webhooks},
     "ValidatingAdmissionWebhook": {"ValidatingWebhookConfiguration": _webhooks},
@@ -78,17 +78,16 @@ KINDS: Mapping[str, Mapping[str, Callable[[Object], None]]] = {
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """``digest``: of all files together; empty without any."""
+    """The objects of a manifest directory and the digest of its files, which is empty without files."""
 
     objects: Found
     digest: str
 
 
 def load(folder: str, plugin: str, check: Check) -> Loaded:
-    """What the files directly in a folder say.
+    """Loads the manifests in a directory, without descending into subdirectories.
 
-    Raises:
-        UsageError: a file that cannot be read, or one line about the first document that cannot be used.
+    Raises: UsageError for an unreadable file or the first invalid document.
     """
     kinds = KINDS[plugin]
     found: dict[str, dict[str, Object]] = {kind: {} for kind in kinds}
@@ -122,7 +121,10 @@ def _files(folder: str) -> Iterator[tuple[str, bytes]]:
 
 
 def _documents(data: bytes) -> Iterator[Any]:
-    """With those in lists. Raises: ValueError."""
+    """Yields the documents of a file, with lists expanded.
+
+    Raises: ValueError.
+    """
     repeated = yamltext.repeated_keys(data)
     if repeated:
         raise ValueError(f"strict decoding error: {', '.join(repeated)}")
@@ -143,7 +145,10 @@ def _documents(data: bytes) -> Iterator[Any]:
 
 
 def _accept(document: Object, kinds: Mapping[str, Callable[[Object], None]], check: Check) -> Object:
-    """Raises: ValueError, StatusError."""
+    """Validates a manifest and returns it with its defaults.
+
+    Raises: ValueError, StatusError.
+    """
     kind = str(document.get("kind"))
     if document.get("apiVersion") != _API_VERSION or kind not in kinds:
         raise ValueError(
@@ -173,7 +178,10 @@ def _check_references(folder: str, plugin: str, found: Mapping[str, Mapping[str,
 
 
 def check_folder(folder: str, plugin: str) -> None:
-    """Raises: UsageError for a path that cannot be the folder of a plug-in."""
+    """Checks that the path is an absolute path to a directory.
+
+    Raises: UsageError.
+    """
     problem = ""
     if not os.path.isabs(folder):
         problem = "must be an absolute file path"
@@ -195,7 +203,7 @@ class _Folder:
         config_reload_metrics.manifest_metrics().applied(loaded.digest, plugin)
 
     async def read_again(self) -> None:
-        """A folder that cannot be used leaves what is in force."""
+        """Reloads the directory. If it is invalid, the previous manifests stay in effect."""
         metrics = config_reload_metrics.manifest_metrics()
         try:
             loaded = load(self.path, self._plugin, self._check)
@@ -213,14 +221,14 @@ class _Folder:
 
 
 class Folders:
-    """All plug-ins' folders, each read again when a file in it changes."""
+    """Watches the static manifest directories and reloads them when a file changes."""
 
     def __init__(self, check: Check) -> None:
         self._check = check
         self._folders: list[_Folder] = []
 
     def add(self, path: str, plugin: str, changed: Callable[[Found], None]) -> None:
-        """``changed`` is told what is in force, now and after every change; not called without a path.
+        """Calls ``changed`` with the manifests now and after each change. An empty path is ignored.
 
         Raises: UsageError.
         """
@@ -235,5 +243,5 @@ class Folders:
                     folder.path, folder.read_again, folder.since, look=config_reload.stamps
                 )
                 group.create_task(following, name=f"admission manifests in {folder.path}")
-            # Nothing to follow is no reason for the server to end.
+            # Returning would stop the server.
             await asyncio.Event().wait()

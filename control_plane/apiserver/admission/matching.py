@@ -1,8 +1,7 @@
-"""Which requests an admission webhook or policy is asked about: rules, scope, selectors, equivalent versions,
-exempt kinds.
+"""Matches requests against the rules, scope and selectors of admission webhooks and policies.
 
-A configuration is compiled once into ``Criteria``; matching is synchronous and free of I/O, except that a
-namespace which the cache does not know yet is read from the store.
+A configuration is compiled once into ``Criteria``. Matching does no I/O, except to read a namespace that is
+not cached yet.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook (generic/webhook.go, predicates/rules, predicates/
 namespace, predicates/object), pkg/admission/plugin/policy/matching/matching.go.
@@ -22,7 +21,7 @@ from control_plane.apiserver.admission.objects import Objects
 
 NAMESPACES = "namespaces"
 _REGISTRATION = "admissionregistration.k8s.io"
-#: Nobody may lock himself out: what configures admission through the API is not subject to it.
+#: Admission configuration is exempt from API-based admission, so administrators cannot lock themselves out.
 _EXEMPT = frozenset(
     (
         "MutatingAdmissionPolicy",
@@ -33,7 +32,7 @@ _EXEMPT = frozenset(
         "ValidatingWebhookConfiguration",
     )
 )
-#: Questions about identity and permission, which the cluster's own parts ask: no webhook and no policy is.
+#: Authentication and authorization reviews bypass webhooks and policies, because the cluster depends on them.
 #: Source: kubernetes/pkg/kubeapiserver/admission/exclusion.
 VIRTUAL = frozenset(
     (
@@ -48,12 +47,12 @@ VIRTUAL = frozenset(
 
 
 def is_exempt(attributes: AdmissionAttributes) -> bool:
-    """Whether only webhooks and policies out of files are asked about this request."""
+    """Whether only the webhooks and policies from static manifests apply to this request."""
     return attributes.group == _REGISTRATION and attributes.kind.kind in _EXEMPT
 
 
 class Matched(msgspec.Struct, frozen=True):
-    """The form in which the request matched: its own, or an equivalent one (same storage)."""
+    """The resource that matched: the requested one, or an equivalent one with the same storage."""
 
     group: str
     version: str
@@ -63,23 +62,29 @@ class Matched(msgspec.Struct, frozen=True):
 
 
 class Versions(Protocol):
-    """Other versions and groups under which the same object is served, and objects in them."""
+    """Finds the equivalent versions of a resource and converts objects between them."""
 
     def equivalents(self, group: str, version: str, resource: str, subresource: str) -> Sequence[Matched]:
-        """In the server's order of preference, the asked one left out; empty for nearly everything."""
+        """Returns the other versions of a resource in order of preference. Most have none."""
 
     async def convert(self, obj: Object, source: Matched, target: Matched) -> Object:
-        """``obj`` of the one in the form of the other. Raises StatusError."""
+        """Converts ``obj`` from ``source`` to ``target``.
+
+        Raises: StatusError.
+        """
 
     def check(self, obj: Object, matched: Matched) -> Object:
-        """What somebody else has changed: type-checked, unknown fields dropped. Raises StatusError 400."""
+        """Type-checks a mutated object and drops its unknown fields.
+
+        Raises: StatusError 400.
+        """
 
     def default(self, obj: Object, matched: Matched) -> None:
-        """The kind's defaults, in place."""
+        """Applies the kind's defaults in place."""
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """One rule with operations; ``names`` (policies only): none means all."""
+    """A RuleWithOperations. Only policies set ``names``, and an empty set matches all names."""
 
     operations: frozenset[str]
     groups: frozenset[str]
@@ -89,7 +94,7 @@ class Rule(msgspec.Struct, frozen=True):
     names: frozenset[str] = frozenset()
 
     def matches(self, attributes: AdmissionAttributes, group: str, version: str, resource: str) -> bool:
-        """Whether it is about this request, seen as one for ``group/version/resource``."""
+        """Whether the rule matches the request, treated as one for ``group/version/resource``."""
         return (
             ("*" in self.operations or attributes.operation in self.operations)
             and ("*" in self.groups or group in self.groups)
@@ -129,9 +134,9 @@ def parse_rules(rules: Iterable[Object] | None) -> tuple[Rule, ...]:
 
 
 class Criteria(msgspec.Struct, frozen=True, kw_only=True):
-    """What a webhook or a policy says about the requests it wants to see.
+    """The compiled match criteria of a webhook, policy or binding.
 
-    ``without_rules``: whether no rule at all means every request (policies' bindings) or none (webhooks).
+    ``without_rules`` says whether an empty rule list matches every request (bindings) or none (webhooks).
     """
 
     rules: tuple[Rule, ...] = ()
@@ -148,7 +153,10 @@ def selector_of(selector: Object | None) -> selectors.LabelSelector:
 
 
 def webhook_criteria(webhook: Object) -> Criteria:
-    """Of one entry of ``webhooks``. Raises ValueError for a selector that cannot be."""
+    """Compiles the criteria of one webhook.
+
+    Raises: ValueError for an invalid selector.
+    """
     return Criteria(
         rules=parse_rules(webhook.get("rules")),
         namespace_selector=selector_of(webhook.get("namespaceSelector")),
@@ -158,7 +166,10 @@ def webhook_criteria(webhook: Object) -> Criteria:
 
 
 def policy_criteria(resources: Object | None) -> Criteria:
-    """Of a policy's ``matchConstraints`` or a binding's ``matchResources``. Raises ValueError."""
+    """Compiles a policy's ``matchConstraints`` or a binding's ``matchResources``.
+
+    Raises: ValueError.
+    """
     constraints: Object = resources or {}
     return Criteria(
         rules=parse_rules(constraints.get("resourceRules")),
@@ -171,27 +182,26 @@ def policy_criteria(resources: Object | None) -> Criteria:
 
 
 def own(attributes: AdmissionAttributes) -> Matched:
-    """The request in its own form."""
+    """Returns the resource and kind that the client requested."""
     return Matched(
         attributes.group, attributes.version, attributes.resource, attributes.subresource, attributes.kind
     )
 
 
 class Matcher:
-    """``objects`` for the labels of namespaces."""
+    """Matches requests against criteria, and reads namespace labels from ``objects``."""
 
     def __init__(self, objects: Objects, versions: Versions) -> None:
         self._objects = objects
         self._versions = versions
 
     async def match(self, criteria: Criteria, attributes: AdmissionAttributes) -> Matched | None:
-        """The form to ask about the request in, or None when it is not to be asked about.
+        """Returns the resource version in which the request matches, or None.
 
-        Raises:
-            StatusError: the selector must be asked, and the namespace does not exist (404).
+        Raises: StatusError 404 if the selector needs a namespace that does not exist.
         """
-        # Rules are the cheapest, and nearly all requests end there; an error of a selector counts only for
-        # requests that the rules choose.
+        # Rules come first: they are cheap, they exclude most requests, and a selector error must only affect
+        # requests that match a rule.
         if criteria.exclude_rules and self._by_rules(criteria.exclude_rules, criteria, attributes):
             return None
         if criteria.rules or not criteria.without_rules:
@@ -241,7 +251,7 @@ class Matcher:
             # Cluster-scoped objects are never exempted.
             return True
         if is_namespace and not attributes.subresource and attributes.operation in ("CREATE", "UPDATE"):
-            # The stored one is older than, or not there before, the one that is being written.
+            # The stored Namespace is outdated or does not exist yet.
             return selector.matches(_labels(attributes.object or {}))
         namespace = await self._objects.get(NAMESPACES, "", attributes.namespace or attributes.name)
         if namespace is None:

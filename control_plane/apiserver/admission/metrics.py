@@ -1,7 +1,8 @@
-"""How long the two steps of admission take.
+"""Latency metrics for the two admission phases.
 
-Source: k8s.io/apiserver/pkg/admission/metrics/metrics.go. The time of each single plug-in is not measured:
-it would cost as much as most plug-ins do.
+Individual plugins are not timed, because that would cost as much as running most of them.
+
+Source: k8s.io/apiserver/pkg/admission/metrics/metrics.go.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ BUCKETS = (0.005, 0.025, 0.1, 0.5, 1.0, 2.5)
 
 
 class StepMetrics:
-    """A prometheus_client collector. Counted in plain lists: every write of the server passes here twice."""
+    """Collects the phase latencies in plain lists, which is fast enough for two calls per write."""
 
     def __init__(self) -> None:
         self._steps: dict[tuple[str, str, str], list[float]] = {}
@@ -42,7 +43,7 @@ class StepMetrics:
 
 
 def cumulative(bounds: tuple[float, ...], row: list[float]) -> list[tuple[str, float]]:
-    """Counts by bucket as a histogram tells them; the row's last element is the sum."""
+    """Returns cumulative histogram buckets. The last element of ``row`` is the sum."""
     result: list[tuple[str, float]] = []
     seen = 0.0
     for bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):

@@ -1,6 +1,6 @@
-"""Objects that plug-ins look up again and again, decoded once per version.
+"""Caches the decoded objects that admission plugins look up repeatedly.
 
-Source: the listers of client-go's shared informers have this place upstream.
+Source: the listers of client-go's shared informers.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ CACHE_SIZE = 4096
 
 
 class Objects:
-    """Returned objects are shared: callers copy what they change."""
+    """A cache of decoded objects. They are shared, so callers must copy them before a change."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self._decoded: memo.Memo[tuple[str, str, str], tuple[Entry, Object]] = memo.Memo(CACHE_SIZE)
 
     def peek(self, prefix: str, namespace: str, name: str) -> Object | None:
-        """From the cache as it is."""
+        """Returns the cached object without reading the datastore."""
         entry = self.store.peek(prefix, namespace, name)
         return None if entry is None else self._decode(prefix, entry)
 
     async def get(self, prefix: str, namespace: str, name: str) -> Object | None:
-        """What the cache does not know is asked for: it may be newer than the cache."""
+        """Returns the object, and reads the datastore on a cache miss because the cache can lag."""
         found = self.peek(prefix, namespace, name)
         if found is not None:
             return found

@@ -1,6 +1,6 @@
-"""What an admission plug-in is, and how it says no.
+"""The base class and error helpers for admission plugins.
 
-A plug-in names the resources and operations it looks at in two tables; the chain asks it about nothing else.
+A plugin declares its resources and operations in two tables, and is only called for those.
 
 Source: k8s.io/apiserver/pkg/admission (interfaces.go, handler.go, errors.go).
 """
@@ -15,7 +15,7 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes, Ope
 
 
 class Target(NamedTuple):
-    """What a request is about."""
+    """The resource that a request addresses."""
 
     group: str
     resource: str
@@ -30,8 +30,11 @@ PODS = Target("", "pods")
 
 
 class Plugin:
-    """``mutates`` and ``validates``: what each phase is asked about. Plug-ins for everything override the
-    methods."""
+    """The base class of admission plugins.
+
+    ``mutates`` and ``validates`` list the requests for each phase. Plugins for all resources override
+    ``is_mutating`` or ``is_validating`` instead.
+    """
 
     name: ClassVar[str]
     mutates: ClassVar[Scope] = {}
@@ -44,14 +47,20 @@ class Plugin:
         return operation in self.validates.get(target, ())
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
-        """Changes ``attributes.object`` in place. Raises StatusError to refuse."""
+        """Changes ``attributes.object`` in place.
+
+        Raises: StatusError to reject the request.
+        """
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
-        """Raises StatusError to refuse."""
+        """Checks the request without changing it.
+
+        Raises: StatusError to reject the request.
+        """
 
 
 def forbidden(attributes: AdmissionAttributes, detail: str) -> errors.StatusError:
-    """403 about the object of this request. An object without a name yet is shown by its ``generateName``."""
+    """Returns a 403 error for the request's object, using ``generateName`` if it has no name yet."""
     name = attributes.name
     if not name and attributes.object is not None:
         metadata = meta.metadata(attributes.object)
@@ -60,11 +69,11 @@ def forbidden(attributes: AdmissionAttributes, detail: str) -> errors.StatusErro
 
 
 def joined(problems: Iterable[str]) -> str:
-    """One message as it is, several in brackets (upstream's aggregated errors)."""
+    """Formats messages like upstream's aggregate errors."""
     distinct = list(dict.fromkeys(problems))
     return distinct[0] if len(distinct) == 1 else "[" + ", ".join(distinct) + "]"
 
 
 def unknown(message: str) -> errors.StatusError:
-    """500 without a reason: what upstream answers when a plug-in returns a plain Go error."""
+    """Returns the 500 error that upstream sends when a plugin returns a plain Go error."""
     return errors.StatusError(500, "", message)

@@ -1,7 +1,6 @@
-"""Other API servers behind this one: APIService objects say which group and version is served where.
+"""The aggregation layer, which routes API groups to extension API servers.
 
-``services`` knows them, ``availability`` checks them and tells in their status, ``proxy`` hands requests on
-with the caller's identity in front-proxy headers, ``discovery`` and ``openapi`` add what they serve to this
-server's own documents, ``registration`` keeps the objects of what is served here, and ``handler`` ties it all
-together in front of the endpoints.
+``services`` tracks the APIServices, ``availability`` probes them, and ``proxy`` forwards requests with
+front-proxy headers. ``discovery`` and ``openapi`` merge their documents, ``registration`` maintains the local
+APIServices, and ``handler`` combines these in front of the endpoints.
 """

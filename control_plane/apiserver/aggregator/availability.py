@@ -1,7 +1,6 @@
-"""Whether aggregated API servers can be reached: asked on every change and every half minute, told in the
-condition ``Available`` of the APIService.
+"""Maintains the ``Available`` condition of APIServices.
 
-One server of several writes as the others do: the condition is the same for all, and each routes by it.
+Each is probed after a change and every 30 seconds. All API servers write the same condition and route by it.
 
 Source: k8s.io/kube-aggregator/pkg/controllers/status/{local,remote}.
 """
@@ -32,7 +31,7 @@ API_SERVICES = writer.ResourceId("apiregistration.k8s.io", "v1", "apiservices")
 RESYNC = 30.0
 CHECK_TIMEOUT = 5.0
 RETRY = 1.0
-#: Tries at once: one answer is enough.
+#: The number of parallel probes. One success is enough.
 ATTEMPTS = 5
 _BODY_LIMIT = 1 << 20
 
@@ -50,7 +49,7 @@ PASSED = Verdict("True", "Passed", "all checks passed")
 
 
 def check_service(store: Store, remote: Remote) -> Verdict | None:
-    """What the Service and its endpoints say against it; None when it can be asked."""
+    """Returns a failure if the Service or its endpoints are unusable, otherwise None."""
     place = f'service/{remote.service} in "{remote.namespace}"'
     entry = store.peek(resolver.SERVICES, remote.namespace, remote.service)
     if entry is None:
@@ -79,7 +78,7 @@ def check_service(store: Store, remote: Remote) -> Verdict | None:
 
 
 def with_condition(obj: Object, verdict: Verdict, now: datetime) -> Object:
-    """The object with that condition; the very same when it says so already."""
+    """Returns the APIService with the condition set, or the same object if nothing changes."""
     found = services.condition_of(obj)
     if found is not None and (found.get("status"), found.get("reason"), found.get("message")) == (
         verdict.status,
@@ -103,7 +102,7 @@ def with_condition(obj: Object, verdict: Verdict, now: datetime) -> Object:
 
 
 class Availability:
-    """``run`` it where the post-start hooks run."""
+    """The APIService availability controller. It runs in the process with the post-start hooks."""
 
     def __init__(
         self,
@@ -126,8 +125,10 @@ class Availability:
         self._changed.set()
 
     def _object_changed(self, name: str) -> None:
-        """Only a change of what is asked for is news: servers that see an APIService differently would else
-        answer each other's statuses for ever."""
+        """Queues an APIService when its spec changes.
+
+        Status changes are ignored, or API servers that disagree would overwrite each other forever.
+        """
         obj = self._known.get(name)
         if obj is None:
             self._specs.pop(name, None)
@@ -138,7 +139,7 @@ class Availability:
         self._enqueue(name)
 
     def _service_changed(self, event: Event) -> None:
-        """A Service or an EndpointSlice."""
+        """Queues the APIServices that use a changed Service or EndpointSlice."""
         if not self._known.remote:
             return
         name = event.entry.labels.get(resolver.SERVICE_NAME_LABEL) or event.entry.name
@@ -147,7 +148,7 @@ class Availability:
                 self._enqueue(remote.name)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Checks queued APIServices until cancelled."""
         if not self._subscribed:
             self._subscribed = True
             self._known.subscribe(self._object_changed)
@@ -162,7 +163,7 @@ class Availability:
                 waiting, self._waiting = self._waiting, {}
                 for name in waiting:
                     if name in running and not running[name].done():
-                        # It is being checked: look again afterwards.
+                        # A check is in progress, so repeat it afterwards.
                         running[name].add_done_callback(self._again(name))
                         continue
                     running[name] = group.create_task(self._sync(name), name=f"apiservice {name}")
@@ -181,7 +182,7 @@ class Availability:
     async def _sync(self, name: str) -> None:
         try:
             await self._check(name)
-        except Exception:  # one odd APIService must not take the server down: the next round tries again
+        except Exception:  # One bad APIService must not stop the server. The next round retries.
             log.exception("unable to check APIService %s", name)
 
     async def _check(self, name: str) -> None:
@@ -215,7 +216,7 @@ class Availability:
 
         def change(newest: Object) -> Object:
             found = services.remote_of(newest)
-            # What was checked may have been replaced by something else meanwhile.
+            # The APIService may have changed during the check.
             if (found is None) != (checked is None) or _place(found) != _place(checked):
                 return newest
             return with_condition(newest, verdict, self._clock.now())
@@ -246,7 +247,7 @@ class Availability:
         return Verdict("False", "FailedDiscoveryCheck", problem)
 
     async def _ask(self, remote: Remote) -> str:
-        """What is wrong; empty when it answers."""
+        """Probes the server and returns the error, or an empty string on success."""
         url = remote.root
         try:
             host, port = self._transport.resolve(remote)

@@ -1,8 +1,7 @@
-"""Discovery documents with what aggregated servers serve: their groups beside this server's own, in the order
-of the APIServices' priorities.
+"""Merges aggregated API servers into the discovery documents, in APIService priority order.
 
-Which resources they have is asked every minute and on every change. What cannot be asked is told from memory
-and marked ``Stale``, so that clients can tell.
+Their resources are fetched every minute and after each change. If that fails, the cached resources are served
+and marked ``Stale``.
 
 Source: k8s.io/kube-aggregator/pkg/apiserver (handler_apis.go, handler_discovery.go); KEP-3352.
 """
@@ -40,14 +39,14 @@ _ACCEPT = ", ".join(
 
 
 class Known(msgspec.Struct, frozen=True):
-    """What a remote group version serves, in the form of aggregated discovery."""
+    """The resources of a remote group version, in the aggregated discovery format."""
 
     resources: tuple[Object, ...] = ()
     stale: bool = True
 
 
 def from_aggregated(document: Any, group: str, version: str) -> tuple[Object, ...] | None:
-    """Out of an APIGroupDiscoveryList; None when it says nothing about the version."""
+    """Extracts a version's resources from an APIGroupDiscoveryList, or returns None if it is absent."""
     for item in document.get("items") or ():
         if ((item.get("metadata") or {}).get("name") or "") != group:
             continue
@@ -58,7 +57,7 @@ def from_aggregated(document: Any, group: str, version: str) -> tuple[Object, ..
 
 
 def from_resource_list(document: Any, group: str, version: str) -> tuple[Object, ...]:
-    """Out of a plain APIResourceList."""
+    """Converts a legacy APIResourceList to the aggregated discovery format."""
     found: dict[str, Object] = {}
     for row in document.get("resources") or ():
         name, _, sub = str(row.get("name") or "").partition("/")
@@ -95,6 +94,8 @@ def from_resource_list(document: Any, group: str, version: str) -> tuple[Object,
 
 
 class Discovery:
+    """Caches the discovery data of aggregated servers and builds the merged documents."""
+
     def __init__(
         self, catalog: Catalog, known: services.Services, connections: transport.Transport, clock: Clock
     ) -> None:
@@ -109,7 +110,7 @@ class Discovery:
     # -- finding out
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Refreshes the remote discovery data until cancelled."""
         while True:
             generation = self._services.generation
             await self._refresh()
@@ -150,7 +151,7 @@ class Discovery:
             if answer.status != 200:
                 raise ValueError(f"status {answer.status}")
             return from_resource_list(_decoded(answer.body), group, version)
-        except Exception as error:  # whatever another server sends, it must not take this one down
+        except Exception as error:  # A bad response must not stop this server.
             log.warning("cannot discover what APIService %s serves: %r", remote.name, error)
             return None
 
@@ -173,24 +174,24 @@ class Discovery:
         )
 
     def order(self) -> dict[str, list[str]]:
-        """All groups, this server's and others', each with its versions."""
+        """Returns all local and aggregated groups with their versions."""
         found: dict[str, list[str]] = self._once("order", self._order)
         return found
 
     def group_list(self) -> Object:
-        """``/apis``."""
+        """Returns the document for ``/apis``."""
         groups = [_group(name, versions) for name, versions in self.order().items() if name]
         return {"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}
 
     def group(self, name: str) -> Object | None:
-        """``/apis/<group>``."""
+        """Returns the document for ``/apis/<group>``."""
         versions = self.order().get(name)
         if not versions:
             return None
         return {"kind": "APIGroup", "apiVersion": "v1", **_group(name, versions)}
 
     def aggregated(self, version: discovery.AggregatedVersion) -> tuple[bytes, str]:
-        """``/apis`` as one document, and its ETag with the quotes."""
+        """Returns the aggregated discovery document and its quoted ETag."""
         made: tuple[bytes, str] = self._once(f"aggregated {version}", lambda: self._aggregated(version))
         return made
 

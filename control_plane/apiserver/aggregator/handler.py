@@ -1,6 +1,6 @@
-"""In front of the endpoints: what is served elsewhere is handed on, and documents tell of it.
+"""Routes requests to aggregated API servers or to the local endpoints.
 
-A server without aggregated ones passes everything through after one look at an empty table.
+Without aggregated servers, this costs one check of an empty table.
 
 Source: k8s.io/kube-aggregator/pkg/apiserver/apiserver.go.
 """
@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 
 _NOT_FOUND = "404 page not found\n"
 _RETRY = 1.0
-#: Who reads the OpenAPI documents of others: what they say is the same for everybody.
+#: The user that fetches remote OpenAPI documents, which are the same for all clients.
 _OPENAPI_USER = UserInfo("system:aggregator")
 
 
@@ -55,7 +55,7 @@ _HOOKS = (
 
 
 class AggregatorOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Each field is the flag of that name."""
+    """The aggregation layer's flags. Each field is named after its flag."""
 
     proxy_client_cert_file: str = ""
     proxy_client_key_file: str = ""
@@ -63,10 +63,9 @@ class AggregatorOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Aggregator:
-    """The endpoint behind the filters. Make it before the store starts.
+    """The handler behind the filter chain. Create it before the store starts.
 
-    Raises:
-        OSError, ValueError: the front-proxy certificate cannot be used.
+    Raises: OSError, ValueError: the front-proxy certificate cannot be used.
     """
 
     def __init__(
@@ -101,7 +100,7 @@ class Aggregator:
     # -- life
 
     async def run(self, *, first: bool) -> None:
-        """Until cancelled. ``first``: of several processes with one store, this one writes."""
+        """Runs the controllers until cancelled. Only the ``first`` worker process writes."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._discovery.run(), name="apiservice-discovery-controller")
             group.create_task(self._openapi.run(), name="apiservice-openapi-controller")
@@ -121,7 +120,7 @@ class Aggregator:
             await self._clock.sleep(_RETRY)
 
     def checks(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """Of the process that registers, by upstream's names: what they stand for begins together here."""
+        """Returns the health checks of the registering process, under upstream's names."""
 
         async def registered() -> None:
             if not self._registered:
@@ -142,7 +141,7 @@ class Aggregator:
     def __call__(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> Awaitable[http.Response | None]:
-        """No coroutine of its own: nearly all requests only pass."""
+        """Dispatches a request. It is not a coroutine, because most requests only pass through."""
         remote = self._services.remote
         if remote:
             info = context.info
@@ -162,7 +161,7 @@ class Aggregator:
     async def _special(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> tuple[bool, http.Response | None]:
-        """Whether it was answered here, and how."""
+        """Handles non-resource paths, and returns whether it did along with the response."""
         parts = request.path.rstrip("/").split("/")[1:]
         match parts:
             case ["apis", group, version, *_] if (group, version) in self._services.remote:
@@ -231,7 +230,7 @@ class Aggregator:
 def _packed(
     request: http.Request, packed: bytes, media: str, headers: Iterable[tuple[str, str]]
 ) -> http.Response:
-    """A document that is kept compressed."""
+    """Serves a gzipped document, and decompresses it if the client requires that."""
     listed = [*headers, ("Vary", "Accept")]
     if responses.accepts_gzip(request):
         return http.Response(200, packed, media, [*listed, ("Content-Encoding", "gzip")])

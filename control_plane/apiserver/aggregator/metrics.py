@@ -1,4 +1,4 @@
-"""Which aggregated API servers are not available.
+"""Availability metrics for aggregated API servers.
 
 Source: k8s.io/kube-aggregator/pkg/controllers/status/metrics/metrics.go.
 """
@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 
 class AvailabilityMetrics:
-    """A prometheus_client collector."""
+    """Collects the current and cumulative unavailability of APIServices for Prometheus."""
 
     def __init__(self) -> None:
         self._unavailable: dict[str, bool] = {}
@@ -22,7 +22,7 @@ class AvailabilityMetrics:
         self._unavailable[name] = not available
 
     def went_away(self, name: str, reason: str) -> None:
-        """It was available before, or is looked at for the first time."""
+        """Counts an APIService that became unavailable, or failed its first check."""
         self._total[name, reason] = self._total.get((name, reason), 0) + 1
 
     def forget(self, name: str) -> None:

@@ -1,7 +1,7 @@
-"""OpenAPI documents with those of aggregated servers: version 3 one by one, version 2 merged into one.
+"""Adds aggregated API servers to the OpenAPI documents.
 
-Version 3 is asked for when a client asks; of servers that only speak version 2 it is made here. Merging
-parses only as far as needed: schemas and paths stay JSON text.
+OpenAPI v3 is fetched on demand, or converted from v2 if the server lacks it. The v2 documents are merged into
+one, with schemas and paths left as raw JSON.
 
 Source: k8s.io/kube-aggregator/pkg/controllers/openapi, openapiv3; k8s.io/kube-openapi/pkg/aggregator.
 """
@@ -32,7 +32,7 @@ _REFERENCE = re.compile(rb'"#/definitions/([^"]+)"')
 
 
 class Version2(msgspec.Struct, omit_defaults=True):
-    """The parts that merging looks into."""
+    """The top-level fields of an OpenAPI v2 document."""
 
     swagger: str = "2.0"
     info: msgspec.Raw = msgspec.Raw(b"{}")
@@ -45,8 +45,10 @@ class Version2(msgspec.Struct, omit_defaults=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """Of one remote group version: where its version 3 is (address, hash), its version 2, and the version 3
-    made of that (compressed) where there is no other."""
+    """The OpenAPI data of a remote group version.
+
+    ``v3`` is the URL of its v3 document. If it has none, ``made`` is a compressed conversion of ``v2``.
+    """
 
     v3: str = ""
     v2: bytes = b""
@@ -55,16 +57,20 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class Index(msgspec.Struct):
+    """The index at ``/openapi/v3``."""
+
     class Entry(msgspec.Struct):
+        """The location of one group version's document."""
+
         serverRelativeURL: str = ""
 
     paths: dict[str, Entry] = {}
 
 
 def merge(local: bytes, others: list[tuple[str, bytes]]) -> bytes:
-    """One version 2 document. ``others`` are (root of the served paths, document).
+    """Merges OpenAPI v2 documents. ``others`` holds (path prefix, document) pairs.
 
-    What is there already stays; another definition of the same name gets a number.
+    Existing definitions are kept, and a conflicting one gets a numeric suffix.
     """
     result = msgspec.json.decode(local, type=Version2)
     for root, data in others:
@@ -117,7 +123,7 @@ def _same(one: msgspec.Raw, other: msgspec.Raw) -> bool:
 
 
 def _bare(value: Any) -> Any:
-    """Without descriptions, which differ between releases, and vendor extensions."""
+    """Strips vendor extensions and descriptions, which differ between releases."""
     if isinstance(value, dict):
         return {
             key: _bare(item)
@@ -139,7 +145,7 @@ def _reachable(paths: Any, definitions: dict[str, msgspec.Raw]) -> list[str]:
 
 
 class Documents:
-    """``local`` are this server's own."""
+    """Combines the local OpenAPI documents with those of aggregated servers."""
 
     def __init__(
         self,
@@ -156,7 +162,7 @@ class Documents:
         self._merged: dict[str, tuple[str, bytes]] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Refreshes the remote documents until cancelled."""
         while True:
             generation = self._services.generation
             await self.refresh()
@@ -168,13 +174,13 @@ class Documents:
         self._found = {remote.name: item for remote, item in zip(remotes, found, strict=True)}
 
     async def _ask(self, remote: Remote) -> Found:
-        """What was known before stays while the server is not available."""
+        """Fetches a server's documents, or keeps the cached ones while it is unavailable."""
         before = self._found.get(remote.name, Found())
         if not remote.available:
             return before
         try:
             return await self._asked(remote, before)
-        except Exception as error:  # whatever another server sends, it must not take this one down
+        except Exception as error:  # A bad response must not stop this server.
             log.warning("the OpenAPI documents of APIService %s are unusable: %r", remote.name, error)
             return before
 
@@ -203,7 +209,7 @@ class Documents:
         return entry.serverRelativeURL if entry is not None else ""
 
     async def _document(self, remote: Remote, target: str, before: bytes, etag: str) -> tuple[bytes, str]:
-        """The document and its ETag; what was known before when it has not changed or cannot be had."""
+        """Returns a document and its ETag, or the cached pair if it is unchanged or unavailable."""
         headers = {"Accept": "application/json"}
         if etag:
             headers["If-None-Match"] = etag
@@ -231,14 +237,14 @@ class Documents:
         return msgspec.json.encode(index)
 
     def remote_of(self, group_version_path: str) -> Remote | None:
-        """Who answers for a version 3 document that is not this server's."""
+        """Returns the aggregated server that owns a v3 document, if any."""
         for remote in self._services.remote.values():
             if remote.root[1:] == group_version_path:
                 return remote
         return None
 
     def made(self, remote: Remote) -> bytes:
-        """The version 3 that was made here, compressed; empty when the server has one."""
+        """Returns the compressed v3 conversion, which is empty if the server has its own."""
         found = self._found.get(remote.name)
         return b"" if found is None else found.made
 
@@ -252,7 +258,7 @@ class Documents:
         return f'"{digest.hexdigest().upper()}"'
 
     def v2_gzip(self, *, protobuf: bool) -> bytes:
-        """Takes seconds: for a thread."""
+        """Returns the merged v2 document. Call it in a thread, because it takes seconds."""
         etag, form = self.v2_etag(), "protobuf" if protobuf else "json"
         made = self._merged.get(form)
         if made is None or made[0] != etag:
@@ -263,7 +269,7 @@ class Documents:
     def _protobuf(self) -> bytes:
         try:
             return openapi_protobuf.encode(msgspec.json.decode(self._v2()))
-        except Exception as error:  # a document of another server that is no OpenAPI
+        except Exception as error:  # A remote document is not valid OpenAPI.
             log.warning("omitting the OpenAPI documents of aggregated API servers: %r", error)
             return compression.decompress(self._local.v2_protobuf_gzip())
 

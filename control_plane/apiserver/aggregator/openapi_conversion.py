@@ -1,4 +1,4 @@
-"""OpenAPI version 2 as version 3, for servers that only speak the former. Pure.
+"""Converts OpenAPI v2 to v3, for aggregated servers that only publish v2.
 
 Source: k8s.io/kube-openapi/pkg/openapiconv/convert.go.
 """
@@ -20,7 +20,10 @@ _ANY = "*/*"
 
 
 def version_3(data: bytes, root: str) -> bytes:
-    """The part of a version 2 document below the path ``root``. Raises ValueError: it is none."""
+    """Converts the paths under ``root`` to a v3 document.
+
+    Raises: ValueError for an invalid document.
+    """
     document: Any = msgspec.json.decode(_references(data))
     if not isinstance(document, dict):
         raise ValueError("the OpenAPI document is not an object")
@@ -65,7 +68,7 @@ def _path_item(item: Object, document: Object) -> Object:
 
 
 def _resolved(holder: Object, document: Object) -> list[Object]:
-    """Parameters, those of the document's own list included."""
+    """Returns the parameters with their references resolved."""
     known = dict(_objects(document.get("parameters")))
     found = []
     for parameter in _list(holder.get("parameters")):

@@ -1,4 +1,4 @@
-"""In which order groups and their versions are shown. Pure.
+"""Defines the order of API groups and versions in discovery.
 
 Source: kubernetes/pkg/controlplane/apiserver/aggregator.go, cmd/kube-apiserver/app/aggregator.go (table),
 k8s.io/kube-aggregator/pkg/apis/apiregistration/v1/helper (order), kubernetes/pkg/controlplane/controller/
@@ -13,7 +13,7 @@ import msgspec
 
 from control_plane.apiserver.registry.catalog import version_priority
 
-#: Of the group and of the version in it.
+#: The group priority and the version priority.
 BUILTIN: dict[tuple[str, str], tuple[int, int]] = {
     ("", "v1"): (18000, 1),
     ("apps", "v1"): (17800, 15),
@@ -38,13 +38,15 @@ BUILTIN: dict[tuple[str, str], tuple[int, int]] = {
     ("flowcontrol.apiserver.k8s.io", "v1"): (16100, 21),
     ("storagemigration.k8s.io", "v1"): (15800, 15),
 }
-#: The aggregator's own group has no APIService and stands in front of all.
+#: The aggregator's own group has no APIService and sorts first.
 OWN_GROUP = "apiregistration.k8s.io"
 #: Versions of custom resources; among themselves they sort as Kubernetes orders versions.
 CUSTOM = (1000, 100)
 
 
 class Ranked(msgspec.Struct, frozen=True):
+    """A group version with its discovery priorities."""
+
     group: str
     version: str
     group_priority: int
@@ -56,7 +58,7 @@ class Ranked(msgspec.Struct, frozen=True):
 
 
 def ranked(group: str, version: str) -> Ranked:
-    """Of something that this server serves itself."""
+    """Returns the priorities of a locally served group version."""
     if group == OWN_GROUP:
         return Ranked(group, version, 1 << 31, 15)
     return Ranked(group, version, *BUILTIN.get((group, version), CUSTOM))

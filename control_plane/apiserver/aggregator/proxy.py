@@ -1,4 +1,4 @@
-"""A request handed on to the aggregated API server that serves its group and version.
+"""Proxies requests to aggregated API servers.
 
 Source: k8s.io/kube-aggregator/pkg/apiserver/handler_proxy.go, k8s.io/apimachinery/pkg/util/proxy.
 """
@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 _REDIRECT = "the backend attempted to redirect this request, which is not permitted"
 _NO_BODY = frozenset(("GET", "HEAD"))
-#: What this server says itself of every answer.
+#: Response headers that this server sets itself.
 _OWN_HEADERS = frozenset(("audit-id", "content-length", "date"))
 
 
@@ -26,6 +26,8 @@ def _refused(status: int, message: str) -> http.Response:
 
 
 class Proxy:
+    """Forwards a request with the caller's identity and streams the response back."""
+
     def __init__(self, connections: transport.Transport, *, reject_redirects: bool) -> None:
         self._transport = connections
         self._reject_redirects = reject_redirects
@@ -37,11 +39,11 @@ class Proxy:
         remote: Remote,
         user: UserInfo | None = None,
     ) -> http.Response | None:
-        """``user``: who asks in the place of the caller."""
+        """Proxies one request, as ``user`` instead of the caller if that is given."""
         if not remote.available:
             return _refused(503, "service unavailable")
         target = request.raw_path + (f"?{request.query}" if request.query else "")
-        # Only what has no body can be sent once more over another connection.
+        # Only a request without a body can be retried on another connection.
         reusable = request.method in _NO_BODY and not request.has_more and not request.upgrade
         headers = proxy.forwarded_headers(request, keep=reusable)
         headers += transport.identity_headers(user or context.user)
@@ -82,7 +84,7 @@ async def _send_body(
     except http.Disconnected:
         raise
     except OSError as error:
-        # A server may answer before it has read everything; if it has not, waiting for its head tells.
+        # A server may respond before it reads the whole body. Otherwise, reading the response fails.
         log.info("%s %s: the body was not taken: %s", request.method, request.path, error)
 
 
@@ -102,7 +104,7 @@ async def _answer(request: http.Request, source: transport.Connection) -> http.R
     while data := await source.read():
         await out.write(data)
     if source.broken:
-        # The client must not take half an answer for a whole one.
+        # The client must not mistake a truncated response for a complete one.
         out.abort()
         return None
     out.end()

@@ -1,4 +1,4 @@
-"""APIServices of what this server serves itself: made at the start, and for each version of custom resources.
+"""Registers the APIServices of built-in groups at startup, and those of CRDs as they appear.
 
 Source: k8s.io/kube-aggregator/pkg/controllers/autoregister, kubernetes/pkg/controlplane/controller/
 crdregistration, kubernetes/pkg/controlplane/apiserver/aggregator.go (apiServicesToRegister).
@@ -27,7 +27,7 @@ RETRY = 1.0
 
 
 def wanted(group: str, version: str) -> Object | None:
-    """The APIService of something served here; None for what has none."""
+    """Returns the desired APIService of a local group version, or None if it needs none."""
     if group == priorities.OWN_GROUP:
         return None
     builtin = (group, version) in priorities.BUILTIN
@@ -48,6 +48,8 @@ def wanted(group: str, version: str) -> Object | None:
 
 
 class Registration:
+    """The controller that keeps local APIServices in sync with the served group versions."""
+
     def __init__(
         self, catalog: Catalog, known: services.Services, write: writer.Writer, clock: Clock
     ) -> None:
@@ -58,11 +60,11 @@ class Registration:
         self._synced: set[str] = set()
         self._at_start: frozenset[str] = frozenset()
         self._changed = asyncio.Event()
-        #: In which state each was when it was as it should be: revision (0: not there), whether it is wanted.
+        #: The last synced state of each APIService: its revision (0 if absent) and whether it is desired.
         self._verified: dict[str, tuple[int, bool]] = {}
 
     def missing(self) -> list[str]:
-        """Names of built-in APIServices that have not been there yet."""
+        """Returns the built-in APIServices that have not been synced yet."""
         return sorted(
             obj["metadata"]["name"]
             for group, version in priorities.BUILTIN
@@ -76,12 +78,12 @@ class Registration:
         return {obj["metadata"]["name"]: obj for obj in found if obj is not None}
 
     async def start(self) -> None:
-        """The first round. Raises what the store raises."""
+        """Runs the initial sync. Datastore errors propagate."""
         self._at_start = frozenset(entry.name for entry in self._known.store.scan(services.PREFIX))
         await self._round()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Syncs after each change, until cancelled."""
         self._catalog.subscribe(self._changed.set)
         self._known.subscribe(lambda name: self._changed.set())
         while True:

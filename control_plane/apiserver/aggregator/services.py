@@ -1,5 +1,4 @@
-"""The APIService objects, as requests and documents need them: which groups and versions are served
-elsewhere.
+"""Tracks which group versions are served by aggregated API servers.
 
 Source: k8s.io/kube-aggregator/pkg/apiserver (apiserver.go, handler_proxy.go).
 """
@@ -26,7 +25,7 @@ AVAILABLE = "Available"
 
 
 class Remote(msgspec.Struct, frozen=True):
-    """An APIService with a service. ``available`` is what its status says."""
+    """An APIService that is backed by a Service. ``available`` reflects its status."""
 
     name: str
     group: str
@@ -46,7 +45,7 @@ class Remote(msgspec.Struct, frozen=True):
 
     @property
     def root(self) -> str:
-        """The path below which it serves."""
+        """The URL path prefix that it serves."""
         return f"/apis/{self.group}/{self.version}" if self.group else f"/api/{self.version}"
 
     @property
@@ -62,7 +61,7 @@ def condition_of(obj: Object) -> Object | None:
 
 
 def remote_of(obj: Object) -> Remote | None:
-    """None for what this server serves itself."""
+    """Parses an APIService, or returns None for a local one."""
     spec = obj.get("spec") or {}
     service = spec.get("service")
     if service is None:
@@ -84,8 +83,7 @@ def remote_of(obj: Object) -> Remote | None:
 
 
 class Services:
-    """Up to date with the store's cache. ``remote`` is by group and version; ``generation`` counts changes of
-    it."""
+    """The current APIServices from the watch cache. ``generation`` counts changes to ``remote``."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -97,13 +95,13 @@ class Services:
         store.subscribe(PREFIX, self._changed)
 
     def subscribe(self, callback: Callable[[str], None]) -> None:
-        """``callback`` is told the name of each APIService that changes, local ones too."""
+        """Calls ``callback`` with the name of each existing or changed APIService, local ones included."""
         self._callbacks.append(callback)
         for entry in self.store.scan(PREFIX):
             callback(entry.name)
 
     async def wait(self, since: int, seconds: float, clock: Clock) -> None:
-        """Until what is served elsewhere is another than at generation ``since``, or the time is over."""
+        """Waits until the generation differs from ``since``, or for at most ``seconds``."""
         if self.generation != since:
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()

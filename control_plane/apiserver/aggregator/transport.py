@@ -24,25 +24,27 @@ from control_plane.apiserver.webhook.resolver import ServiceResolver
 from control_plane.lib import sockets
 
 CONNECT_TIMEOUT = 30.0
-#: Longer than any request may take that has a deadline; watches send their head at once.
+#: Longer than any request deadline. Watches send their headers immediately.
 HEAD_TIMEOUT = 600.0
 _IDLE = 60.0
 _MAX_IDLE = 16
 _CONTEXTS = 256
-#: Who asks when this server itself wants to know something.
+#: The identity for this server's own requests.
 AGGREGATOR = UserInfo("system:kube-aggregator", groups=(MASTERS_GROUP,))
 _HEADER_BYTES = frozenset(b"!#$&'*+-.^_`|~0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
 
 
 class Unreachable(Exception):
-    """There is no connection; the text is Go's."""
+    """The connection failed. The message is worded like Go's."""
 
 
 class NoService(Exception):
-    """The APIService's Service leads nowhere."""
+    """The APIService's Service cannot be resolved to an address."""
 
 
 class Answer(msgspec.Struct, frozen=True):
+    """A fully read response, with lower-case header names."""
+
     status: int
     headers: dict[str, str]
     body: bytes
@@ -68,12 +70,12 @@ def identity_headers(user: UserInfo) -> list[tuple[str, str]]:
 
 
 def escaped(key: str) -> str:
-    """Percent-encodes what no header name may hold."""
+    """Percent-encodes the characters that are not allowed in a header name."""
     return "".join(chr(byte) if byte in _HEADER_BYTES else f"%{byte:02X}" for byte in key.encode())
 
 
 class Connection(upstream.Upstream):
-    """An exchange after the other over one connection, as long as both sides keep it."""
+    """A reusable backend connection with TCP keep-alive."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -81,7 +83,7 @@ class Connection(upstream.Upstream):
 
 
 def _watch_peer(transport: asyncio.BaseTransport) -> None:
-    """A watch may be silent for an hour: only probes tell that the other machine is gone."""
+    """Enables TCP keep-alive, which is the only way to detect a dead peer during an idle watch."""
     found = transport.get_extra_info("socket")
     if found is None:
         return
@@ -91,7 +93,7 @@ def _watch_peer(transport: asyncio.BaseTransport) -> None:
 
 
 class Transport:
-    """``certificate`` and ``key`` are the files of ``--proxy-client-cert-file`` and ``-key-file``."""
+    """A connection pool that authenticates with ``--proxy-client-cert-file`` and its key."""
 
     def __init__(self, resolver: ServiceResolver, certificate: str, key: str) -> None:
         self._resolver = resolver
@@ -142,11 +144,14 @@ class Transport:
         return found
 
     def is_elsewhere(self, remote: Remote) -> bool:
-        """Whether its Service need not exist."""
+        """Whether the address is overridden, so that the Service need not exist."""
         return self._resolver.is_elsewhere(remote.namespace, remote.service)
 
     def resolve(self, remote: Remote) -> tuple[str, int]:
-        """Raises NoService."""
+        """Returns the server's host and port.
+
+        Raises: NoService.
+        """
         try:
             return self._resolver.resolve(remote.namespace, remote.service, remote.port)
         except StatusError as error:
@@ -161,8 +166,10 @@ class Transport:
         *,
         fresh: bool,
     ) -> Connection:
-        """Sends a request's head. ``fresh``: over a connection that nothing went over before, for what must
-        not be sent twice. Raises NoService, Unreachable."""
+        """Sends the request headers. ``fresh`` forces a new connection for requests that cannot be retried.
+
+        Raises: NoService, Unreachable.
+        """
         host, port = self.resolve(remote)
         context = self._context(remote)
         listed = list(headers)
@@ -179,7 +186,7 @@ class Transport:
                 if isinstance(error, TimeoutError):
                     raise Unreachable(failure.reason(error)) from error
                 if isinstance(error, OSError):
-                    # It was closed meanwhile: the next one, or a new one.
+                    # The idle connection was closed, so try another.
                     continue
                 raise
             return kept
@@ -216,7 +223,7 @@ class Transport:
         return None
 
     def _prune(self, now: float) -> None:
-        """Services move: connections to where they were are not asked for any more."""
+        """Closes expired idle connections, including those to a Service's former address."""
         for key, connections in list(self._idle.items()):
             while connections and now - connections[0].idle_since >= _IDLE:
                 connections.popleft().close()
@@ -224,7 +231,7 @@ class Transport:
                 del self._idle[key]
 
     def release(self, remote: Remote, connection: Connection) -> None:
-        """After an exchange: the connection is kept when it can be, else closed."""
+        """Returns a connection to the pool, or closes it if it cannot be reused."""
         try:
             place = self.resolve(remote) if connection.finished else None
         except NoService:
@@ -243,11 +250,9 @@ class Transport:
     async def get(
         self, remote: Remote, target: str, headers: Mapping[str, str], *, timeout: float, limit: int
     ) -> Answer:
-        """A question of this server's own.
+        """Sends a GET request as the aggregator and reads the whole response.
 
-        Raises:
-            NoService, Unreachable, TimeoutError
-            OSError: the connection broke.
+        Raises: NoService, Unreachable, TimeoutError, or OSError if the connection breaks.
         """
         listed = [("User-Agent", "kube-aggregator"), *headers.items(), *identity_headers(AGGREGATOR)]
         async with asyncio.timeout(timeout):

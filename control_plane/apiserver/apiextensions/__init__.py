@@ -1,1 +1,1 @@
-"""Custom resources: definitions are checked, their schemas compiled, their objects served."""
+"""Validates CRDs, compiles their schemas and serves their custom resources."""

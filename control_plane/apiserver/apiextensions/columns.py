@@ -34,7 +34,7 @@ _AGE: Object = {
 
 
 def build(columns: list[Object], age: Callable[[str, datetime], str]) -> Columns:
-    """``age`` shows a time stamp as the time since then. A column whose path cannot be read stays empty."""
+    """Builds a CRD's table columns. ``age`` formats timestamps, and an invalid path gives empty cells."""
     paths: list[tuple[str, jsonpath.Path | None]] = []
     definitions = [_NAME]
     for column in columns or [_AGE]:

@@ -1,7 +1,6 @@
-"""A version's schema, made ready for use: pruned, defaulted and checked by compiled functions.
+"""Compiles a CRD version's schema into pruning, defaulting and validation functions.
 
-Compiled when first needed, out of the definition's stored bytes: a cluster has many definitions and few that
-are in use.
+Compilation happens on first use, from the stored bytes, because most of a cluster's CRDs are rarely used.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from control_plane.apiserver.apiextensions import (
     values,
 )
 
-#: Texts that look like numbers may match too: that costs a walk, and changes nothing.
+#: Strings that look like numbers can match too, which only costs a traversal.
 _FRACTIONS = re.compile(rb"[:\[,]\s*-?[0-9]+[.eE]|[0-9]{19}")
 _INT64 = 1 << 63
 _FLOAT_WHOLE = 1e21
@@ -46,7 +45,7 @@ _TOO_DEEP = "json: exceeded max depth"
 
 
 class Compiled:
-    """``read`` gives the definition's JSON; ``version`` is the one whose schema this is."""
+    """The lazily compiled schema of one CRD version. ``read`` returns the CRD's JSON."""
 
     def __init__(self, read: Callable[[], bytes], version: str, *, preserve_unknown: bool = False) -> None:
         self._read = read
@@ -58,7 +57,7 @@ class Compiled:
         return crd_info.schema_of(_decode(self._read()), self._version)
 
     def _mentions(self, word: str) -> bool:
-        """Whether the definition has this word anywhere: looking at bytes is quicker than at schemas."""
+        """Whether the CRD's JSON contains this string, which is faster to check than the schema."""
         return f'"{word}"'.encode() in self._read()
 
     @cached_property
@@ -99,7 +98,7 @@ class Compiled:
 
     @cached_property
     def field_type(self) -> structured.Type:
-        """How fields are merged and owned."""
+        """The server-side apply type, which controls merging and field ownership."""
         return structured.from_openapi(self.schema)
 
     @cached_property
@@ -113,7 +112,10 @@ class Compiled:
     def decode(
         self, data: bytes, content_type: str, kind: GroupVersionKind, *, check_duplicates: bool
     ) -> codec.Decoded:
-        """Raises: StatusError 400, 415."""
+        """Decodes and prunes a request body.
+
+        Raises: StatusError 400, 415.
+        """
         media = content_type.partition(";")[0].strip().lower()
         if media in ("", codec.JSON):
             nesting.check(data)
@@ -129,13 +131,16 @@ class Compiled:
         return self._finish(slow, kind, True)
 
     def check(self, obj: Object, kind: GroupVersionKind) -> codec.Decoded:
-        """For the results of patches. Raises: StatusError 400."""
+        """Type-checks and prunes the result of a patch.
+
+        Raises: StatusError 400.
+        """
         if not _is_kind(obj, kind):
             return self._finish(codec.check(obj, kind), kind)
         return self._finish(codec.Decoded(dict(obj)), kind)
 
     def _finish(self, decoded: codec.Decoded, kind: GroupVersionKind, numbers: bool = True) -> codec.Decoded:
-        """``numbers``: there may be some that must be brought into upstream's form."""
+        """Coerces metadata and prunes unknown fields. ``numbers`` also normalizes numbers."""
         obj, unknown = decoded.obj, list(decoded.unknown_fields)
         try:
             if numbers:
@@ -161,12 +166,12 @@ class Compiled:
             self._default(obj)
 
     def prune(self, obj: Object) -> None:
-        """What this schema does not know goes, unseen."""
+        """Removes unknown fields without reporting them."""
         if self._prune is not None:
             self._prune(obj, "", [])
 
     def as_read(self, obj: Object) -> None:
-        """What becomes of a stored object on its way to readers, in place."""
+        """Prunes, coerces and defaults a stored object in place before it is served."""
         unknown: list[str] = []
         if self._prune is not None:
             self._prune(obj, "", unknown)
@@ -186,7 +191,7 @@ class Compiled:
         return found
 
     def validate_rest(self, new: Object, old: Object | None, found: list[FieldError]) -> None:
-        """Embedded objects, unique lists, rules; ``found`` are the errors so far."""
+        """Validates embedded objects, list uniqueness and CEL rules, and appends to ``found``."""
         if self._embedded is not None:
             self._embedded(new, found)
         if self._lists is not None:
@@ -210,21 +215,21 @@ class Compiled:
 
     @cached_property
     def rules(self) -> Any:
-        """Those of the whole schema (``rules.RuleSet``)."""
+        """The compiled CEL rules of the whole schema, as a ``rules.RuleSet``."""
         from control_plane.apiserver.apiextensions import rules
 
         return rules.compile_root(self.schema)
 
 
 def _is_kind(obj: Any, kind: GroupVersionKind) -> bool:
-    """A patch can make a list of an object."""
+    """Whether the value is an object of this kind. A patch can produce any JSON value."""
     return (
         isinstance(obj, dict) and obj.get("kind") == kind.kind and obj.get("apiVersion") == kind.api_version
     )
 
 
 def _go_numbers(value: Any) -> Any:
-    """Numbers as upstream keeps them: 1.0 is written as 1, what no int64 holds is a float."""
+    """Normalizes numbers as upstream does: 1.0 becomes 1, and integers beyond int64 become floats."""
     if isinstance(value, dict):
         return {key: _go_numbers(inner) for key, inner in value.items()}
     if isinstance(value, list):

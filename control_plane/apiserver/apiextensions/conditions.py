@@ -1,4 +1,4 @@
-"""What the status of a definition should be. Pure.
+"""Computes the accepted names and conditions in a CRD's status.
 
 Source: kubernetes/apiextensions-apiserver pkg/controller (status, establish, nonstructuralschema,
 apiapproval), pkg/apihelpers/helpers.go.
@@ -23,7 +23,7 @@ _SEE = "see https://github.com/kubernetes/enhancements/pull/1111"
 
 
 def put(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
-    """Sets a condition; the time of transition moves with its status."""
+    """Sets a condition, and updates its transition time if its status changes."""
     found = list(status.get("conditions") or ())
     old = next((entry for entry in found if entry.get("type") == kind), None)
     new = {"type": kind, "status": value, "reason": reason, "message": message}
@@ -45,9 +45,9 @@ def remove(status: Object, kind: str) -> None:
 
 
 def desired(obj: Object, others: list[Object], now: datetime) -> Object:
-    """``others`` are the other definitions of the group."""
+    """Returns the desired status of a CRD, given the other CRDs in its group."""
     status: Object = dict(obj.get("status") or {})
-    _approval(obj, status, now)  # upstream's controllers race, and this one is mostly first
+    _approval(obj, status, now)  # Upstream's controllers race, and this one usually wins.
     _names(obj, status, others, now)
     _structural(obj, status, now)
     return status
@@ -77,7 +77,7 @@ def _names(obj: Object, status: Object, others: list[Object], now: datetime) -> 
     requested = obj["spec"]["names"]
     accepted: Mapping[str, Any] = status.get("acceptedNames") or {}
     resources, kinds = _used(others)
-    # Names of ours that others have too since were taken by us first: they stay ours.
+    # A CRD keeps the names that it was granted, even if another CRD requests them later.
     new = dict(accepted)
     problem: tuple[str, str] | None = None
     for field, used, reason in (
@@ -121,7 +121,8 @@ def _names(obj: Object, status: Object, others: list[Object], now: datetime) -> 
         if established is None:
             put(status, "Established", "False", "NotAccepted", "not all names are accepted", now)
     elif not was_accepted or established is None:
-        # First the names are told, so that every server serves them when it is said that they are served.
+        # The names are published first, so that every API server serves the CRD by the time it is
+        # Established.
         put(status, "Established", "False", "Installing", "the initial names have been accepted", now)
     elif not obj["metadata"].get("deletionTimestamp"):
         put(
@@ -133,7 +134,7 @@ def _names(obj: Object, status: Object, others: list[Object], now: datetime) -> 
 
 
 def _structural(obj: Object, status: Object, now: datetime) -> None:
-    """Only definitions of the days before pruning can have such schemas: looking at all of them costs."""
+    """Sets NonStructuralSchema. Only CRDs with ``preserveUnknownFields`` need this expensive check."""
     if not obj["spec"].get("preserveUnknownFields"):
         remove(status, "NonStructuralSchema")
         return
@@ -158,7 +159,7 @@ def is_protected(group: str) -> bool:
 
 
 def approval(annotations: Mapping[str, str] | None) -> tuple[str, str]:
-    """(Approved, Bypassed, Invalid or Missing; why)."""
+    """Returns the API approval state (Approved, Bypassed, Invalid or Missing) and its message."""
     text = (annotations or {}).get(APPROVED_ANNOTATION) or ""
     lead = f'protected groups must have approval annotation "{APPROVED_ANNOTATION}"'
     if not text:

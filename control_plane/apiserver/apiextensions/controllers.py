@@ -1,8 +1,7 @@
-"""Conditions of definitions, and what is left to do when one is deleted.
+"""The controllers that update CRD conditions and clean up after a deleted CRD.
 
-Level-triggered: each round reads a definition and all others of its group as they are, and writes what
-should be. Several API servers may do so at once: writes are optimistic, and two that come to the same
-conclusion write it once.
+They are level-triggered: each sync reads a CRD and its group and writes the desired status. Writes are
+optimistic, so several API servers can run them at once.
 
 Source: kubernetes/apiextensions-apiserver pkg/controller (status/naming_controller.go,
 establish/establishing_controller.go, finalizer/crd_finalizer.go, nonstructuralschema, apiapproval).
@@ -33,22 +32,22 @@ log = logging.getLogger(__name__)
 _MANAGER = "kube-apiserver"
 _USER = UserInfo(name="system:apiserver", groups=("system:masters",))
 _RETRY_SECONDS = 1.0
-#: How often instances are looked for that finalizers of their own keep.
+#: The polling interval for custom resources whose finalizers delay their deletion.
 _PENDING_SECONDS = 1.0
 
 
 class Controllers:
-    """``run`` works until it is cancelled. In one worker of each API server."""
+    """The naming, establishing and finalizing controllers. They run in one worker of each API server."""
 
     def __init__(self, store: Store, catalog: Catalog, clock: Clock) -> None:
         self._store = store
         self._catalog = catalog
         self._clock = clock
         self._waiting: dict[str, None] = {}
-        #: Names that definitions have, by the definition's name.
+        #: The accepted names of each CRD.
         self._accepted: dict[str, Object] = {}
         self._running: set[str] = set()
-        #: Names are given away one after the other.
+        #: Serializes the assignment of names.
         self._naming = asyncio.Lock()
         self._wake = asyncio.Event()
         store.subscribe(crd_info.PREFIX, self._on_event)
@@ -80,7 +79,7 @@ class Controllers:
         self._wake.set()
 
     async def run(self) -> None:
-        """One task for each definition that waits: the clean-up of one holds up no other."""
+        """Syncs each queued CRD in its own task, so that a slow cleanup does not block the others."""
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._wake.wait()
@@ -105,23 +104,23 @@ class Controllers:
         except (StatusError, BackendUnavailable, KeyError, ValueError) as error:
             log.warning("CRD %s could not be updated: %s", name, error)
             again = _RETRY_SECONDS
-        except Exception:  # one odd definition must not stop the others
+        except Exception:  # One bad CRD must not stop the others.
             log.exception("CRD %s could not be updated", name)
             again = _RETRY_SECONDS * 10
         if again:
             asyncio.get_running_loop().call_later(again, self._add, name)
 
     async def reconcile(self, name: str) -> float:
-        """Returns when to look again, in seconds (0: when something changes)."""
+        """Syncs a CRD and returns the seconds until the next sync, or 0 to wait for a change."""
         entry = self._store.peek(crd_info.PREFIX, "", name)
         if entry is None:
             return 0.0
         obj = crd_info.without_schemas(entry.data)
         if obj["spec"].get("preserveUnknownFields"):
-            obj = entry.decode()  # its schemas are looked at
+            obj = entry.decode()  # The schemas are needed too.
         async with self._naming:
             if await self._write_status(name, obj):
-                return 0.0  # the change brings us back
+                return 0.0  # The update triggers another sync.
         if meta.is_deleting(obj) and crd_info.CLEANUP_FINALIZER in (obj["metadata"].get("finalizers") or ()):
             return await self._finalize(name, obj)
         return 0.0
@@ -133,7 +132,7 @@ class Controllers:
                 yield found
 
     async def _write_status(self, name: str, obj: Object) -> bool:
-        """Whether anything had to be written."""
+        """Updates the status if necessary, and returns whether it did."""
         now = self._clock.now()
         if conditions.desired(obj, list(self._others(obj)), now) == (obj.get("status") or {}):
             return False
@@ -148,7 +147,7 @@ class Controllers:
         return True
 
     async def _update_status(self, name: str, make: Callable[[Object], Object]) -> None:
-        """``make`` tells the status of a definition, whose fields the server owns from then on."""
+        """Writes the status that ``make`` computes, with the API server as its field manager."""
 
         async def transform(current: Object | None, revision: int) -> Object:
             assert current is not None
@@ -206,7 +205,7 @@ class Controllers:
         return 0.0
 
     async def _delete_instances(self, parsed: crd_info.Definition, version: str) -> int:
-        """How many are still there, because of finalizers of their own."""
+        """Deletes the custom resources and returns how many are still held by finalizers."""
         registry = self._catalog.lookup(parsed.group, version, parsed.plural)
         if registry is None:
             raise errors.internal(f"{parsed.name} is not served")
@@ -219,7 +218,7 @@ class Controllers:
         return self._store.count(parsed.prefix) if self._store.registered(parsed.prefix) else 0
 
     async def _remove_unserved(self, parsed: crd_info.Definition) -> int:
-        """Objects that no version serves can have nobody who waits for them."""
+        """Deletes objects directly when no version is served, because no client can finalize them."""
         if not self._store.registered(parsed.prefix):
             return 0
         for entry in self._store.scan(parsed.prefix):
@@ -230,7 +229,7 @@ class Controllers:
         return self._store.count(parsed.prefix)
 
     async def _remove_finalizer(self, name: str) -> None:
-        """And the definition, if this was its last. Its spec is not looked at: however wrong, it goes."""
+        """Removes the cleanup finalizer, and the CRD if it has no others. The spec is not validated."""
 
         async def without(current: Object | None, revision: int) -> Object:
             assert current is not None
@@ -245,7 +244,7 @@ class Controllers:
             if current["metadata"].get("finalizers"):
                 raise errors.conflict(crd_info.RESOURCE, name, group=crd_info.GROUP)
 
-        with contextlib.suppress(KeyError):  # somebody else was quicker
+        with contextlib.suppress(KeyError):  # It was deleted concurrently.
             entry = await self._store.update(crd_info.PREFIX, "", name, without)
             if not entry.decode()["metadata"].get("finalizers"):
                 await self._store.delete(crd_info.PREFIX, "", name, unheld)

@@ -1,7 +1,7 @@
-"""Objects of custom resources from one version into another.
+"""Converts custom resources between versions.
 
-``None``: only the apiVersion changes. ``Webhook``: somebody else converts, any number of objects in one call;
-what must not change (names, uid, ...) is looked after.
+The ``None`` strategy only changes the apiVersion. ``Webhook`` converts a batch in one call, and immutable
+metadata such as the name and UID is checked afterwards.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/conversion (nop_converter.go, webhook_converter.go,
 metrics.go).
@@ -61,13 +61,15 @@ _LEGACY = Histogram(
 )
 
 
-#: Makes the error of a failed call out of what is wrong.
+#: Builds the error for a failed call from a message.
 Fail = Callable[[str], StatusError]
 
 
 class Converter(Protocol):
+    """A CRD's conversion strategy."""
+
     async def convert(self, objects: list[Object], version: str) -> list[Object]:
-        """The objects, which the callee may change, in ``version``; those that are have it already stay.
+        """Converts the objects to ``version``, possibly in place. Those already in it are unchanged.
 
         Raises: StatusError.
         """
@@ -78,12 +80,14 @@ def version_of(obj: Object) -> str:
 
 
 def rename(obj: Object, api_version: str, compiled: Compiled) -> None:
-    """The whole of a conversion without a webhook."""
+    """Converts an object without a webhook, by setting its apiVersion and pruning it."""
     obj["apiVersion"] = api_version
     compiled.prune(obj)
 
 
 class NoneConverter:
+    """Implements the ``None`` conversion strategy."""
+
     def __init__(self, definition: Definition, compiled: Mapping[str, Compiled]) -> None:
         self._definition = definition
         self._compiled = compiled
@@ -100,6 +104,8 @@ class NoneConverter:
 
 
 class WebhookConverter:
+    """Converts objects by sending a ConversionReview to the CRD's webhook."""
+
     def __init__(
         self,
         definition: Definition,
@@ -184,7 +190,7 @@ class WebhookConverter:
 
 
 def _restored(before: Object, after: object, api_version: str, fail: Fail) -> Object:
-    """The answer with everything kept that a webhook must not change."""
+    """Validates a converted object and restores the metadata that a webhook must not change."""
     if not isinstance(after, dict):
         raise fail("the converted object is not a JSON object")
     if after.get("apiVersion") != api_version:

@@ -1,4 +1,4 @@
-"""Validation of how a definition's versions are converted.
+"""Validates ``spec.conversion`` of a CRD.
 
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation/validation.go.
 """

@@ -1,4 +1,4 @@
-"""What serving needs of a definition, without its schemas: those are large and read only when used."""
+"""Parses the parts of a CRD that serving needs. The large schemas are read only on demand."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SUBRESOURCE_VERBS = ("get", "patch", "update")
 
 
 class ScalePaths(msgspec.Struct, frozen=True):
-    """Paths as field names, without the leading dot; ``selector`` is empty where there is none."""
+    """The scale subresource's paths, without the leading dot. ``selector`` can be empty."""
 
     replicas: str
     status_replicas: str
@@ -30,6 +30,8 @@ class ScalePaths(msgspec.Struct, frozen=True):
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True):
+    """One version of a CRD, without its schema."""
+
     name: str
     served: bool
     storage: bool
@@ -41,7 +43,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True):
-    """``fingerprint`` tells whether anything that matters for serving has changed."""
+    """A CRD without its schemas. ``fingerprint`` changes when anything relevant to serving does."""
 
     name: str
     uid: str
@@ -99,7 +101,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def condition(obj: Object, kind: str) -> Object | None:
-    """A condition of a definition's status."""
+    """Returns a CRD's status condition of the given type."""
     found = (obj.get("status") or {}).get("conditions") or ()
     return next((entry for entry in found if entry.get("type") == kind), None)
 
@@ -109,7 +111,7 @@ def is_true(obj: Object, kind: str) -> bool:
     return found is not None and found.get("status") == "True"
 
 
-# Schemas can be megabytes: what does not look into them skips them.
+# Schemas can take megabytes, so these structs skip them.
 
 
 class _Version(msgspec.Struct, omit_defaults=True):
@@ -143,7 +145,7 @@ _spec = msgspec.json.Decoder(_Spec).decode
 
 
 def without_schemas(data: bytes) -> Object:
-    """A stored definition as a dict that has everything but its schemas.
+    """Decodes a stored CRD without its schemas.
 
     Raises: ValueError.
     """
@@ -153,16 +155,16 @@ def without_schemas(data: bytes) -> Object:
 
 
 def read(data: bytes) -> Definition:
-    """The same as ``parse``, of stored bytes."""
+    """Parses a CRD from its stored bytes."""
     stored = _stored(data)
     spec = msgspec.to_builtins(_spec(stored.spec))
     return parse({"metadata": stored.metadata, "spec": spec, "status": stored.status}, bytes(stored.spec))
 
 
 def parse(obj: Object, source: bytes = b"") -> Definition:
-    """``source``: what the spec was made from.
+    """Parses a CRD. ``source`` is the encoded spec, for the fingerprint.
 
-    Raises: KeyError, TypeError, ValueError, StopIteration for what is no valid definition.
+    Raises: KeyError, TypeError, ValueError or StopIteration for an invalid CRD.
     """
     spec, status = obj["spec"], obj.get("status") or {}
     if not any(entry.get("storage") for entry in spec["versions"]):
@@ -195,7 +197,7 @@ def parse(obj: Object, source: bytes = b"") -> Definition:
 
 
 def _deprecation(name: str, spec: Object) -> str:
-    """Names the best version that is newer, if there is one."""
+    """Returns the default deprecation warning, which recommends a newer version if there is one."""
     group, kind, order = spec["group"], spec["names"]["kind"], catalog.version_priority
     others = [one["name"] for one in spec["versions"] if one.get("served") and not one.get("deprecated")]
     newer = sorted((other for other in others if order(other) < order(name)), key=order)

@@ -1,4 +1,4 @@
-"""The registry of definitions themselves.
+"""The registry for CustomResourceDefinitions.
 
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresourcedefinition (strategy.go, etcd.go).
 """
@@ -44,7 +44,7 @@ def check_name_of(obj: Object) -> CheckName:
     return check_name
 
 
-# What looks into schemas is loaded when the first definition is written: a server starts sooner without.
+# Schema validation is imported on the first CRD write, to speed up startup.
 
 
 def validate(obj: Object) -> list[FieldError]:
@@ -72,7 +72,7 @@ def validate_status(new: Object, old: Object) -> list[FieldError]:
 
 
 def warnings(obj: Object, old: Object | None) -> list[str]:
-    """Of what has no effect, unless it was there before."""
+    """Returns warnings for ineffective settings that the old object did not have."""
     found = _warnings(obj)
     before = _warnings(old) if found and old is not None else ()
     return [text for text in found if text not in before]
@@ -107,13 +107,13 @@ def _is_known_format(name: str, kind: str) -> bool:
     return name in _NUMBER_FORMATS.get(kind, ())
 
 
-#: Bytes of a definition that are validated at once; the others are in a thread, while requests go on.
+#: CRDs larger than this many bytes are validated in a thread.
 _SMALL = 32 * 1024
 _deferred: ContextVar[bool] = ContextVar("definition_validation_deferred", default=False)
 
 
 class DefinitionRegistry(GenericRegistry):
-    """A first deletion only marks: instances are removed before their definition."""
+    """Stores CRDs. Deletion only marks a CRD, so that its custom resources are removed first."""
 
     def _in_a_thread(self, context: RequestContext, validating: Validating) -> Validating:
         async def checked(new: Object | None, old: Object | None) -> None:
@@ -165,7 +165,7 @@ class DefinitionRegistry(GenericRegistry):
 
     @classmethod
     def over(cls, inner: GenericRegistry) -> DefinitionRegistry:
-        """The plain registry with this one's behaviour."""
+        """Builds a CRD registry from the generic one."""
         strategy: Strategy = msgspec.structs.replace(
             inner.strategy,
             check_name_of=check_name_of,

@@ -1,7 +1,7 @@
-"""Validation of definitions, with upstream's messages.
+"""Validates CRDs with upstream's messages.
 
-Upstream validates its internal form, in which what all versions have in common (schema, subresources,
-columns, selectable fields) stands at the top of ``spec``: paths in errors are those, as with upstream.
+Upstream validates its internal representation, which moves fields that all versions share (schema,
+subresources, columns, selectable fields) to the top of ``spec``. Error paths follow that layout.
 
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation/validation.go,
 pkg/apis/apiextensions/v1/conversion.go.
@@ -47,7 +47,7 @@ def validate_update(new: Object, old: Object) -> list[FieldError]:
     established = crd_info.is_true(old, "Established")
     found = _spec(spec, schema_validation.Options(), established=established, old=old_spec)
     if found:
-        # What is forgiven takes a look at all old schemas: only few updates need one.
+        # Finding the tolerated errors scans all old schemas, which few updates need.
         options = schema_validation.Options.for_update(old_spec, spec)
         found = _spec(spec, options, established=established, old=old_spec)
     names, old_names = spec.get("names") or {}, old_spec.get("names") or {}
@@ -197,7 +197,7 @@ def _schema(version: Object) -> Object | None:
 
 
 def _in_common(versions: list[Object]) -> frozenset[str]:
-    """What all versions say alike stands at the top in upstream's internal form."""
+    """Returns the fields that are identical in all versions, which upstream moves to the top level."""
     if not versions:
         return frozenset()
     first = versions[0]

@@ -1,4 +1,4 @@
-"""Defaults in a schema must themselves be what the schema allows.
+"""Validates the default values in a CRD schema against that schema.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/defaulting/validation.go.
 """
@@ -15,11 +15,11 @@ from control_plane.apiserver.apiextensions import defaulting, embedded, listtype
 
 
 def validate(schema: Object, path: str, *, pruned: bool = True) -> Iterator[FieldError]:
-    """``pruned``: defaults may hold no fields that their schema does not know."""
+    """Yields the errors in a schema's defaults. With ``pruned``, unknown fields are errors too."""
     default = schema.get("default")
     if default is not None:
         yield from _validate_one(schema, f"{path}.default", pruned)
-    # Upstream looks at none below additionalProperties.
+    # Upstream does not check defaults under additionalProperties.
     item = schemas.items(schema)
     if item is not None:
         yield from validate(item, f"{path}.items", pruned=pruned)
@@ -50,7 +50,7 @@ def _validate_one(schema: Object, path: str, pruned: bool) -> Iterator[FieldErro
             yield msgspec.structs.replace(error, field=f"{path}.{error.field.removeprefix('.')}")
         return
     values.compile_root(schema)(default, path, found, values.MISSING)
-    # Texts name the place in the value, which begins here.
+    # Messages use paths relative to the default value.
     found = [
         msgspec.structs.replace(error, message=_relative(error.message, error.field, path)) for error in found
     ]

@@ -1,4 +1,4 @@
-"""Defaults of a schema, filled into objects.
+"""Applies the defaults of a CRD schema to custom resources.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/defaulting/algorithm.go.
 """
@@ -29,7 +29,7 @@ def has_defaults(schema: Object) -> bool:
 
 
 def compile_root(schema: Object) -> Defaulter | None:
-    """None if there is nothing to fill in."""
+    """Compiles a defaulting function, or returns None if the schema has no defaults."""
     return _compile(schema) if has_defaults(schema) else None
 
 
@@ -40,7 +40,7 @@ def _compile(schema: Object) -> Defaulter:
         for name, field in known.items()
         if field.get("default") is not None
     ]
-    # Only where something can be filled in is looked further.
+    # Descend only into fields that have defaults.
     inner = {name: _compile(field) for name, field in known.items() if _looks_into(field)}
     value_schema, item_schema = schemas.additional(schema), schemas.items(schema)
     of_value = _of_member(value_schema)
@@ -72,7 +72,7 @@ def _looks_into(schema: Object) -> bool:
 
 
 def _of_member(schema: Object | None) -> Callable[[Any, Any], None] | None:
-    """For the values of a map or the items of a list: a null that may not be becomes the default."""
+    """Compiles defaulting for map values or list items. The default replaces a disallowed null."""
     if schema is None or not has_defaults(schema):
         return None
     default, nullable = schema.get("default"), bool(schema.get("nullable"))

@@ -1,4 +1,4 @@
-"""Objects inside of objects (``x-kubernetes-embedded-resource``): what makes them objects is checked.
+"""Validates the type and object metadata of ``x-kubernetes-embedded-resource`` fields.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/objectmeta (coerce.go, validation.go).
 """
@@ -96,9 +96,9 @@ def _check(value: Object, path: str, found: list[FieldError]) -> None:
 
 
 def compile_coercion(root: Object, *, drop: bool = False) -> Callable[[Any, list[str]], None] | None:
-    """Metadata of embedded objects as metadata are: typed, unknown fields removed.
+    """Compiles a function that type-checks and prunes the metadata of embedded objects.
 
-    ``drop``: what is malformed is left out (objects that are read) instead of refused (those that come in).
+    With ``drop``, used for stored objects, malformed fields are removed instead of rejected.
     """
     if not schemas.spine_has(root, _is_embedded):
         return None
@@ -123,7 +123,10 @@ def _coerce(value: Object, path: str, unknown: list[str], drop: bool) -> None:
 
 
 def coerced_metadata(value: Any, path: str, unknown: list[str]) -> Object:
-    """Raises: StatusError 400."""
+    """Returns the value as valid ObjectMeta and records its unknown fields.
+
+    Raises: StatusError 400.
+    """
     if value is None:
         return {}
     if isinstance(value, dict):

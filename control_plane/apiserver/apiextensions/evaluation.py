@@ -1,15 +1,15 @@
-"""How rules are evaluated during a request: what is forgiven, and what takes too long."""
+"""Per-request state for the evaluation of CEL validation rules."""
 
 from __future__ import annotations
 
 from contextvars import ContextVar
 
-#: Errors of rules that were there before, and are warned of only. Whoever wants them sets a list of its own.
+#: Ratcheted rule errors, which become warnings. Callers set a list to collect them.
 forgiven: ContextVar[list[str] | None] = ContextVar("forgiven_rules", default=None)
 
-#: Rules are evaluated elsewhere: not while everybody else waits.
+#: Set when the rules are evaluated later in a worker thread.
 deferred: ContextVar[bool] = ContextVar("rules_deferred", default=False)
 
 
 class TooCostly(Exception):
-    """Rules take longer than the event loop can be held up."""
+    """The rules are too expensive to evaluate on the event loop."""

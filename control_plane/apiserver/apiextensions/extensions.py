@@ -1,7 +1,4 @@
-"""Custom resources, put together: definitions are validated, served, kept up to date and cleaned up after.
-
-``Extensions`` is made before the store starts; ``run`` is for one worker of each API server.
-"""
+"""Wires up CRD validation, serving and controllers."""
 
 from __future__ import annotations
 
@@ -16,6 +13,8 @@ _HOOKS = ("start-apiextensions-informers", "start-apiextensions-controllers", "c
 
 
 class Extensions:
+    """CRD support. Create it before the store starts, and run it in one worker of each API server."""
+
     def __init__(self, store: Store, catalog: Catalog, options: serving.ServingOptions) -> None:
         plain = catalog.lookup(crd_info.GROUP, "v1", crd_info.RESOURCE)
         assert isinstance(plain, GenericRegistry)
@@ -25,13 +24,13 @@ class Extensions:
         self._started = False
 
     async def run(self) -> None:
-        """Conditions and clean-up, until cancelled."""
+        """Runs the CRD controllers until cancelled."""
         made = controllers.Controllers(*self._parts)
         self._started = True
         await made.run()
 
     def checks(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """What ``/readyz`` asks of the worker that runs this, by upstream's names."""
+        """Returns the ``/readyz`` checks, under upstream's names."""
 
         async def started() -> None:
             if not self._started:

@@ -1,4 +1,4 @@
-"""Paths to fields of a schema, as rules (``fieldPath``) and selectable fields name them: ``.spec['a.b'].c``.
+"""Resolves the paths in ``fieldPath`` and ``selectableFields``, such as ``.spec['a.b'].c``.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel/validation.go (ValidFieldPath).
 """
@@ -20,11 +20,11 @@ _NO_FIELD = "does not refer to a valid field"
 
 
 class BadFieldPath(ValueError):
-    """``str`` is upstream's explanation."""
+    """The path is invalid. The message is upstream's."""
 
 
 def resolve(text: str, schema: Object, *, arrays: bool = True) -> tuple[str, Object]:
-    """The path as errors show it, and the schema it leads to. ``arrays``: brackets may be used.
+    """Returns the path as shown in errors and its schema. ``arrays`` allows bracket notation.
 
     Raises: BadFieldPath.
     """

@@ -1,4 +1,4 @@
-"""Formats of strings that schemas may ask for; others are no formats to Kubernetes and check nothing.
+"""The string formats that CRD schemas support. Kubernetes ignores all others.
 
 Names are compared without hyphens: ``date-time`` is ``datetime``.
 
@@ -79,7 +79,7 @@ def _cidr(text: str) -> bool:
 
 
 def _uri(text: str) -> bool:
-    """What Go's url.ParseRequestURI takes: an absolute URI or an absolute path."""
+    """Accepts an absolute URI or path, like Go's url.ParseRequestURI."""
     if not text or any(ord(letter) < 0x20 or ord(letter) == 0x7F for letter in text):
         return False
     try:
@@ -96,7 +96,7 @@ def _uri(text: str) -> bool:
 
 
 def _email(text: str) -> bool:
-    # Imported only when somebody asks for this format: it brings a lot along.
+    # Imported on demand because it has many dependencies.
     from email.utils import parseaddr
 
     try:
@@ -216,5 +216,5 @@ CHECKS: Final[dict[str, Callable[[str], bool]]] = {
 
 
 def check_of(name: str) -> Callable[[str], bool] | None:
-    """The check of a format; None for a name that is no format here."""
+    """Returns the check for a format, or None if the format is unknown."""
     return CHECKS.get(name.replace("-", ""))

@@ -1,4 +1,4 @@
-"""Parts of definitions as upstream's messages print them: its internal form, with all fields, as JSON.
+"""Formats parts of a CRD as JSON of upstream's internal types, for identical error messages.
 
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/{types,types_jsonschema}.go.
 """
@@ -13,12 +13,12 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 
 Printer = Callable[[Any], Any]
-#: By the internal name: the name on the wire, what stands there for nothing, and how a value is printed.
+#: Maps an internal field name to its JSON name, zero value and formatter.
 Fields = dict[str, tuple[str, Any, Printer | None]]
 
 
 def invalid(path: str, shown: Any, detail: str) -> FieldError:
-    """``shown`` is made by the functions below."""
+    """Returns an Invalid error for a value that this module has formatted."""
     text = json.dumps(shown, ensure_ascii=False, separators=(",", ":"))
     for letter in "<>&\u2028\u2029":
         text = text.replace(letter, f"\\u{ord(letter):04x}")
@@ -42,7 +42,7 @@ def schema(value: Object) -> Object:
 
 
 def versions(found: list[Object], in_common: Collection[str]) -> list[Object]:
-    """``in_common``: the fields that stand above the versions, as all have the same."""
+    """Formats the versions without the fields that they have ``in_common``."""
     return [
         _print({key: inner for key, inner in version.items() if key not in in_common}, _VERSION)
         for version in found

@@ -15,7 +15,7 @@ from typing import Any
 from control_plane.api import go_numbers
 from control_plane.apiserver.apiextensions import schemas
 
-#: The values that one value leads to; the second argument is the whole object.
+#: Maps a value and the root object to the values that a step selects.
 Step = Callable[[Any, Any], Iterable[Any]]
 
 _FIELD = re.compile(r"(?:\\.|[^\s.\[\](){}'\"|=!<>&,:?@$*\\])+")
@@ -27,7 +27,7 @@ _MAX_STEPS = 64
 
 
 class BadPath(ValueError):
-    """The text is no path."""
+    """The text is not a valid JSONPath."""
 
 
 class Path:
@@ -111,7 +111,7 @@ class _Parser:
         return choices[0] if len(choices) == 1 else _union(choices)
 
     def _end(self) -> int:
-        """Where the bracket at the present place is closed."""
+        """Returns the position of the matching closing bracket."""
         depth, index, quote = 0, self._at, ""
         while index < len(self._text):
             letter = self._text[index]
@@ -132,7 +132,7 @@ class _Parser:
 
 
 def _split(text: str) -> list[str]:
-    """At commas outside of quotes."""
+    """Splits at commas outside quotes."""
     parts, start, quote = [], 0, ""
     for index, letter in enumerate(text):
         if quote:

@@ -1,4 +1,4 @@
-"""Lists that are sets or maps hold nothing twice.
+"""Rejects duplicates in lists whose ``x-kubernetes-list-type`` is set or map.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/listtype/validation.go.
 """
@@ -26,12 +26,12 @@ def _is_unique(schema: Object) -> bool:
 
 
 def compile_root(schema: Object) -> Check | None:
-    """None if no list must be unique."""
+    """Compiles the uniqueness check, or returns None if no list needs one."""
     return _compile(schema) if schemas.spine_has(schema, _is_unique) else None
 
 
 def _identity(value: Any) -> bytes:
-    """Equal for equal values; 1 and 1.0 are one number."""
+    """Returns a comparison key, in which 1 and 1.0 are equal."""
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     return _encode(value)

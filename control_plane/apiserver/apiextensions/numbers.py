@@ -1,4 +1,4 @@
-"""Bounds of numbers. Whole numbers are compared with the bound's whole part, as upstream does.
+"""Validates numeric bounds. As upstream does, it truncates a bound before comparing an integer.
 
 Source: k8s.io/kube-openapi pkg/validation/validate (validator.go, values.go).
 """
@@ -23,7 +23,7 @@ _INT64: Final = (-(1 << 63), (1 << 63) - 1)
 
 
 def _compile_range(schema: Object, *, fractions: bool) -> Check | None:
-    """Whether a value is one of the schema's whole numbers. Most cannot be anything else."""
+    """Compiles the range check of an integer format, or returns None if none is needed."""
     name = schema.get("format") or ""
     if schema.get("type") != "integer" or not (fractions or name in _RANGES):
         return None
@@ -40,7 +40,7 @@ def _compile_range(schema: Object, *, fractions: bool) -> Check | None:
 
 
 def compile_number(schema: Object, *, fractions: bool) -> Check | None:
-    """``fractions``: for floats, and not for whole numbers."""
+    """Compiles the numeric checks, for floats if ``fractions`` is set and otherwise for integers."""
     in_range, bounds = _compile_range(schema, fractions=fractions), _compile_bounds(schema)
     if in_range is None or bounds is None:
         return in_range or bounds
@@ -96,7 +96,7 @@ def _check_factor(value: Any, factor: float, path: str, found: list[FieldError])
         fits = value % int(factor) == 0
     else:
         ratio = value / factor if factor >= 1 else 1 / factor * value
-        # As close to a whole number as rounding can tell.
+        # Allow for floating-point rounding.
         fits = abs(ratio - round(ratio)) < 1e-9 * max(abs(ratio), 1.0) if abs(ratio) < 1e300 else True
     if not fits:
         detail = f"{path} in body should be a multiple of {go_numbers.shown(factor)}"

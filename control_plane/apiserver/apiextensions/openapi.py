@@ -14,17 +14,17 @@ from control_plane.apiserver.apiextensions import schemas
 from control_plane.apiserver.apiextensions.crd_info import Definition, Version
 
 _META = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1."
-#: Counts how schemas are made of definitions: clients keep documents until their fingerprint changes.
+#: Increase this when the generated schemas change. Clients cache documents by fingerprint.
 _FORM = b"2"
 _SELECTABLE = "x-kubernetes-selectable-fields"
-#: What may be empty and say something: values of any form, and schemas.
+#: Fields in which an empty value is meaningful.
 _FREE = frozenset(("additionalProperties", "default", "example", "items", "not"))
 _KIND = "io.k8s.api.core.v1.Pod"
 
 
 @cache
 def _texts(definition: str) -> dict[str, str]:
-    """What fields that every kind has are said to be: clients look for the same words at custom ones."""
+    """Returns the descriptions of the standard fields, which clients expect on custom resources too."""
     texts = descriptions.of(definition)[1]
     return {name: texts[name] for name in ("apiVersion", "kind", "metadata", "items") if name in texts}
 
@@ -65,7 +65,7 @@ def _kind(found: Definition, version: Version, kind: str) -> Object:
 
 
 def _as_resource(schema: Object, described: str, metadata: str) -> None:
-    """Every object has these, whatever its schema says of them; `described` is a built-in kind like it."""
+    """Adds apiVersion, kind and metadata, with the descriptions of the built-in kind `described`."""
     properties = schema["properties"] = dict(schema.get("properties") or {})
     texts = _texts(described)
     for field in ("apiVersion", "kind"):
@@ -74,7 +74,7 @@ def _as_resource(schema: Object, described: str, metadata: str) -> None:
 
 
 def _unfold(schema: Object) -> None:
-    """Says in plain OpenAPI that a value is a whole number or a text."""
+    """Expresses int-or-string in standard OpenAPI."""
     either = [{"type": "integer"}, {"type": "string"}]
     every = schema.get("allOf") or []
     if schema.get("anyOf") == either or (every and every[0].get("anyOf") == either):
@@ -86,8 +86,10 @@ def _unfold(schema: Object) -> None:
 
 
 def _published(schema: Object) -> Object:
-    """A copy; inner objects that are resources get the fields of such. What is empty is left out: Go clients
-    lose it when they write a document again."""
+    """Returns the schema to publish, with standard fields added to embedded resources.
+
+    Empty values are omitted, because Go clients drop them when they re-encode a document.
+    """
     result: Object = {}
     for key, value in schema.items():
         if not value and key not in _FREE and (value is False or value != 0):

@@ -1,4 +1,4 @@
-"""Fields that a schema does not know are removed, and nulls where no null may be.
+"""Prunes unknown fields and disallowed nulls from custom resources.
 
 Compiled to one function for each object or list schema; scalars cost nothing.
 
@@ -16,23 +16,23 @@ from control_plane.apiserver.apiextensions import schemas
 
 #: Characters of a path in a warning. A body can have 300,000 unknown fields below one long key.
 _LONGEST_PATH = 256
-#: (value, its path, where the paths of unknown fields are put). The value is changed in place.
+#: Takes a value, its path and a list for the pruned paths. Changes the value in place.
 Pruner = Callable[[Any, str, list[str]], None]
 _CONTAINERS = (dict, list)
 
 
 def compile_root(schema: Object) -> Pruner:
-    """For whole objects: apiVersion, kind and metadata are left alone."""
+    """Compiles a pruner for whole objects, which keeps apiVersion, kind and metadata."""
     return _compile({**schema, schemas.EMBEDDED: True})
 
 
 def compile_inner(schema: Object) -> Pruner:
-    """For values inside of objects."""
+    """Compiles a pruner for nested values."""
     return _compile(schema)
 
 
 def prune_all(value: Any, path: str, unknown: list[str]) -> None:
-    """Where no schema is: no field of any object is known."""
+    """Removes all fields from a value that has no schema."""
     if isinstance(value, dict):
         unknown += [_join(path, key) for key in value]
         value.clear()
@@ -76,7 +76,8 @@ def _compile(schema: Object) -> Pruner:
         if "item" not in made:
             inner = prune_all if item is None else _compile(item)
             if preserve:
-                # What is preserved around a list is preserved in it too, except where a schema says more.
+                # List items inherit x-kubernetes-preserve-unknown-fields, except under fields with their own
+                # schema.
                 inner = _keep if item is None else _compile({**item, schemas.PRESERVE: True})
             made["item"] = inner
         return made["item"]
@@ -110,4 +111,4 @@ def _compile(schema: Object) -> Pruner:
 
 
 def _keep(value: Any, path: str, unknown: list[str]) -> None:
-    """Where everything is preserved."""
+    """Preserves all fields."""

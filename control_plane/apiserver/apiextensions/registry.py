@@ -1,8 +1,7 @@
-"""Registries of custom resources: the generic registry, with bodies read by the schema and objects converted.
+"""Registries for custom resources, which add schema decoding and conversion to the generic one.
 
-All versions of one definition share the stored objects. The registry of a version sees them in that version:
-reads convert what they answer, writes convert inside the store's optimistic loop (``VersionStore``). Where
-nothing is to be converted, nothing is in the way.
+All versions of a CRD share the stored objects. Reads convert their results, and writes convert inside the
+store's retry loop (``VersionStore``). Versions that need no conversion use the store directly.
 
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/etcd.go,
 pkg/apiserver/customresource_handler.go (crdConversionRESTOptionsGetter).
@@ -42,7 +41,7 @@ from control_plane.apiserver.storage.interface import Attributes, Entry
 
 
 class Family(msgspec.Struct, frozen=True):
-    """All versions of one custom resource: their schemas by name, and what makes one out of another."""
+    """The schemas of all versions of a CRD, and the converter between them."""
 
     group: str
     compiled: Mapping[str, Compiled]
@@ -51,7 +50,7 @@ class Family(msgspec.Struct, frozen=True):
 
 
 class _Custom:
-    """What the registries of a version have in common. Mixed in before a registry of built-in kinds."""
+    """A mixin that makes a registry decode and merge objects by a CRD's schema."""
 
     kind: GroupVersionKind
     compiled: Compiled
@@ -74,13 +73,13 @@ class _Custom:
         of = self.family.compiled[name].field_type
         if not obj:
             return obj, of
-        # Converting prunes in place, and what is asked about is still to be written.
+        # Conversion prunes in place, and the original still has to be written.
         copied: Object = defaulting.copy_json(obj)
         return (await budget.on_loop(self.family.converter.convert([copied], name)))[0], of
 
 
 class _Ruled(_Custom, GenericRegistry):
-    """Writes whose rules are evaluated at once, or in a thread when that takes long."""
+    """A registry that evaluates CEL rules inline, or in a thread if they are expensive."""
 
     def _with_rules(self, context: RequestContext, validating: Validating) -> Validating:
         async def checked(new: Object | None, old: Object | None) -> None:
@@ -134,7 +133,7 @@ class _Ruled(_Custom, GenericRegistry):
 
 
 class CustomRegistry(_Ruled):
-    """One version of a custom resource. ``terminating``: nothing new may be made."""
+    """Serves one version of a custom resource. Creation is rejected while it is ``terminating``."""
 
     #: Set where objects may have to be converted.
     versions: VersionStore | None = None
@@ -156,7 +155,7 @@ class CustomRegistry(_Ruled):
         asked = options
         late = self.select_converted and bool(options.field_selector or options.label_selector)
         if late:
-            # What a webhook makes of an object tells whether it is selected: all are converted first.
+            # Selectors apply to the webhook's output, so all objects are converted first.
             selection.select(options.label_selector, options.field_selector, self.strategy)
             asked = msgspec.structs.replace(options, label_selector="", field_selector="", limit=0)
         found = await super().list(context, namespace, asked)
@@ -180,7 +179,7 @@ class CustomRegistry(_Ruled):
             found.append(msgspec.structs.replace(entry, labels=labels, fields=fields))
         return found
 
-    #: How labels and fields are found in objects of this version.
+    #: Extracts labels and selectable fields from objects of this version.
     attributes: Attributes | None = None
 
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
@@ -236,8 +235,10 @@ class CustomRegistry(_Ruled):
         return await write(context, namespace, name, transform, validating, allow_create=allow_create)
 
     def _with_status(self, validating: Validating) -> Validating:
-        """A creation drops the status; nobody who validates sees its default, and every reader does: the
-        one who creates too."""
+        """Defaults the status of a new object after validation.
+
+        Creation drops the status, so validators do not see its default, but the response must include it.
+        """
         if not self.compiled.defaults_status:
             return validating
 
@@ -250,7 +251,7 @@ class CustomRegistry(_Ruled):
 
 
 class CustomStatusRegistry(_Ruled, StatusRegistry):
-    """``status`` of a custom resource: nothing else changes, not even labels."""
+    """The status subresource of a custom resource. It ignores all other changes, even to labels."""
 
     def __init__(self, main: CustomRegistry) -> None:
         super().__init__(main)

@@ -1,4 +1,4 @@
-"""Rules of a definition are compiled when it is written, and their cost is estimated.
+"""Compiles the CEL rules of a CRD when it is written, and checks their estimated cost.
 
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation (validation.go,
 cel_validation.go).
@@ -15,12 +15,12 @@ from control_plane.apiserver.apiextensions import internal_form, rules, schemas
 from control_plane.lib.cel import limits, types
 from control_plane.lib.cel import schemas as cel_schemas
 
-#: How many of the costliest rules are named when all together cost too much.
+#: The number of most expensive rules to report when the total exceeds the limit.
 _NAMED = 4
 
 
 class Costs:
-    """Of all rules of one schema. ``ignore``: each may cost what it likes, as it is stored already."""
+    """Sums the rule costs of a schema. ``ignore`` waives the per-rule limit for a stored schema."""
 
     def __init__(self, *, ignore: bool) -> None:
         self._ignore = ignore
@@ -30,7 +30,7 @@ class Costs:
     def check(
         self, schema: Object, path: str, is_root: bool, cardinality: int | None, uncorrelated: str
     ) -> Iterable[FieldError]:
-        """``path`` is that of the list of rules."""
+        """Compiles the rules at ``path`` and yields their errors."""
         type_ = cel_schemas.from_schema(schema, is_resource_root=is_root)
         if type_ is None:
             yield errors.FieldError(
@@ -81,7 +81,7 @@ class Costs:
             self._most = sorted([*self._most, (cost, path)], key=lambda one: -one[0])[:_NAMED]
 
     def total(self, path: str) -> Iterable[FieldError]:
-        """``path`` is that of the whole schema."""
+        """Yields errors if the schema at ``path`` exceeds the total cost limit."""
         if self._total <= limits.STATIC_ESTIMATED_CRD_COST_LIMIT:
             return
         for _, place in self._most:

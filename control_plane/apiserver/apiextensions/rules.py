@@ -1,10 +1,10 @@
-"""Rules of schemas (``x-kubernetes-validations``): compiled at their places, evaluated on objects.
+"""Compiles and evaluates the CEL rules in ``x-kubernetes-validations``.
 
-Rules that mention ``oldSelf`` run only where an old value belongs to the new one: below lists of maps it is
-found by key, below other lists there is none. A failed rule of a value that has not changed is forgiven.
+Rules that use ``oldSelf`` only run where an old value can be correlated: by key in map lists, and never in
+other lists. Failures on unchanged values are tolerated (ratcheting).
 
-Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel (compilation.go, validation.go);
-KEP-2876, KEP-4008.
+Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/cel (compilation.go, validation.go); KEP-2876,
+KEP-4008.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from control_plane.lib.cel.environment import Environment, Program
 OUT_OF_BUDGET = "validation failed due to running out of cost budget, no further validation rules will be run"
 _NO_MORE = "no further validation rules will be run due to call cost exceeds limit for"
 _OMITTED = ("object", "array")
-#: What may be evaluated at once: some milliseconds.
+#: The cost that may be evaluated on the event loop, which takes a few milliseconds.
 _QUICK = 20_000
 
 
-#: Whether the nearest value above that can be compared is what it was; asked only when a rule fails.
+#: Whether the nearest correlated ancestor is unchanged. Only called when a rule fails.
 _Unchanged = Callable[[], bool]
 
 
@@ -43,11 +43,11 @@ def _changed() -> bool:
 
 
 class _Stop(Exception):
-    """The budget is spent: what is found so far is the answer."""
+    """The cost budget is exhausted, so evaluation ends with the errors found so far."""
 
 
 class Compiled(NamedTuple):
-    """A rule ready to run, or why it cannot be. An empty rule has neither program nor error."""
+    """A compiled rule or its compilation error. An empty rule has neither."""
 
     rule: Object
     program: Program | None
@@ -86,7 +86,7 @@ def compile_root(schema: Object) -> RuleSet:
 
 
 def compile_inner(schema: Object) -> RuleSet:
-    """For values inside of objects (defaults)."""
+    """Compiles the rules for a nested value, such as a default."""
     return RuleSet(_Node(schema, is_root=bool(schema.get(schemas.EMBEDDED))))
 
 
@@ -97,9 +97,9 @@ class RuleSet:
         self._node = node
 
     def validate(self, new: Any, old: Any, path: str = "", *, quick: bool = False) -> list[FieldError]:
-        """``old`` is None for a creation. ``quick``: only as long as others can wait for it.
+        """Evaluates the rules. ``old`` is None on creation.
 
-        Raises: TooCostly, when ``quick``.
+        Raises: TooCostly if ``quick`` is set and evaluation would block the event loop.
         """
         run = _Run(_QUICK if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
         with contextlib.suppress(_Stop):
@@ -108,7 +108,7 @@ class RuleSet:
 
 
 class _Run:
-    """One evaluation of an object: what it may cost yet, and what was found."""
+    """The remaining cost budget and the errors of one evaluation."""
 
     def __init__(self, budget: int, quick: bool) -> None:
         self.remaining = budget
@@ -121,7 +121,7 @@ def _has_rules(schema: Object) -> bool:
 
 
 class _Node:
-    """The rules at one place of a schema and below it; compiled when a value gets there first."""
+    """The rules of a schema node and its children, compiled on first use."""
 
     def __init__(self, schema: Object, *, is_root: bool) -> None:
         self.schema = schema
@@ -151,8 +151,11 @@ class _Node:
         return self._rules
 
     def validate(self, run: _Run, new: Any, old: Any, path: str, was: Any, ancestors: _Unchanged) -> None:
-        """``old`` is what transition rules compare with. ``was`` is the value at this place before, for
-        ratcheting; where there is none, the nearest ancestor that has one decides: ``ancestors``."""
+        """Evaluates the rules of this node and its children.
+
+        ``old`` is for transition rules and ``was`` for ratcheting. Without a previous value, ``ancestors``
+        decides.
+        """
         if new is None:
             return
         if self.schema.get(schemas.VALIDATIONS):
@@ -227,7 +230,7 @@ class _Node:
                     warned.append(str(found))
 
     def _holds(self, run: _Run, rule: Compiled, bindings: Mapping[str, Any], path: str) -> bool:
-        """Whether nothing is to be said of the rule; what cannot be evaluated is told here."""
+        """Returns False if the rule evaluates to false. Evaluation errors are recorded here."""
         assert rule.program is not None
         most = min(run.remaining, limits.PER_CALL_LIMIT) if run.quick else limits.PER_CALL_LIMIT
         result, error, cost = rule.program.run(bindings, most)

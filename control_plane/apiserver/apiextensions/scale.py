@@ -1,4 +1,4 @@
-"""``scale`` of a custom resource: the replicas at the paths that its definition names.
+"""The scale subresource of custom resources.
 
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource/etcd.go (ScaleREST).
 """
@@ -18,12 +18,12 @@ from control_plane.apiserver.request import RequestContext
 
 
 class CustomScaleRegistry(Refusing):
-    """``scale`` of a custom resource, at the paths that its definition names."""
+    """Reads and writes the replica count at the paths that the CRD specifies."""
 
     verbs = frozenset(("get", "update", "patch"))
 
     def __init__(self, main: CustomRegistry, paths: ScalePaths, owned: scale_fields.Paths) -> None:
-        """``owned``: where each version with a scale has its replicas, by apiVersion."""
+        """Wraps the main registry. ``owned`` maps each apiVersion to its replicas path."""
         super().__init__(scales.SCALE, f"{main.resource.resource}/scale", main.resource.group)
         self._main = main
         self._paths = paths
@@ -101,7 +101,7 @@ class CustomScaleRegistry(Refusing):
 
 
 def _with_replicas(obj: Object, path: str, replicas: int | None) -> Object:
-    """A copy with that number at the path (``None``: what is there, or 0)."""
+    """Returns a copy with the replica count set. None keeps the current value or sets 0."""
     *parents, last = path.split(".")
     result = dict(obj)
     inner = result

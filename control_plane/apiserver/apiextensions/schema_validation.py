@@ -1,4 +1,4 @@
-"""Validation of the schema of one version of a definition.
+"""Validates the OpenAPI schema of a CRD version.
 
 Source: kubernetes/apiextensions-apiserver pkg/apis/apiextensions/validation (validation.go,
 cel_validation.go).
@@ -52,14 +52,14 @@ MAX_SELECTABLE = 8
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """What an update does not tighten: mistakes that are stored already stay allowed."""
+    """Selects the checks to enforce. An update tolerates errors that the stored CRD already has."""
 
     require_schema: bool = True
     require_known_types: bool = True
     require_pruned_defaults: bool = True
     require_atomic_sets: bool = True
     require_map_keys: bool = True
-    #: Names of versions whose schema an update leaves alone: their rules may cost what they did.
+    #: Versions with an unchanged schema, which are exempt from the per-rule cost limit.
     unchanged: frozenset[str] = frozenset()
     #: Names of versions that had too many selectable fields before, and keep them.
     many_selectable: frozenset[str] = frozenset()
@@ -117,12 +117,12 @@ def _has_unpruned_defaults(schema: Object) -> bool:
 
 
 def _is_set(field: str, value: object) -> bool:
-    """A limit of 0 and an empty schema are; false and empty text where Go has a pointer."""
+    """Whether upstream treats a field as set. False and empty strings count only for Go pointers."""
     return value is not None and (field in _POINTERS or (value is not False and value != ""))
 
 
 def validate(schema: Object, path: str, has_status: bool, options: Options) -> list[FieldError]:
-    """``path`` is that of the object that holds ``openAPIV3Schema``."""
+    """Validates a schema. ``path`` is that of the parent of ``openAPIV3Schema``."""
     where = f"{path}.openAPIV3Schema"
     if _depth(schema) > _MAX_DEPTH:
         return [errors.field_invalid(where, "", f"must not be nested deeper than {_MAX_DEPTH} levels")]
@@ -144,7 +144,7 @@ def validate(schema: Object, path: str, has_status: bool, options: Options) -> l
     if schema.get("nullable"):
         found.append(errors.field_forbidden(f"{where}.nullable", "nullable cannot be true at the root"))
     walker = _Walker(options)
-    # What has no structural form is refused below, field by field.
+    # A schema without a structural form is rejected below, field by field.
     convertible = not schemas.has(schema, _is_unsupported)
     problems = structural.validate(schema, where) if convertible else []
     if convertible and not problems:
@@ -183,15 +183,18 @@ def _depth(schema: Any) -> int:
 
 
 class _Place(msgspec.Struct, frozen=True, kw_only=True):
-    """Where in the schema: ``cardinality`` is how often a value can be there (None: nothing bounds it),
-    ``uncorrelated`` the first list or map above in which an old value cannot be found."""
+    """The context of a schema node.
+
+    ``cardinality`` is the maximum number of its values, or None if unbounded. ``uncorrelated`` is the first
+    enclosing list or map whose old values cannot be matched.
+    """
 
     is_root: bool = False
     in_meta: bool = False
     no_defaults: str | None = None
     uncorrelated: str = ""
     cardinality: int | None = None
-    #: Inside of a junctor no rules are looked at.
+    #: Rules inside allOf, anyOf, oneOf and not are skipped.
     with_rules: bool = True
     name: str = ""
 

@@ -1,7 +1,4 @@
-"""OpenAPI v3 schemas as definitions hold them: plain dicts, and the words in them.
-
-Everything that works on objects of custom resources is compiled from these dicts, once, when first needed.
-"""
+"""Keywords and helpers for CRD schemas, which are kept as plain dicts."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ LIST_MAP_KEYS = "x-kubernetes-list-map-keys"
 MAP_TYPE = "x-kubernetes-map-type"
 VALIDATIONS = "x-kubernetes-validations"
 
-#: What an object of any kind has besides its own fields.
+#: The fields that every kind has.
 META_FIELDS = frozenset(("apiVersion", "kind", "metadata"))
 
 _LISTED = ("allOf", "anyOf", "oneOf")
@@ -67,12 +64,12 @@ def walk(schema: Any) -> Iterator[Object]:
 
 
 def has(schema: Any, predicate: Callable[[Object], bool]) -> bool:
-    """Whether any schema in it (or itself) is such a one."""
+    """Whether the predicate holds for the schema or any subschema."""
     return any(predicate(found) for found in walk(schema))
 
 
 def spine_has(schema: Object | None, predicate: Callable[[Object], bool]) -> bool:
-    """The same without what stands inside of allOf, anyOf, oneOf and not."""
+    """Like ``has``, but skips allOf, anyOf, oneOf and not."""
     if schema is None:
         return False
     waiting = [schema]

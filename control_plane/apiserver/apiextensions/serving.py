@@ -1,10 +1,8 @@
-"""Definitions, as they come and go, become served resources.
+"""Adds and removes served resources as CRDs change.
 
-Every API server (and every worker of one) follows the definitions in its own store: what is accepted is
-published in the catalog in the same step in which the cache learns of it. A changed definition is published
-anew, and watches on its objects end, so that clients see them in the new form.
-
-Invariant: one definition's failure (malformed, written by somebody else) is logged and hinders no other.
+Each worker watches its own store and updates the catalog in the same step as the cache. When a CRD changes,
+its watches are closed so that clients see the new schema. A malformed CRD is logged and does not affect
+others.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.go.
 """
@@ -43,7 +41,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``age`` shows a time stamp as the time since; ``services`` finds conversion webhooks."""
+    """The dependencies of CRD serving. ``services`` resolves conversion webhooks."""
 
     clock: Clock
     age: Callable[[str, datetime], str]
@@ -51,13 +49,13 @@ class ServingOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Serving:
-    """Follows the definitions from the moment it is made; make it before the store is started."""
+    """Publishes CRDs in the catalog. Create it before the store starts."""
 
     def __init__(self, store: Store, catalog: Catalog, options: ServingOptions) -> None:
         self._store = store
         self._catalog = catalog
         self._options = options
-        #: What is published, by the definition's name.
+        #: The published CRDs by name.
         self._known: dict[str, Definition] = {}
         self._clients = client.ClientManager(options.services, credentials.Authenticator())
         store.subscribe(crd_info.PREFIX, self._on_event)
@@ -139,7 +137,8 @@ class Serving:
             )
             store = version_store.as_store(versions)
         main = registry.CustomRegistry(resource, strategy.build(version, own), store, self._options.clock)
-        # Discovery shows less of what is being removed; finalizers still have to be taken off.
+        # Discovery lists fewer verbs for a terminating CRD, but clients must still be able to remove
+        # finalizers.
         main.verbs = frozenset(crd_info.VERBS)
         main.compiled = own
         main.family = registry.Family(
@@ -170,8 +169,10 @@ class Serving:
 
 
 def normalizer(found: Definition, compiled: Mapping[str, Compiled]) -> Normalize:
-    """What readers see of a stored object: pruned and with the defaults of the version it is stored in; where
-    no webhook converts, in the storage version."""
+    """Returns a function that prunes and defaults a stored object for readers.
+
+    Without a conversion webhook, it also converts the object to the storage version.
+    """
     storage, group = found.storage, found.group
     api_version = found.api_version(storage)
     renames = found.conversion.get("strategy") != "Webhook"

@@ -1,4 +1,4 @@
-"""How custom resources are created and updated: the strategy of one version.
+"""The create and update strategy for one version of a custom resource.
 
 Source: kubernetes/apiextensions-apiserver pkg/registry/customresource (strategy.go, validator.go).
 """
@@ -68,7 +68,7 @@ def _drop_status(context: RequestContext, obj: Object) -> None:
 
 
 def _warnings(new: Object, old: Object | None) -> list[str]:
-    """Of new finalizers: any name does, but others may think of the same."""
+    """Warns about new finalizer names that are invalid or could collide with others."""
     before = () if old is None else old["metadata"].get("finalizers") or ()
     found: list[str] = []
     for name in sorted(set(new["metadata"].get("finalizers") or ()) - set(before)):
@@ -88,7 +88,7 @@ def _without_metadata(obj: Object) -> Object:
 
 
 def at_path(obj: Object, path: str) -> tuple[Any, str]:
-    """The value at a path of field names (None: there is none), and why the path cannot be followed."""
+    """Returns the value at a dotted path, or None, and an error message for a type mismatch."""
     value: Any = obj
     parts = path.split(".")
     for index, part in enumerate(parts):
@@ -131,7 +131,7 @@ def check_scale(obj: Object, paths: ScalePaths) -> list[FieldError]:
 
 
 def attributes(definition: Definition) -> Attributes:
-    """Labels, and the selectable fields of all versions by their paths."""
+    """Returns a function that extracts the labels and the selectable fields of all versions."""
     paths = tuple(dict.fromkeys(path for version in definition.versions for path in version.selectable))
     none: Mapping[str, str] = {}
 

@@ -1,4 +1,4 @@
-"""Whether a schema is structural: every field has a type, at one place, outside of all junctors.
+"""Checks that a schema is structural: each field has a type outside allOf, anyOf, oneOf and not.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/schema/validation.go; KEP
 sig-api-machinery/20190425-structural-openapi.
@@ -21,7 +21,7 @@ _UNTYPED = {
     _ITEM: "must not be empty for specified array items",
     _FIELD: "must not be empty for specified object fields",
 }
-#: What no schema inside of a junctor may say: the field, and what it must be instead.
+#: Fields that are forbidden inside a logical junctor, and their error messages.
 _FORBIDDEN = (
     ("type", "must be empty to be structural"),
     ("additionalProperties", "must be undefined to be structural"),
@@ -149,7 +149,7 @@ def _values(schema: Object, skip_any: bool, skip_first_all: bool, path: str) -> 
 
 
 def bad_pattern(pattern: str) -> str:
-    """What is wrong with a regular expression; empty when nothing is."""
+    """Returns the syntax error of a regular expression, or an empty string."""
     from control_plane.lib.cel import errors as cel_errors
     from control_plane.lib.cel import regex
 
@@ -179,8 +179,7 @@ def _nested(schema: Any, skip_any: bool, path: str) -> Iterator[FieldError]:
 
 
 def _completeness(schema: Object, path: str) -> Iterator[FieldError]:
-    """What is checked in a junctor must be there outside of it. Upstream begins at the root's junctors, and
-    looks at no others: those of a field may name anything."""
+    """Requires fields inside junctors to be declared outside too. Upstream only checks the root's."""
     yield from _covered(schema, schema, path, path)
 
 

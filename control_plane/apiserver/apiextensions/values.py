@@ -1,10 +1,8 @@
-"""Value validation of OpenAPI v3 schemas, compiled to functions, with upstream's field errors.
+"""Compiles OpenAPI v3 schemas into validation functions that report upstream's field errors.
 
-A compiled check is called with a value, its path, the errors found so far and the old value at the same
-place (``MISSING`` where there is none to compare with): errors below a value that has not changed are
-dropped, so that an object that became invalid by a stricter schema can still be updated elsewhere
-(ratcheting). It returns how many checks passed: of the alternatives of anyOf and oneOf, the one that came
-furthest tells its errors.
+A check takes a value, its path, the error list and the old value, or ``MISSING``. Errors in unchanged values
+are dropped, so objects stay updatable under a stricter schema (ratcheting). A check returns the number of
+constraints that passed, which selects the anyOf or oneOf branch whose errors are reported.
 
 Source: k8s.io/kube-openapi pkg/validation (validate, errors), kubernetes/apiextensions-apiserver
 pkg/apiserver/validation (validation.go, ratcheting.go); KEP-4008.
@@ -25,7 +23,7 @@ from control_plane.apiserver.apiextensions import numbers, schemas
 
 
 class Missing:
-    """No old value, or none that belongs to the new one."""
+    """Marks a value that has no corresponding old value."""
 
 
 MISSING: Final = Missing()
@@ -58,7 +56,7 @@ def field_path(path: str) -> str:
 
 
 def compile_root(schema: Object) -> Check:
-    """For whole objects, and for schemas in definitions' tests. Path ``""`` is the object itself."""
+    """Compiles the check for a whole value, whose path is the empty string."""
     return _Compiler().compile(schema)
 
 
@@ -110,7 +108,7 @@ class _Compiler:
         by_kind["integer"] = numbers.compile_number(schema, fractions=False)
         by_kind["number"] = numbers.compile_number(schema, fractions=True)
         bonus = {"string": 1 + (format_check is not None), "integer": 2, "number": 2, "array": 2, "object": 1}
-        # A type that there is not has been reported where types are checked.
+        # An unknown type is reported by schema validation.
         only = next(iter(wanted)) if len(wanted) == 1 and _PYTHON.keys() >= set(wanted) else ""
         plain = type_name if not only else partial(_known_type, _PYTHON[only], only)
 
@@ -155,7 +153,7 @@ _PYTHON: dict[str, type] = {
 
 
 def _known_type(python: type, name: str, value: Any) -> str:
-    """Most values are what the schema says."""
+    """Returns the JSON type name, with a fast path for the expected type."""
     return name if type(value) is python else type_name(value)
 
 
@@ -210,7 +208,7 @@ def _text(schema: Object, format_check: Callable[[str], bool] | None) -> Check |
             try:
                 matcher.append(regex.compiled(pattern))
             except cel_errors.EvaluationError as error:
-                # Stored by somebody who did not look: nothing matches.
+                # An invalid stored pattern matches nothing.
                 shown = f"{pattern}, but pattern is invalid: {error}"
                 return False
         return matcher[0].search(value) is not None
@@ -310,7 +308,7 @@ def _object(schema: Object) -> Check | None:
             if field is not None:
                 was = before.get(name, MISSING)
                 if not path and name in ("apiVersion", "kind"):
-                    was = MISSING  # changes of these cannot be seen: both objects were converted
+                    was = MISSING  # Conversion hides changes to these fields.
                 start = len(found)
                 passed += field(inner, lead + name, found, was)
                 if len(found) > start and was is not MISSING and schemas.same(inner, was):

@@ -1,4 +1,4 @@
-"""The store as one version of a custom resource sees it.
+"""Converts custom resources between a served version and the storage version.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.go
 (crdConversionRESTOptionsGetter).
@@ -21,7 +21,7 @@ from control_plane.apiserver.storage.interface import Entry, Event, Store, Trans
 
 _API_VERSION = re.compile(rb'"apiVersion":"([^"\\]*)"')
 _HEAD = 512
-#: Converted objects that are remembered, and their bytes.
+#: The conversion cache's limits, in objects and bytes.
 _REMEMBERED = 4096
 _REMEMBERED_BYTES = 16 << 20
 #: Conversions in a row before others get their turn.
@@ -29,9 +29,9 @@ _encode = msgspec.json.Encoder().encode
 
 
 class VersionStore:
-    """The store as one version sees it: what is written is converted, what comes back is converted back.
+    """Wraps the store to convert objects on their way in and out.
 
-    Reading without writing goes to the store itself; ``entries`` converts what it answers.
+    Lists and watches use the store directly, and convert their results with ``entries``.
     """
 
     def __init__(
@@ -43,8 +43,10 @@ class VersionStore:
         schema: Compiled,
         only_renamed: Callable[[], bool],
     ) -> None:
-        """``schema`` is that of the stored version; ``only_renamed`` tells whether objects of this version
-        differ from stored ones in the apiVersion only."""
+        """Takes the storage version's ``schema``.
+
+        ``only_renamed`` returns whether the two versions differ only in their apiVersion.
+        """
         self._schema = schema
         self._store = store
         self._only_renamed = only_renamed
@@ -64,7 +66,7 @@ class VersionStore:
         return match is not None and match[1] == self._api_version
 
     async def entries(self, entries: Sequence[Entry]) -> list[Entry]:
-        """All in this version, converted in one go; remembered by key and revision."""
+        """Converts entries in one batch, and caches the results by key and revision."""
         if self._renames is None:
             self._renames = self._only_renamed()
         if self._renames:
@@ -114,7 +116,7 @@ class VersionStore:
     async def _to_stored(self, obj: Object) -> Object:
         copied = {**obj, "metadata": dict(obj["metadata"])}
         stored = (await self._converter.convert([copied], self._stored))[0]
-        # Readers would get these defaults: the cache must not show anything else after an own write.
+        # Readers get these defaults, so the cache must have them after a local write too.
         self._schema.default(stored)
         return stored
 
@@ -158,10 +160,12 @@ class VersionStore:
 
 
 class ConvertedWatch:
+    """A watch whose events are converted to the requested version."""
+
     def __init__(self, watch: Watch, store: VersionStore) -> None:
         self._watch = watch
         self._store = store
-        #: The first revision of events that were taken, and not handed on yet.
+        #: The first revision among the events that are being converted.
         self._converting = 0
 
     async def next(self, timeout: float | None = None) -> Sequence[Event]:
@@ -190,5 +194,5 @@ class ConvertedWatch:
 
 
 def as_store(store: VersionStore) -> Store:
-    """A ``VersionStore`` has the methods that it does not name itself from the store behind it."""
+    """Casts to ``Store``, to which a ``VersionStore`` delegates its remaining methods."""
     return cast(Store, store)

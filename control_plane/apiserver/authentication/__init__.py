@@ -1,2 +1,1 @@
-"""Who is asking: client certificates, front proxy headers, service-account and bootstrap tokens,
-anonymous."""
+"""Authenticates requests by client certificate, front-proxy headers or bearer token."""

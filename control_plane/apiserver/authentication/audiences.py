@@ -1,4 +1,4 @@
-"""Authenticators whose tokens name no audience: what they accept is meant for the API server.
+"""Treats tokens without an audience as valid for the API server only.
 
 Source: k8s.io/apiserver/pkg/authentication/authenticator/{audagnostic,audiences}.go.
 """
@@ -11,7 +11,7 @@ from control_plane.apiserver.authentication import interface
 
 
 class AudienceAgnostic:
-    """Gives ``inner`` only those tokens that are asked for by an audience of the API server."""
+    """Calls ``inner`` only if a requested audience is one of the API server's."""
 
     def __init__(self, inner: interface.TokenAuthenticator, api_audiences: tuple[str, ...]) -> None:
         self._inner = inner

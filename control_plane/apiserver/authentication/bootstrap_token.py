@@ -1,4 +1,4 @@
-"""Bootstrap tokens: secrets of kube-system with which a machine asks for its first certificate.
+"""Authenticates bootstrap tokens, which nodes use to request their first certificate.
 
 Source: kubernetes/plugin/pkg/auth/authenticator/token/bootstrap, cluster-bootstrap/token/{api,util}.
 """
@@ -25,6 +25,8 @@ _GROUP = re.compile(r"system:bootstrappers:[a-z0-9:-]{0,255}[a-z0-9]")
 
 
 class BootstrapTokenAuthenticator:
+    """Checks a token against its Secret in kube-system."""
+
     def __init__(self, store: Store, now: Callable[[], float] = time.time) -> None:
         self._store = store
         self._now = now
@@ -32,8 +34,7 @@ class BootstrapTokenAuthenticator:
     async def authenticate_token(
         self, token: str, audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
-        """Like upstream it has no opinion on bad bootstrap tokens, so that nothing tells why one is
-        refused."""
+        """Returns None for an invalid token, as upstream does, so that the reason is not disclosed."""
         match = _TOKEN.fullmatch(token)
         if match is None:
             return None

@@ -37,18 +37,18 @@ from control_plane.apiserver.authentication.interface import PeerCertificate
 
 #: Subject attribute that carries a user's UID.
 UID_OID = ObjectIdentifier(certificate_subjects.UID)
-#: How many certificates' results are remembered.
-#: Each of 5,000 nodes has up to six certificates; with room for fewer, every request would check signatures.
+#: Each of 5,000 nodes has up to six certificates. With a smaller cache, every request would verify
+#: signatures.
 CACHE_SIZE = 32_768
-#: Seconds between looks at a CA file for changes.
+#: The interval in seconds for checking a CA file for changes.
 RELOAD_INTERVAL = 60.0
-#: Links of a chain, and certificates looked at as intermediates: what a stranger can make us compute.
+#: These limits bound the work that an unauthenticated client can cause.
 MAX_DEPTH = 8
 MAX_INTERMEDIATES = 16
 MIN_RSA_BITS = 2048
 
 _USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE)
-#: Digests that nobody can forge today; Ed25519 and Ed448 have theirs built in (``None``).
+#: The accepted digests. Ed25519 and Ed448 have theirs built in (``None``).
 _DIGESTS = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 #: Critical extensions that are checked here or say nothing about clients.
 _UNDERSTOOD = frozenset(
@@ -66,8 +66,11 @@ _EXPIRED = "x509: certificate has expired or is not yet valid"
 
 
 class ClientCertificate(msgspec.Struct, frozen=True):
-    """What a verified client certificate says. ``not_before`` and ``not_after`` (POSIX seconds) are those of
-    the whole chain, ``expires`` the certificate's own end."""
+    """The contents of a verified client certificate.
+
+    Times are POSIX seconds. ``not_before`` and ``not_after`` cover the whole chain, and ``expires`` is the
+    leaf's.
+    """
 
     common_name: str
     organizations: tuple[str, ...]
@@ -79,10 +82,13 @@ class ClientCertificate(msgspec.Struct, frozen=True):
 
 
 def _parse(der: bytes) -> x509.Certificate:
-    """Raises: ValueError, whatever is wrong with these bytes of a stranger."""
+    """Parses an untrusted certificate.
+
+    Raises: ValueError for any malformed input.
+    """
     try:
         certificate = x509.load_der_x509_certificate(der)
-        # Parsed only when asked for, so asked for here: nothing malformed gets any further.
+        # These fields are parsed lazily, so read them now to catch errors.
         _ = certificate.extensions, certificate.subject, certificate.issuer
         _ = certificate.signature_algorithm_oid, certificate.public_key()
     except ValueError:
@@ -93,7 +99,10 @@ def _parse(der: bytes) -> x509.Certificate:
 
 
 def _check_link(certificate: x509.Certificate, now: float) -> None:
-    """What every certificate of a chain must satisfy. Raises: ValueError."""
+    """Checks the validity period, key size and extensions of a certificate in the chain.
+
+    Raises: ValueError.
+    """
     if not certificate.not_valid_before_utc.timestamp() <= now <= certificate.not_valid_after_utc.timestamp():
         raise ValueError(_EXPIRED)
     key = certificate.public_key()
@@ -108,7 +117,10 @@ def _check_link(certificate: x509.Certificate, now: float) -> None:
 
 
 def _check_usage(certificate: x509.Certificate) -> None:
-    """Raises: ValueError when it is not for clients. Without the extension every usage is allowed."""
+    """Requires the client authentication usage, if the certificate restricts its usages.
+
+    Raises: ValueError.
+    """
     try:
         usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
@@ -118,7 +130,7 @@ def _check_usage(certificate: x509.Certificate) -> None:
 
 
 def _check_may_sign(authority: x509.Certificate, below: int) -> None:
-    """Whether it is a CA; ``below``: how many CA certificates lie between it and the leaf.
+    """Checks that the certificate is a CA that allows ``below`` intermediate CAs under it.
 
     Raises: ValueError.
     """
@@ -139,7 +151,7 @@ def _check_may_sign(authority: x509.Certificate, below: int) -> None:
 
 
 def _signed(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Whether this authority's key signed it, with algorithms that are safe today."""
+    """Whether the CA signed the certificate with an accepted algorithm."""
     if certificate.issuer != authority.subject:
         return False
     try:
@@ -156,7 +168,10 @@ class CertificateAuthorities:
     """CA certificates of one PEM file: the roots, and intermediates that are trusted like them."""
 
     def __init__(self, path: str, now: Callable[[], float] = time.time) -> None:
-        """Raises: OSError, ValueError for a file without certificates."""
+        """Loads the CA bundle.
+
+        Raises: OSError, ValueError for a file without certificates.
+        """
         self._path = Path(path)
         self._now = now
         self._next_look = now() + RELOAD_INTERVAL
@@ -183,16 +198,14 @@ class CertificateAuthorities:
             if (stat.st_mtime_ns, stat.st_ino) != self._stamp:
                 self._load()
         except (OSError, ValueError):
-            # A file in the middle of being replaced: the certificates read before stay valid until the next
-            # look.
+            # The file is being replaced. Keep the previous certificates until the next check.
             return
 
     def verify(self, presented: PeerCertificate) -> ClientCertificate:
-        """The certificate's contents.
+        """Verifies a client certificate and returns its contents.
 
-        Raises:
-            ValueError: does not chain to one of these CAs, is not for clients, or a link is outside of its
-                time.
+        Raises: ValueError if the chain is untrusted, outside its validity period or not for client
+        authentication.
         """
         now = self._now()
         self._refresh(now)
@@ -210,7 +223,7 @@ class CertificateAuthorities:
         except ValueError as error:
             result = str(error)
             if result == _EXPIRED:
-                # Not kept: it may be one that is not valid yet.
+                # Not cached, because the certificate may become valid later.
                 self._known.pop(presented.fingerprint, None)
                 return result
         if len(self._known) >= CACHE_SIZE:
@@ -236,11 +249,11 @@ class CertificateAuthorities:
     def _chain(
         self, leaf: x509.Certificate, sent: Iterable[bytes], now: float
     ) -> tuple[x509.Certificate, ...]:
-        """The certificates from the leaf to one of the bundle.
+        """Builds a chain from the leaf to a CA in the bundle.
 
-        Every intermediate is used once at most, breadth first, so that no set of them makes the search long.
+        The search is breadth-first and uses each intermediate once, which bounds its cost.
 
-        Raises: ValueError, the reason of the chain that came nearest.
+        Raises: ValueError with the error of the closest candidate.
         """
         unused = [certificate for der in sent if (certificate := _parsed(der)) is not None]
         ends: list[tuple[x509.Certificate, ...]] = [(leaf,)]
@@ -266,7 +279,7 @@ class CertificateAuthorities:
 
 
 def _parsed(der: bytes) -> x509.Certificate | None:
-    """An intermediate; one that cannot be read is not there."""
+    """Parses an intermediate certificate, or returns None if it is malformed."""
     try:
         return _parse(der)
     except ValueError:
@@ -274,5 +287,5 @@ def _parsed(der: bytes) -> x509.Certificate | None:
 
 
 def _holds(known: ClientCertificate | str, now: float) -> bool:
-    """Whether a kept result is still right: refusals are, certificates until their chain expires."""
+    """Whether a cached result still applies. Failures always do, and successes until they expire."""
     return isinstance(known, str) or known.not_before <= now <= known.not_after

@@ -1,4 +1,4 @@
-"""CEL over the claims of a JWT, and over the user that was made of them.
+"""CEL expressions for JWT claim mappings, claim validation and user validation.
 
 Source: k8s.io/apiserver/pkg/authentication/cel, plugin/pkg/authenticator/token/oidc/oidc.go.
 """
@@ -18,12 +18,18 @@ _LIST = "expression must return a string or a list of strings"
 
 
 def compile_claims(text: str, *, boolean: bool = False) -> Program:
-    """``boolean``: a validation rule. Raises: CompileError."""
+    """Compiles an expression over ``claims``. Validation rules set ``boolean``.
+
+    Raises: CompileError.
+    """
     return _claims().compile(text, result=types.BOOL if boolean else None)
 
 
 def compile_user(text: str) -> Program:
-    """A validation rule. Raises: CompileError."""
+    """Compiles a user validation rule.
+
+    Raises: CompileError.
+    """
     return _user().compile(text, result=types.BOOL)
 
 
@@ -45,7 +51,7 @@ def _user() -> Environment:
 
 
 class Expression:
-    """A compiled expression with the text it is told by."""
+    """A compiled expression, with its source text for error messages."""
 
     def __init__(self, text: str, program: Program, what: str) -> None:
         self.text = text
@@ -53,14 +59,20 @@ class Expression:
         self._what = what
 
     def evaluate(self, **bindings: Any) -> Any:
-        """JSON. Raises: ValueError."""
+        """Evaluates the expression to a JSON value.
+
+        Raises: ValueError.
+        """
         try:
             return values.to_json(self._program.evaluate(bindings))
         except (errors.EvaluationError, errors.BudgetExceeded) as error:
             raise ValueError(f"oidc: error evaluating {self._what}: {error}") from error
 
     def text_of(self, claims: Mapping[str, Any]) -> str:
-        """Raises: ValueError."""
+        """Evaluates the expression to a string.
+
+        Raises: ValueError.
+        """
         found = self.evaluate(claims=claims)
         if not isinstance(found, str):
             kind = self._what.removesuffix(" claim expression")
@@ -70,7 +82,10 @@ class Expression:
         return found
 
     def texts_of(self, claims: Mapping[str, Any]) -> tuple[str, ...]:
-        """Nothing, "" and empty lists are no values at all. Raises: ValueError."""
+        """Evaluates the expression to a list of strings. Null and empty results give no values.
+
+        Raises: ValueError.
+        """
         found = self.evaluate(claims=claims)
         if found is None or found == "":
             return ()
@@ -82,14 +97,17 @@ class Expression:
 
 
 class Rule:
-    """Must be true; ``message`` tells the administrator's reason."""
+    """A validation rule and the configured message for its failure."""
 
     def __init__(self, expression: Expression, message: str) -> None:
         self._expression = expression
         self._message = message
 
     def check(self, what: str, **bindings: Any) -> None:
-        """Raises: ValueError."""
+        """Checks that the rule evaluates to true.
+
+        Raises: ValueError.
+        """
         if self._expression.evaluate(**bindings) is not True:
             raise ValueError(
                 f"oidc: error evaluating {what}: validation expression '{self._expression.text}' failed: "
@@ -98,7 +116,7 @@ class Rule:
 
 
 def show_user(user: UserInfo) -> dict[str, Any]:
-    """Every field, also the empty ones."""
+    """Returns the ``user`` variable, including its empty fields."""
     return {
         "username": user.name,
         "uid": user.uid,
@@ -108,7 +126,7 @@ def show_user(user: UserInfo) -> dict[str, Any]:
 
 
 def selects(text: str, claim: str) -> bool:
-    """Whether an expression reads ``claims.<claim>``. What does not parse reads nothing."""
+    """Whether an expression parses and reads ``claims.<claim>``."""
     try:
         root = parser.parse(text)
     except errors.CompileError:

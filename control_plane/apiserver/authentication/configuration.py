@@ -1,4 +1,4 @@
-"""``--authentication-config``: an AuthenticationConfiguration, decoded strictly and validated.
+"""Strictly decodes and validates the file given by ``--authentication-config``.
 
 Source: k8s.io/apiserver/pkg/apis/apiserver/{v1,v1beta1,validation}, KEP-3331, KEP-4633.
 """
@@ -34,6 +34,8 @@ class _Part(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=T
 
 
 class Issuer(_Part, frozen=True):
+    """The URL, CA and audiences of a JWT issuer."""
+
     url: str = ""
     discovery_url: str = msgspec.field(default="", name="discoveryURL")
     certificate_authority: str = ""
@@ -43,6 +45,8 @@ class Issuer(_Part, frozen=True):
 
 
 class ClaimValidationRule(_Part, frozen=True):
+    """A required claim value, or an expression that the claims must satisfy."""
+
     claim: str = ""
     required_value: str = ""
     expression: str = ""
@@ -50,22 +54,30 @@ class ClaimValidationRule(_Part, frozen=True):
 
 
 class PrefixedClaimOrExpression(_Part, frozen=True):
+    """A mapping from a claim with a prefix, or from an expression."""
+
     claim: str = ""
     prefix: str | None = None
     expression: str = ""
 
 
 class ClaimOrExpression(_Part, frozen=True):
+    """A mapping from a claim or an expression."""
+
     claim: str = ""
     expression: str = ""
 
 
 class ExtraMapping(_Part, frozen=True):
+    """An expression that computes one of the user's extra attributes."""
+
     key: str = ""
     value_expression: str = ""
 
 
 class ClaimMappings(_Part, frozen=True):
+    """Maps a token's claims to the user's attributes."""
+
     username: PrefixedClaimOrExpression = PrefixedClaimOrExpression()
     groups: PrefixedClaimOrExpression = PrefixedClaimOrExpression()
     uid: ClaimOrExpression = ClaimOrExpression()
@@ -73,11 +85,15 @@ class ClaimMappings(_Part, frozen=True):
 
 
 class UserValidationRule(_Part, frozen=True):
+    """An expression that the mapped user must satisfy."""
+
     expression: str = ""
     message: str = ""
 
 
 class JWTAuthenticator(_Part, frozen=True):
+    """The settings for one JWT issuer."""
+
     issuer: Issuer = Issuer()
     claim_validation_rules: tuple[ClaimValidationRule, ...] = ()
     claim_mappings: ClaimMappings = ClaimMappings()
@@ -85,21 +101,30 @@ class JWTAuthenticator(_Part, frozen=True):
 
 
 class AnonymousCondition(_Part, frozen=True):
+    """A path that allows anonymous requests."""
+
     path: str = ""
 
 
 class Anonymous(_Part, frozen=True):
+    """The settings for anonymous authentication."""
+
     enabled: bool = False
     conditions: tuple[AnonymousCondition, ...] = ()
 
 
 class AuthenticationConfiguration(_Part, frozen=True):
+    """The contents of the authentication configuration file."""
+
     jwt: tuple[JWTAuthenticator, ...] = ()
     anonymous: Anonymous | None = None
 
 
 def read(data: bytes, where: str, disallowed_issuers: Sequence[str]) -> AuthenticationConfiguration:
-    """``disallowed_issuers``: those of service-account tokens. Raises: UsageError with all that is wrong."""
+    """Decodes and validates the file. ``disallowed_issuers`` are the service account issuers.
+
+    Raises: UsageError that lists all errors.
+    """
     body = configfile.versioned(configfile.mapping(data, where), where, VERSIONS, KIND)
     config = configfile.decode(body, AuthenticationConfiguration, where)
     refuse(list(validate(config, disallowed_issuers)), where)
@@ -113,7 +138,7 @@ def refuse(problems: list[str], where: str) -> None:
 
 
 def validate(config: AuthenticationConfiguration, disallowed_issuers: Sequence[str]) -> Iterator[str]:
-    """The problems, in upstream's words."""
+    """Yields the validation errors, with upstream's messages."""
     if len(config.jwt) > _MAX_JWT:
         yield f"jwt: Too many: {len(config.jwt)}: must have at most {_MAX_JWT} items"
         return
@@ -293,7 +318,10 @@ def _extra_key(key: str, at: str) -> Iterator[str]:
 
 
 def domain_prefixed_path(key: str) -> Iterator[str]:
-    """Source: k8s.io/apimachinery/pkg/util/validation (IsDomainPrefixedPath)."""
+    """Yields errors unless the key has the form ``example.com/path``.
+
+    Source: k8s.io/apimachinery/pkg/util/validation (IsDomainPrefixedPath).
+    """
     if not key:
         yield "Required value"
         return

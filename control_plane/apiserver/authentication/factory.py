@@ -32,14 +32,16 @@ if TYPE_CHECKING:
     from control_plane.apiserver.authentication import configuration
     from control_plane.apiserver.authentication.remote import JWTAuthenticators
 
-#: Seconds that the users of tokens are remembered whose verification is slow.
+#: The cache lifetime in seconds for tokens that are slow to verify.
 _SUCCESS_TTL = 10.0
 
 
 class AuthenticationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Each field is the flag of that name (``--client-ca-file`` …). ``service_account_issuers``: the first
-    issues, all are accepted. ``api_audiences`` empty: the issuers. ``service_account_jwks_uri`` empty: on
-    the issuer."""
+    """The authentication flags. Each field is named after its flag.
+
+    The first of ``service_account_issuers`` issues tokens, and all are accepted. ``api_audiences`` and
+    ``service_account_jwks_uri`` default to values derived from the issuers.
+    """
 
     anonymous_auth: bool = True
     client_ca_file: str = ""
@@ -91,7 +93,10 @@ class AuthenticationOptions(msgspec.Struct, frozen=True, kw_only=True):
 def build_authenticator(
     options: AuthenticationOptions, store: Store, *, now: Callable[[], float] = time.time
 ) -> union.UnionAuthenticator:
-    """Raises: OSError, ValueError, UsageError for files that cannot be read or understood."""
+    """Builds the chain of enabled authenticators.
+
+    Raises: OSError, ValueError, UsageError for files that cannot be read or understood.
+    """
     check(options)
     authenticators: list[interface.Authenticator] = []
     tokens: list[interface.TokenAuthenticator] = []
@@ -134,7 +139,7 @@ def build_authenticator(
 
         signers = keys.load_verification_keys(options.verification_key_files)
         tokens.append(AudienceAgnostic(user_token.UserTokenAuthenticator(signers, store, now), audiences))
-    # After service accounts: whoever comes first is asked about the tokens of all others too.
+    # This comes after service accounts, because earlier authenticators also receive all later ones' tokens.
     jwt, anonymous = _jwt(options)
     if jwt is not None:
         tokens.append(AudienceAgnostic(_cached(jwt, success=_SUCCESS_TTL, failure=0.0), audiences))
@@ -150,7 +155,10 @@ def build_authenticator(
 
 
 def check(options: AuthenticationOptions) -> None:
-    """Raises: ValueError for flags that do not fit together."""
+    """Checks that the flags are consistent.
+
+    Raises: ValueError.
+    """
     oidc = sorted(name for name in options.given if name.startswith("oidc-"))
     if options.authentication_config:
         if oidc:
@@ -169,7 +177,10 @@ def check(options: AuthenticationOptions) -> None:
 
 
 def _jwt(options: AuthenticationOptions) -> tuple[JWTAuthenticators | None, bool | frozenset[str]]:
-    """The JWT issuers, and who may be anonymous. Raises: OSError, ValueError, UsageError."""
+    """Returns the JWT authenticators and the anonymous authentication setting.
+
+    Raises: OSError, ValueError, UsageError.
+    """
     if options.authentication_config:
         from control_plane.apiserver.authentication import remote
 
@@ -198,7 +209,7 @@ def _jwt(options: AuthenticationOptions) -> tuple[JWTAuthenticators | None, bool
 
 
 def _issuer_of_flags(options: AuthenticationOptions) -> configuration.JWTAuthenticator:
-    """What the flags say, in terms of the configuration file."""
+    """Converts the ``--oidc-*`` flags to the configuration file's format."""
     from control_plane.apiserver.authentication import configuration as c
 
     prefix = options.oidc_username_prefix
@@ -250,7 +261,10 @@ def _cached(
 def build_token_issuer(
     options: AuthenticationOptions, store: Store, *, now: Callable[[], float] = time.time
 ) -> issuer.TokenIssuer | None:
-    """``None`` without a signing key. Raises: OSError, ValueError."""
+    """Builds the service account token issuer, or returns None without a signing key.
+
+    Raises: OSError, ValueError.
+    """
     if not options.service_account_signing_key_file or not options.service_account_issuers:
         return None
     return issuer.TokenIssuer(
@@ -265,7 +279,7 @@ def build_token_issuer(
 
 
 def build_issuer_discovery(options: AuthenticationOptions) -> issuer.IssuerDiscovery | None:
-    """``None`` when the issuer is no https URL: OpenID discovery needs one."""
+    """Builds the OIDC discovery documents, or returns None unless the issuer is an HTTPS URL."""
     issuers = options.service_account_issuers
     if not issuers or not issuers[0].startswith("https://") or not options.verification_key_files:
         return None

@@ -15,17 +15,20 @@ _MAX_REDIRECTS = 10
 
 
 class FetchError(Exception):
-    """No answer, or not the one hoped for."""
+    """The request failed or returned an unexpected status."""
 
 
 class Fetcher:
-    """``context`` says whom to trust. Connections are not kept: key sets are read once in hours."""
+    """Fetches HTTPS URLs. It keeps no connections, because key sets are read only every few hours."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self._context = context
 
     async def get(self, url: str, *, token: str = "") -> connection.Answer:
-        """An answer with status 2xx. Raises: FetchError."""
+        """Follows redirects and returns a 2xx response.
+
+        Raises: FetchError.
+        """
         try:
             async with asyncio.timeout(TIMEOUT):
                 for _ in range(_MAX_REDIRECTS + 1):

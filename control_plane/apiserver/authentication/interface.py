@@ -1,4 +1,7 @@
-"""How the filters ask who is asking. Source: k8s.io/apiserver/pkg/authentication/authenticator."""
+"""The interfaces between the authentication filter and the authenticators.
+
+Source: k8s.io/apiserver/pkg/authentication/authenticator.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,9 @@ from control_plane.apiserver.request import UserInfo
 
 
 class PeerCertificate(msgspec.Struct, frozen=True):
-    """What a client has shown in its TLS handshake. NOT verified: only that it holds the leaf's key is known.
+    """An unverified client certificate. The handshake only proves that the client holds its key.
 
-    ``der`` is the leaf, ``chain`` the other certificates it sent, to be used as intermediates. All of it
-    is in the ``fingerprint``, by which results are kept.
+    ``der`` is the leaf and ``chain`` the intermediates. ``fingerprint`` covers both and is the cache key.
     """
 
     der: bytes
@@ -38,12 +40,14 @@ class Credentials(msgspec.Struct):
     bearer_token: str = ""
     repeated: Mapping[str, Sequence[str]] = {}
     path: str = ""
-    #: Set by the authenticators: what goes into the audit event, and what the client is told.
+    #: Audit annotations and client warnings, set by the authenticators.
     annotations: Mapping[str, str] | None = None
     warnings: Sequence[str] | None = None
 
 
 class Authenticator(Protocol):
+    """Identifies the user from a request's credentials."""
+
     async def authenticate(self, credentials: Credentials) -> UserInfo | None:
         """The identity, ``None`` when these credentials are not of this authenticator's kind.
 
@@ -53,12 +57,17 @@ class Authenticator(Protocol):
 
 
 class TokenAuthenticator(Protocol):
+    """Identifies the user from a bearer token."""
+
     async def authenticate_token(self, token: str, audiences: tuple[str, ...]) -> TokenResult | None:
-        """For TokenReview. Raises StatusError 401 for a bad token of this kind."""
+        """Returns the token's user, or None for another kind of token.
+
+        Raises: StatusError 401 for a bad token of this kind.
+        """
 
 
 class TokenResult(msgspec.Struct, frozen=True):
-    """``annotations`` go into the audit event, ``warnings`` to the client."""
+    """An authenticated token's user and audiences, with audit annotations and client warnings."""
 
     user: UserInfo
     audiences: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Issues service-account tokens (the ``token`` subresource) and tells others how to verify them.
+"""Issues service account tokens and publishes the OIDC discovery documents that verify them.
 
 Source: kubernetes/pkg/registry/core/serviceaccount/storage/token.go,
 pkg/serviceaccount/{claims.go,openidmetadata.go}.
@@ -29,6 +29,8 @@ _BOUND_KINDS = {("v1", "Pod"): "pods", ("v1", "Node"): "minions", ("v1", "Secret
 
 
 class TokenIssuer:
+    """Signs bound service account tokens for the TokenRequest API."""
+
     def __init__(
         self,
         issuer: str,
@@ -40,8 +42,11 @@ class TokenIssuer:
         extend_expiration: bool = True,
         now: Callable[[], float] = time.time,
     ) -> None:
-        """``max_expiration`` in seconds, 0: none. ``extend_expiration`` extends the tokens that kubelets
-        request for pods to a year. Using one after the requested time is noted in the audit log."""
+        """Configures token lifetimes. ``max_expiration`` is in seconds, and 0 means unlimited.
+
+        ``extend_expiration`` extends the tokens that kubelets request for pods to a year. Using one after the
+        requested time is noted in the audit log.
+        """
         self._issuer = issuer
         self._signing_key = signing_key
         self._store = store
@@ -51,10 +56,9 @@ class TokenIssuer:
         self._now = now
 
     async def request(self, namespace: str, name: str, token_request: Object) -> tuple[Object, list[str]]:
-        """Answers an authentication.k8s.io/v1 TokenRequest; returns it with its status, and warnings.
+        """Handles a TokenRequest, and returns it with its status and any warnings.
 
-        Raises:
-            StatusError: the account or the bound object is missing or not this one, or a field is invalid.
+        Raises: StatusError for an invalid field, or a missing or replaced service account or bound object.
         """
         entry = await service_account.lookup(self._store, "serviceaccounts", namespace, name)
         if entry is None:
@@ -107,7 +111,7 @@ class TokenIssuer:
         expiration_seconds: int,
         bound: Object | None,
     ) -> tuple[str, datetime]:
-        """The token and its (promised) expiration. ``bound``: a BoundObjectReference."""
+        """Returns a token and its reported expiry. ``bound`` is a BoundObjectReference."""
         now = self._now()
         expires = now + expiration_seconds
         private: dict[str, Any] = {
@@ -193,7 +197,7 @@ def _reference(obj: Object) -> dict[str, str]:
 
 
 class IssuerDiscovery(msgspec.Struct, frozen=True):
-    """The two documents that let others verify tokens, ready to send."""
+    """The encoded OpenID configuration and JSON Web Key Set."""
 
     configuration: bytes
     jwks: bytes

@@ -31,17 +31,22 @@ PrivateKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
 
 
 class VerificationKey(msgspec.Struct, frozen=True):
+    """A public key that verifies service account tokens."""
+
     key_id: str
     algorithm: str
     key: PublicKey
 
     def verify(self, token: str) -> None:
-        """Raises: jwt.PyJWTError."""
+        """Verifies the token's signature.
+
+        Raises: jwt.PyJWTError.
+        """
         JWS.decode(token, self.key, algorithms=[self.algorithm])
 
     @property
     def jwk(self) -> dict[str, Any]:
-        """Its entry in the key set that others verify tokens with."""
+        """The key as a JSON Web Key."""
         if isinstance(self.key, rsa.RSAPublicKey):
             public = RSAAlgorithm.to_jwk(self.key, as_dict=True)
         else:
@@ -51,6 +56,8 @@ class VerificationKey(msgspec.Struct, frozen=True):
 
 
 class SigningKey(msgspec.Struct, frozen=True):
+    """The private key that signs service account tokens."""
+
     key_id: str
     algorithm: str
     key: PrivateKey
@@ -82,7 +89,10 @@ def key_id(public: PublicKey) -> str:
 
 
 def algorithm_of(public: PublicKey) -> str:
-    """Raises: ValueError for a curve without a JWS algorithm."""
+    """Returns the JWS algorithm for a key.
+
+    Raises: ValueError for a curve without a JWS algorithm.
+    """
     if isinstance(public, rsa.RSAPublicKey):
         return "RS256"
     if public.curve.name not in _CURVES:
@@ -110,7 +120,10 @@ def load_verification_keys(paths: Iterable[str]) -> VerificationKeys:
 
 
 def load_signing_key(path: str) -> SigningKey:
-    """Raises: OSError, ValueError."""
+    """Loads an RSA or ECDSA private key from a PEM file.
+
+    Raises: OSError, ValueError.
+    """
     private = serialization.load_pem_private_key(Path(path).read_bytes(), None)
     if not isinstance(private, (rsa.RSAPrivateKey, ec.EllipticCurvePrivateKey)):
         raise ValueError(f"{path}: unknown private key type, must be *rsa.PrivateKey or *ecdsa.PrivateKey")

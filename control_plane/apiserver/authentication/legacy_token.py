@@ -1,4 +1,4 @@
-"""Service-account tokens of Secrets: they never expire, so their use is tracked until they can be removed.
+"""Validates Secret-based service account tokens, and tracks their use because they never expire.
 
 Source: kubernetes/pkg/serviceaccount/{legacy.go,metrics.go}, KEP-2799.
 """
@@ -30,7 +30,7 @@ WARNING = (
 
 
 class Uses:
-    """A prometheus_client collector: how often tokens of which kind were used."""
+    """Counts service account token uses by token type for Prometheus."""
 
     _HELP = {
         "stale_tokens": "Cumulative stale projected service account tokens used",
@@ -53,7 +53,10 @@ REGISTRY.register(USES)
 
 
 def check_secret(secret: Object, token: str) -> None:
-    """Raises StatusError 401: the secret does not hold the token (any more)."""
+    """Checks that the Secret still holds the token.
+
+    Raises: StatusError 401.
+    """
     if meta.is_deleting(secret):
         raise errors.unauthorized("Token has been invalidated")
     try:
@@ -71,7 +74,10 @@ def check_account(account: Object) -> None:
 
 
 def check_label(secret: Entry, account: str) -> None:
-    """Raises StatusError 401: the controller that cleans up has marked the secret."""
+    """Rejects a token that the legacy token cleaner has marked invalid.
+
+    Raises: StatusError 401.
+    """
     if secret.labels.get(INVALID_SINCE):
         USES.total["invalid_legacy_auto_token_uses"] += 1
         raise errors.unauthorized(
@@ -83,7 +89,7 @@ def check_label(secret: Entry, account: str) -> None:
 
 
 def is_generated(account: Object, secret: str) -> bool:
-    """Whether a controller made the secret for the account, as they did before 1.24."""
+    """Whether the Secret was auto-generated, as was usual before Kubernetes 1.24."""
     return any(reference.get("name") == secret for reference in account.get("secrets") or ())
 
 

@@ -1,5 +1,4 @@
-"""Tokens of OpenID Connect providers: a signature by a key that the provider publishes, and claims that say
-who it is.
+"""Authenticates OpenID Connect ID tokens.
 
 Source: k8s.io/apiserver/plugin/pkg/authenticator/token/oidc/oidc.go, OpenID Connect Core 1.0 (5.6.2:
 distributed claims).
@@ -27,7 +26,7 @@ from control_plane.component_base import config_reload_metrics
 
 
 class OidcAuthenticator:
-    """One issuer and how its claims are read.
+    """Verifies one issuer's tokens and maps their claims to a user.
 
     Raises: ValueError, CompileError for settings that ``configuration.validate_jwt`` would refuse.
     """
@@ -45,7 +44,7 @@ class OidcAuthenticator:
         self._now = now
         self._settings = settings
         self._provider = self._make_provider(issuer.url, issuer.discovery_url)
-        #: Other issuers, of distributed claims.
+        #: The issuers of distributed claims.
         self._others: dict[str, Provider] = {}
         self._hash = config_reload_metrics.digest(issuer.url.encode())
         self._required = {
@@ -134,7 +133,10 @@ class OidcAuthenticator:
             metrics().latency.labels(result, self._hash).observe(taken)
 
     def _user(self, claims: Claims) -> request.UserInfo:
-        """Raises: ValueError."""
+        """Maps the claims to a user and applies the validation rules.
+
+        Raises: ValueError.
+        """
         user = request.UserInfo(
             self._name_of(claims), self._uid_of(claims), self._groups_of(claims), self._extra_of(claims)
         )
@@ -196,7 +198,10 @@ class OidcAuthenticator:
     # -- distributed claims
 
     async def _expand(self, claims: Claims) -> None:
-        """Fetches the groups, where the token says only where they are. Raises: ValueError."""
+        """Fetches the groups if they are a distributed claim.
+
+        Raises: ValueError.
+        """
         claim = self._settings.claim_mappings.groups.claim
         names, sources = claims.get("_claim_names"), claims.get("_claim_sources")
         if not claim or claim in claims or names is None:
@@ -220,7 +225,10 @@ class OidcAuthenticator:
                 raise ValueError(f"{trouble}while getting distributed claim {claim!r}: {error}") from error
 
     async def _resolve(self, claim: str, source: Mapping[str, Any]) -> Any:
-        """Raises: FetchError, TokenRefused."""
+        """Fetches and verifies one distributed claim.
+
+        Raises: FetchError, TokenRefused.
+        """
         endpoint = str(source["endpoint"])
         answer = await self._fetcher.get(endpoint, token=str(source.get("access_token") or ""))
         token = answer.body.decode("utf-8", "replace").strip()

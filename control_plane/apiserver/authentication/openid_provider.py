@@ -1,7 +1,7 @@
-"""An OpenID Connect provider as the verifier of its tokens sees it: its configuration and its keys.
+"""Discovers an OpenID Connect provider and verifies tokens with its keys.
 
-The provider is asked for its configuration in the background until it answers; its keys are fetched when a
-token names one that is not known, so that a rotation needs nobody's help.
+Discovery is retried in the background until it succeeds. An unknown key ID triggers a fetch of the keys, so
+key rotation is automatic.
 
 Source: github.com/coreos/go-oidc, OpenID Connect Discovery 1.0, RFC 7517.
 """
@@ -39,10 +39,12 @@ Claims = dict[str, Any]
 
 
 class TokenRefused(Exception):
-    """A token of this issuer that is no good; the text is upstream's."""
+    """A token from this issuer is invalid. The message is upstream's."""
 
 
 class OidcMetrics:
+    """The metrics of the JWT authenticators."""
+
     def __init__(self) -> None:
         self.latency = Histogram(
             "apiserver_authentication_jwt_authenticator_latency_seconds",
@@ -61,12 +63,12 @@ class OidcMetrics:
 
 @cache
 def metrics() -> OidcMetrics:
-    """Made with the first issuer."""
+    """Returns the metrics, which are registered on first use."""
     return OidcMetrics()
 
 
 class Provider:
-    """An issuer's keys."""
+    """Caches an issuer's signing keys and verifies its tokens."""
 
     def __init__(
         self,
@@ -130,7 +132,10 @@ class Provider:
             return
 
     async def verify(self, token: str) -> Claims:
-        """The claims of a token with a good signature, for us, and of today. Raises: TokenRefused."""
+        """Verifies the signature, issuer, audience and validity period, and returns the claims.
+
+        Raises: TokenRefused.
+        """
         header, payload = decode(token)
         if payload.get("iss") != self.issuer and not (
             self.issuer == _GOOGLE and payload.get("iss") == "accounts.google.com"
@@ -186,10 +191,13 @@ class Provider:
         return False
 
     async def _refresh(self) -> None:
-        """One fetch for all that wait for it. Raises: FetchError."""
+        """Fetches the keys. Concurrent callers share one request.
+
+        Raises: FetchError.
+        """
         if self._fetching is None or self._fetching.done():
             self._fetching = asyncio.create_task(self._fetch(), name="oidc-keys")
-            # Whoever waits for it may have gone.
+            # Retrieve the exception in case all callers were cancelled.
             self._fetching.add_done_callback(lambda task: task.cancelled() or task.exception())
         await asyncio.shield(self._fetching)
 
@@ -208,7 +216,7 @@ class Provider:
 
 
 def _public_key(entry: Claims, algorithm: str) -> Any:
-    """``None`` for a key of another kind."""
+    """Parses a JWK, or returns None if it does not suit the algorithm."""
     if entry.get("use") not in (None, "", "sig"):
         return None
     kind = "EC" if algorithm.startswith("ES") else "RSA"
@@ -221,7 +229,7 @@ def _public_key(entry: Claims, algorithm: str) -> Any:
 
 
 def untrusted_issuer(token: str) -> str:
-    """What an unverified token says of its issuer; empty for what is no JWT."""
+    """Returns a token's unverified issuer, or an empty string if it is not a JWT."""
     parts = token.split(".")
     if len(parts) != 3:
         return ""

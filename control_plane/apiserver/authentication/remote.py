@@ -1,7 +1,6 @@
-"""The JWT issuers, with the file that names them.
+"""Runs the JWT authenticators and reloads ``--authentication-config`` when it changes.
 
-They are exchanged when ``--authentication-config`` changes: the new ones must be able to verify tokens before
-the old ones go.
+New issuers must become ready before they replace the old ones.
 
 Source: kubernetes/pkg/kubeapiserver/options/authentication.go (updateAuthenticationConfig).
 """
@@ -22,16 +21,12 @@ from control_plane.component_base.flags import UsageError, read_file
 log = logging.getLogger(__name__)
 
 FLAG = "authentication-config"
-#: Seconds that new issuers have to answer.
+#: The time in seconds for new issuers to become ready.
 HEALTHY_WITHIN = 60.0
 
 
 class JWTAuthenticators:
-    """All issuers; each token is of at most one of them.
-
-    Args:
-        path: of the configuration file; empty: ``settings`` come from flags and never change.
-    """
+    """Dispatches a token to its issuer. Without a ``path``, the settings come from flags and are fixed."""
 
     def __init__(
         self,
@@ -67,7 +62,7 @@ class JWTAuthenticators:
         return None
 
     async def run(self) -> None:
-        """Keeps the issuers going and follows the file, until cancelled."""
+        """Starts the issuers and watches the file until cancelled."""
         for issuer in self._issuers:
             issuer.start()
         try:
@@ -115,7 +110,10 @@ async def _close(issuers: Sequence[oidc.OidcAuthenticator]) -> None:
 def load(
     path: str, disallowed_issuers: Sequence[str]
 ) -> tuple[JWTAuthenticators, configuration.Anonymous | None]:
-    """Of a configuration file. Raises: UsageError."""
+    """Loads the authenticators and the anonymous settings from a configuration file.
+
+    Raises: UsageError.
+    """
     data = read_file(path, FLAG)
     config = configuration.read(data, path, disallowed_issuers)
     made = JWTAuthenticators(

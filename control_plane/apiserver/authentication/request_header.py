@@ -1,7 +1,6 @@
-"""An authenticating front proxy (the aggregation layer) that names the user in headers.
+"""Authenticates users that a front proxy, such as the aggregation layer, names in headers.
 
-The headers are believed only when the connection's certificate comes from the front proxy's CA and bears an
-allowed name; the headers then stay in the request, and the caller removes them.
+The headers stay in the request, and the caller must remove them.
 
 Source: k8s.io/apiserver/pkg/authentication/request/headerrequest/requestheader.go.
 """
@@ -18,7 +17,7 @@ from control_plane.apiserver.authentication import certificates, interface
 
 
 class RequestHeaders(msgspec.Struct, frozen=True, kw_only=True):
-    """Names of the headers, lower-case. ``allowed_names`` empty: any certificate of that CA."""
+    """The lower-case header names. If ``allowed_names`` is empty, any certificate of the CA is allowed."""
 
     allowed_names: tuple[str, ...] = ()
     username: tuple[str, ...] = ("x-remote-user",)
@@ -28,6 +27,8 @@ class RequestHeaders(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RequestHeaderAuthenticator:
+    """Trusts the headers if the client certificate is from the front-proxy CA and has an allowed name."""
+
     def __init__(self, authorities: certificates.CertificateAuthorities, headers: RequestHeaders) -> None:
         self._authorities = authorities
         self._headers = headers
@@ -43,7 +44,7 @@ class RequestHeaderAuthenticator:
         try:
             certificate = self._authorities.verify(presented)
         except ValueError:
-            # Anyone may send such headers; who is not the proxy is judged by its certificate alone.
+            # Any client can send these headers, so they are ignored unless it is the proxy.
             return None
         if self._headers.allowed_names and certificate.common_name not in self._headers.allowed_names:
             raise errors.unauthorized(

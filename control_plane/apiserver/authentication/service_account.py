@@ -1,7 +1,7 @@
-"""Service-account tokens: a signature, claims, and objects that must still be there.
+"""Authenticates service account tokens.
 
-A verified signature is remembered. The objects that a token is bound to are looked at on every request, but
-decoded only when they changed since, so a token dies at the moment its pod or account does.
+Verified signatures are cached. Bound objects are checked on every request and decoded only after a change, so
+a token becomes invalid as soon as its pod or service account is gone.
 
 Source: kubernetes/pkg/serviceaccount/{jwt.go,claims.go,legacy.go,util.go}.
 """
@@ -30,7 +30,7 @@ POD_UID = "authentication.kubernetes.io/pod-uid"
 NODE_NAME = "authentication.kubernetes.io/node-name"
 NODE_UID = "authentication.kubernetes.io/node-uid"
 CREDENTIAL_ID = "authentication.kubernetes.io/credential-id"
-#: Clocks differ, and a deleted object's token may still be needed while its deletion is under way. Seconds.
+#: Seconds allowed for clock skew, and for the use of a token while its object is being deleted.
 LEEWAY = 60.0
 CACHE_SIZE = 8192
 _ANNOTATION = "authentication.k8s.io/"
@@ -47,8 +47,10 @@ class Reference(msgspec.Struct, frozen=True):
 
 
 class Claims(msgspec.Struct, frozen=True, kw_only=True):
-    """What a token says, both layouts. Times are POSIX seconds; ``warn_after`` is when a token with an
-    extended validity should have been replaced (0: never)."""
+    """The claims of a bound or legacy token.
+
+    Times are POSIX seconds. ``warn_after`` is when an extended token should have been replaced, or 0.
+    """
 
     user: request.UserInfo
     audiences: tuple[str, ...]
@@ -60,18 +62,20 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Verified:
-    """A token whose signature is good, and the objects as they were when last judged."""
+    """A token with a valid signature, and the versions of its objects at the last check."""
 
     __slots__ = ("claims", "generated", "seen")
 
     def __init__(self, claims: Claims) -> None:
         self.claims = claims
         self.seen: tuple[Entry, ...] = ()
-        #: Of a legacy token: whether its secret was made by a controller.
+        #: Whether a legacy token's Secret was auto-generated.
         self.generated = False
 
 
 class ServiceAccountAuthenticator:
+    """Verifies a token's signature, audiences, lifetime and bound objects."""
+
     def __init__(
         self,
         issuers: tuple[str, ...],
@@ -82,8 +86,10 @@ class ServiceAccountAuthenticator:
         api_audiences: tuple[str, ...] = (),
         now: Callable[[], float] = time.time,
     ) -> None:
-        """``lookup``: whether to check that the objects behind a token exist. ``api_audiences`` default to
-        the issuers, like ``--api-audiences``."""
+        """Configures verification. ``api_audiences`` defaults to the issuers.
+
+        ``lookup`` enables the check that a token's objects still exist.
+        """
         self._api_audiences = api_audiences or issuers
         self._issuers = frozenset(issuers)
         self._keys = verification_keys
@@ -123,7 +129,7 @@ class ServiceAccountAuthenticator:
         return interface.TokenResult(claims.user, matching)
 
     async def _used(self, known: _Verified, audiences: tuple[str, ...]) -> interface.TokenResult:
-        """What is said about the use of tokens that should not be used any more."""
+        """Records metrics, audit annotations and warnings for stale and legacy tokens."""
         claims, now, uses = known.claims, self._now(), legacy_token.USES.total
         if not claims.legacy_token:
             late = int(now) - int(claims.warn_after)
@@ -146,7 +152,10 @@ class ServiceAccountAuthenticator:
         return interface.TokenResult(claims.user, audiences, annotations, warnings)
 
     def _verify(self, token: str) -> Claims | None:
-        """``None`` for a token of another issuer. Raises StatusError for one of ours that is no good."""
+        """Verifies the signature and returns the claims, or None for another issuer's token.
+
+        Raises: StatusError for an invalid token.
+        """
         header, payload = peek_token(token)
         issuer = payload.get("iss")
         if issuer not in self._issuers and issuer != LEGACY_ISSUER:
@@ -190,7 +199,7 @@ class ServiceAccountAuthenticator:
         for reference, entry in zip(claims.references, entries, strict=True):
             obj = entry.decode()
             if meta.is_deleting(obj):
-                # The verdict changes with time alone: ask again on the next request.
+                # The result depends on the time, so it is not cached.
                 lasting = False
                 deleted = meta.parse_time(meta.metadata(obj)["deletionTimestamp"]).timestamp()
                 if deleted < now - LEEWAY:
@@ -240,12 +249,12 @@ def _other_uid(reference: Reference, uid: str) -> str:
 
 
 async def lookup(store: Store, prefix: str, namespace: str, name: str) -> Entry | None:
-    """From the cache, or else the backend: the object may be younger than this server's cache."""
+    """Reads an object from the cache, or from the datastore in case the cache lags."""
     return store.peek(prefix, namespace, name) or await store.get(prefix, namespace, name)
 
 
 def peek_token(token: str) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
-    """Header and payload without any verification; empty for what is no JWT."""
+    """Returns the unverified header and payload, which are empty unless the token is a JWT."""
     parts = token.split(".")
     if len(parts) != 3:
         return {}, {}
@@ -261,7 +270,7 @@ def peek_token(token: str) -> tuple[Mapping[str, Any], Mapping[str, Any]]:
 
 
 def bound_claims(payload: Mapping[str, Any]) -> Claims:
-    """The layout of TokenRequest tokens: everything of ours below ``kubernetes.io``."""
+    """Parses a TokenRequest token, whose private claims are under ``kubernetes.io``."""
     private = payload["kubernetes.io"]
     namespace = str(private["namespace"])
     account = private["serviceaccount"]
@@ -280,7 +289,7 @@ def bound_claims(payload: Mapping[str, Any]) -> Claims:
         if node.get("uid"):
             extra[NODE_UID] = (str(node["uid"]),)
         if not pod:
-            # With a pod the node is only information: the pod dies with it.
+            # In a pod-bound token, the node is informational only.
             references.append(Reference("minions", "", str(node["name"]), str(node["uid"])))
     audiences = payload.get("aud") or ()
     return Claims(
@@ -294,7 +303,7 @@ def bound_claims(payload: Mapping[str, Any]) -> Claims:
 
 
 def legacy_claims(payload: Mapping[str, Any], token: str) -> Claims:
-    """The layout of tokens in secrets of type ``kubernetes.io/service-account-token``: they do not expire."""
+    """Parses a non-expiring token from a ``kubernetes.io/service-account-token`` Secret."""
     prefix = "kubernetes.io/serviceaccount/"
     namespace = str(payload[prefix + "namespace"])
     name = str(payload[prefix + "service-account.name"])

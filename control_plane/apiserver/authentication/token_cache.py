@@ -1,6 +1,6 @@
-"""Remembers for a while who a token belongs to, where finding out is slow; asks once for many waiting.
+"""Caches the results of slow token authenticators and merges concurrent lookups.
 
-Errors are not kept. The keys are digests, so that no tokens lie about in memory.
+Errors are not cached. The keys are digests, so the cache holds no tokens.
 
 Source: k8s.io/apiserver/pkg/authentication/token/cache.
 """
@@ -73,7 +73,7 @@ REGISTRY.register(METRICS)
 
 
 class TokenCache:
-    """``success_ttl``, ``failure_ttl``: seconds that users, and tokens without one, are remembered."""
+    """A caching token authenticator, with separate TTLs in seconds for known and unknown tokens."""
 
     def __init__(
         self,
@@ -112,14 +112,14 @@ class TokenCache:
             asking.add_done_callback(lambda done: self._asked(key, done))
         METRICS.active["blocked"] += 1
         try:
-            # The first to ask may give up; the others still want to know.
+            # Cancelling one caller must not cancel the lookup for the others.
             return await asyncio.shield(asking)
         finally:
             METRICS.active["blocked"] -= 1
 
     def _asked(self, key: bytes, done: asyncio.Future[interface.TokenResult | None]) -> None:
         del self._asking[key]
-        # Whoever waited for it may have gone.
+        # Retrieve the exception in case all callers were cancelled.
         if not done.cancelled():
             done.exception()
 

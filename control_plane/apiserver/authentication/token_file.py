@@ -18,6 +18,8 @@ _COLUMNS = 3
 
 
 class TokenFileAuthenticator:
+    """Looks up tokens in a static table."""
+
     def __init__(self, users: dict[str, request.UserInfo]) -> None:
         self._users = users
 
@@ -29,7 +31,10 @@ class TokenFileAuthenticator:
 
 
 def load(path: str) -> TokenFileAuthenticator:
-    """Raises: OSError, ValueError for a line with too few columns."""
+    """Reads the token file.
+
+    Raises: OSError, ValueError for a line with too few columns.
+    """
     users: dict[str, request.UserInfo] = {}
     text = Path(path).read_text()
     lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]

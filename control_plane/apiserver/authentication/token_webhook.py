@@ -1,4 +1,4 @@
-"""An authenticator elsewhere: it is sent a TokenReview and answers with its status.
+"""Webhook token authentication.
 
 Source: k8s.io/apiserver/plugin/pkg/authenticator/token/webhook/webhook.go.
 """
@@ -19,12 +19,14 @@ class Poster(Protocol):
     """Implemented by ``webhook.client.WebhookClient``."""
 
     async def post(self, body: Object, timeout: float | None = None) -> Object:
-        """Raises CallFailed."""
+        """Posts a review and returns the response.
+
+        Raises: CallFailed.
+        """
 
 
 class TokenWebhook:
-    """``version``: of the reviews that are sent. A webhook that names no audiences speaks for
-    ``api_audiences``."""
+    """Sends TokenReviews of the given ``version``. Audiences default to ``api_audiences``."""
 
     def __init__(self, client: Poster, version: str, api_audiences: tuple[str, ...]) -> None:
         self._client = client

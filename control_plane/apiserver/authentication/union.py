@@ -1,7 +1,6 @@
-"""The authenticators in order, and what is added to every identity.
+"""Combines the authenticators: front-proxy headers, then client certificate, then bearer token.
 
-front proxy headers → client certificate → bearer token; the first that knows the caller wins. Without any
-credentials the caller is anonymous; with only bad ones the answer is 401.
+The first success wins. A request without credentials is anonymous, and one with only invalid ones gets 401.
 
 Source: k8s.io/apiserver/pkg/authentication/{request/union,group,request/anonymous,request/bearertoken}.
 """
@@ -22,9 +21,9 @@ _WEBSOCKET_TOKEN = "base64url.bearer.authorization.k8s.io."
 
 
 class UnionAuthenticator:
-    """Also answers TokenReviews (``authenticate_token``).
+    """Tries each authenticator in order, for requests and for TokenReviews.
 
-    ``anonymous``: whether requests without credentials are taken; a set: those for one of these paths.
+    ``anonymous`` allows requests without credentials, either everywhere or for a set of paths.
     """
 
     def __init__(
@@ -41,14 +40,13 @@ class UnionAuthenticator:
         self._anonymous = anonymous
         self._last: tuple[request.UserInfo, request.UserInfo] | tuple[None, None] = None, None
         self.api_audiences = api_audiences
-        #: What is to run as long as the server does; ``None``: nothing.
+        #: An optional background task that runs for the server's lifetime.
         self.run = run
 
     async def authenticate(self, credentials: interface.Credentials) -> request.UserInfo | None:
-        """``None``: the request shows nothing, and may not be anonymous.
+        """Returns the user, or None if there are no credentials and anonymous access is not allowed.
 
-        Raises:
-            StatusError: 401.
+        Raises: StatusError 401.
         """
         failures: list[errors.StatusError] = []
         for authenticator in self._authenticators:
@@ -58,7 +56,7 @@ class UnionAuthenticator:
                 failures.append(error)
                 continue
             if user is not None:
-                # Authenticators keep their users, and requests of one come in runs.
+                # Authenticators reuse their user objects, and consecutive requests often have the same user.
                 if user is not self._last[0]:
                     self._last = user, with_authenticated_group(user)
                 return self._last[1]
@@ -90,7 +88,10 @@ class UnionAuthenticator:
     async def authenticate_token(
         self, token: str, audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
-        """``audiences`` empty: those of the API server. Raises StatusError 401."""
+        """Authenticates a token. ``audiences`` defaults to those of the API server.
+
+        Raises: StatusError 401.
+        """
         wanted = audiences or self.api_audiences
         failure: errors.StatusError | None = None
         for authenticator in self._tokens:
@@ -120,10 +121,9 @@ def with_authenticated_group(user: request.UserInfo) -> request.UserInfo:
 
 
 def websocket_token(headers: Mapping[str, str]) -> str:
-    """Browsers cannot send an Authorization header with a WebSocket: they offer the token as a subprotocol,
-    beside the one that they want to speak.
+    """Extracts a bearer token from the WebSocket subprotocols, since browsers cannot set the header.
 
-    Raises: StatusError 401 for an offer that makes no sense.
+    Raises: StatusError 401 for a malformed token protocol.
     Source: k8s.io/apiserver/pkg/authentication/request/websocket/protocol.go.
     """
     if headers.get("upgrade", "").lower() != "websocket":

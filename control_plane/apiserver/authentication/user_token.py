@@ -1,8 +1,8 @@
-"""Tokens of people, which end and can be taken back: `kubeforge kubeconfig --user` makes them.
+"""Authenticates the expiring, revocable user tokens that `kubeforge kubeconfig --user` issues.
 
-The token, signed with the cluster's service-account key, says who it is for. It counts as long as its record,
-a ConfigMap of kube-system, is there: deleting the record revokes the token at once, and writing records gives
-nobody a token. The record's UID is in the token, so that a new record of that name does not bring it back.
+A token is signed with the service account key and is valid while its record, a ConfigMap in kube-system,
+exists. Deleting the record revokes it immediately, and creating a record grants nothing. The token contains
+the record's UID, so recreating the record does not restore it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _RESERVED = "system:"
 
 
 class Claims(msgspec.Struct, frozen=True):
-    """``jti`` is the record's name, ``uid`` its UID, ``exp`` in POSIX seconds."""
+    """A user token's claims. ``jti`` and ``uid`` identify its record, and ``exp`` is in POSIX seconds."""
 
     sub: str
     groups: tuple[str, ...]
@@ -37,6 +37,8 @@ class Claims(msgspec.Struct, frozen=True):
 
 
 class UserTokenAuthenticator:
+    """Verifies a user token's signature, expiry and record."""
+
     def __init__(
         self, verification_keys: keys.VerificationKeys, store: Store, now: Callable[[], float] = time.time
     ) -> None:
@@ -54,7 +56,7 @@ class UserTokenAuthenticator:
         if claims.exp <= self._now():
             raise errors.unauthorized("the user's token has expired")
         if not self._recorded(claims):
-            await self._store.fresh()  # made a moment ago, by another API server
+            await self._store.fresh()  # Another API server may have just created the record.
             if not self._recorded(claims):
                 raise errors.unauthorized("the user's token has been revoked")
         extra = {service_account.CREDENTIAL_ID: (f"JTI={claims.jti}",)}
@@ -65,14 +67,17 @@ class UserTokenAuthenticator:
         return record is not None and meta.uid_of(record.decode()) == claims.uid
 
     def _verified(self, token: str, key_id: str, payload: Any) -> Claims:
-        """Raises: StatusError 401."""
+        """Verifies the signature and returns the claims.
+
+        Raises: StatusError 401.
+        """
         for key in self._keys.candidates(key_id):
             try:
                 key.verify(token)
                 claims = msgspec.convert(payload, Claims)
             except (PyJWTError, msgspec.ValidationError):
                 continue
-            # Components are known by their certificates and service accounts, never by such a token.
+            # These tokens must never authenticate as a system component.
             if _RECORD.fullmatch(claims.jti) and not any(
                 name.startswith(_RESERVED) or not name for name in (claims.sub, *claims.groups)
             ):

@@ -27,7 +27,7 @@ _BOUNDS = (
 
 
 class _Remaining:
-    """A prometheus_client collector: for how long the certificates of requests are still valid."""
+    """Collects a histogram of the remaining lifetime of client certificates."""
 
     def __init__(self) -> None:
         self._buckets = [0] * (len(_BOUNDS) + 1)
@@ -56,6 +56,8 @@ REGISTRY.register(REMAINING)
 
 
 class ClientCertificateAuthenticator:
+    """Authenticates client certificates that chain to the client CA."""
+
     def __init__(
         self, authorities: certificates.CertificateAuthorities, now: Callable[[], float] = time.time
     ) -> None:

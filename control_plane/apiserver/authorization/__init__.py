@@ -1,1 +1,1 @@
-"""Whether a request is allowed: the node authorizer, RBAC, and the policy that every cluster starts with."""
+"""Authorizes requests with the Node, RBAC, ABAC and Webhook modes, and defines the default roles."""

@@ -20,7 +20,7 @@ _READ_ONLY = ("get", "list", "watch")
 
 
 class Policy(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """Empty fields match nothing, ``*`` everything."""
+    """One ABAC policy line, in which ``*`` is a wildcard."""
 
     user: str = ""
     group: str = ""
@@ -62,7 +62,7 @@ class _Versioned(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fie
 
 
 class _Unversioned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The layout from before there were versions."""
+    """The legacy policy format without an apiVersion."""
 
     user: str = ""
     group: str = ""
@@ -71,7 +71,7 @@ class _Unversioned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str = ""
 
     def converted(self) -> Policy:
-        """What is not said matched everything, and every subject that had authenticated."""
+        """Converts the policy. Omitted fields match everything, and all authenticated users."""
         everybody = "*" in (self.user, self.group) or not (self.user or self.group)
         return Policy(
             user="" if everybody else self.user,
@@ -85,6 +85,8 @@ class _Unversioned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ABACAuthorizer:
+    """Allows a request if any ABAC policy matches it."""
+
     def __init__(self, policies: tuple[Policy, ...]) -> None:
         self._policies = policies
 
@@ -108,7 +110,10 @@ class ABACAuthorizer:
 
 
 def load(path: str) -> ABACAuthorizer:
-    """Raises: OSError, ValueError with the line that is wrong."""
+    """Reads the policy file.
+
+    Raises: OSError, ValueError with the line that is wrong.
+    """
     return ABACAuthorizer(tuple(_read(path, Path(path).read_text())))
 
 
@@ -133,7 +138,7 @@ def _read(path: str, text: str) -> Iterator[Policy]:
 
 
 def _defaulted(policy: Policy) -> Policy:
-    """``*`` for users or groups stands for those who have authenticated."""
+    """Replaces a wildcard user or group with ``system:authenticated``."""
     if "*" in (policy.user, policy.group):
         return msgspec.structs.replace(policy, user="", group=ALL_AUTHENTICATED)
     return policy

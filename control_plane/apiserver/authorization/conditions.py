@@ -1,4 +1,4 @@
-"""Match conditions of an authorization webhook: CEL expressions over the access review that it would get.
+"""CEL match conditions that decide which requests an authorization webhook receives.
 
 Source: k8s.io/apiserver/pkg/authorization/cel.
 """
@@ -21,9 +21,7 @@ class ConditionFailed(Exception):
 
 
 class MatchConditions:
-    """Args:
-    expressions: those of the configuration.
-    name: of the authorizer, for metrics.
+    """The compiled conditions of one webhook. ``name`` labels its metrics.
 
     Raises: CompileError.
     """
@@ -63,12 +61,15 @@ class MatchConditions:
 
 
 def compile_condition(text: str) -> Program:
-    """Raises: CompileError."""
+    """Compiles a boolean match condition.
+
+    Raises: CompileError.
+    """
     return _environment().compile(text, result=types.BOOL)
 
 
 def complete(spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Expressions see every field, also the empty ones."""
+    """Fills in the empty fields of a review's spec, so that expressions can read them."""
     found: dict[str, Any] = {
         "user": spec.get("user") or "",
         "groups": spec.get("groups") or [],
@@ -90,7 +91,7 @@ def complete(spec: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _object(name: str, fields: Mapping[str, types.Type]) -> types.Type:
-    """Expressions use the fields' names as they are (``namespace`` too, a reserved word elsewhere)."""
+    """Builds a CEL object type with unescaped field names, including the reserved ``namespace``."""
     return types.Type("struct", name, fields=fields, min_size=2)
 
 

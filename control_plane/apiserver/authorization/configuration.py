@@ -1,4 +1,4 @@
-"""``--authorization-config``: an AuthorizationConfiguration, decoded strictly and validated.
+"""Strictly decodes and validates the file given by ``--authorization-config``.
 
 Source: k8s.io/apiserver/pkg/apis/apiserver/{v1,v1beta1,validation}, KEP-3221.
 """
@@ -27,16 +27,20 @@ class _Part(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=T
 
 
 class ConnectionInfo(_Part, frozen=True):
+    """Specifies how to connect to an authorization webhook."""
+
     type: str = ""
     kube_config_file: str | None = None
 
 
 class MatchCondition(_Part, frozen=True):
+    """A CEL expression that must be true for the webhook to be called."""
+
     expression: str = ""
 
 
 class Webhook(_Part, frozen=True):
-    """Durations as in the file."""
+    """The settings of a webhook authorizer, with durations as strings."""
 
     authorized_ttl: str = msgspec.field(default="5m", name="authorizedTTL")
     cache_authorized_requests: bool = True
@@ -51,7 +55,7 @@ class Webhook(_Part, frozen=True):
 
     @property
     def kept(self) -> tuple[float, float]:
-        """Seconds that allowing and other answers are kept."""
+        """The cache TTLs in seconds for authorized and unauthorized responses."""
         return (
             parse_duration(self.authorized_ttl) if self.cache_authorized_requests else 0.0,
             parse_duration(self.unauthorized_ttl) if self.cache_unauthorized_requests else 0.0,
@@ -59,17 +63,24 @@ class Webhook(_Part, frozen=True):
 
 
 class Authorizer(_Part, frozen=True):
+    """One entry in the chain of authorizers."""
+
     type: str = ""
     name: str = ""
     webhook: Webhook | None = None
 
 
 class AuthorizationConfiguration(_Part, frozen=True):
+    """The contents of the authorization configuration file."""
+
     authorizers: tuple[Authorizer, ...] = ()
 
 
 def read(data: bytes, where: str) -> AuthorizationConfiguration:
-    """Raises: UsageError with everything that is wrong."""
+    """Decodes and validates the file.
+
+    Raises: UsageError that lists all errors.
+    """
     body = configfile.versioned(configfile.mapping(data, where), where, VERSIONS, KIND)
     config = configfile.decode(body, AuthorizationConfiguration, where)
     problems = list(validate(config))
@@ -80,7 +91,7 @@ def read(data: bytes, where: str) -> AuthorizationConfiguration:
 
 
 def validate(config: AuthorizationConfiguration) -> Iterator[str]:
-    """The problems, in upstream's words."""
+    """Yields the validation errors, with upstream's messages."""
     if not config.authorizers:
         yield "authorizers: Required value: at least one authorization mode must be defined"
     types: set[str] = set()

@@ -1,4 +1,4 @@
-"""Nobody may grant more than they have: checks on writes of roles and bindings.
+"""Prevents privilege escalation through roles and bindings.
 
 A role is checked against the writer's own rules; whoever may ``escalate`` (roles) or ``bind`` (bindings) is
 exempt, as are ``system:masters``.
@@ -32,6 +32,8 @@ _NOT_COMPARED = (
 
 
 class EscalationCheck:
+    """Checks that users only grant permissions that they hold."""
+
     def __init__(self, authorizer: interface.Authorizer, resolver: rbac.RBACAuthorizer) -> None:
         self._authorizer = authorizer
         self._resolver = resolver
@@ -39,7 +41,10 @@ class EscalationCheck:
     async def check(
         self, user: request.UserInfo, resource: str, namespace: str, obj: Object, old: Object | None
     ) -> None:
-        """Raises: StatusError 403 (or 404: a binding refers to no role)."""
+        """Checks a write to a role or binding.
+
+        Raises: StatusError 403 (or 404: a binding refers to no role).
+        """
         if request.MASTERS_GROUP in user.groups or (old is not None and only_for_collector(obj, old)):
             return
         if resource in ROLES:
@@ -92,12 +97,12 @@ class EscalationCheck:
         return decision.allowed
 
     def missing(self, user: request.UserInfo, namespace: str, wanted: tuple[rules.Rule, ...]) -> str:
-        """Empty if the user has all of ``wanted``, else upstream's explanation."""
+        """Describes the rules in ``wanted`` that the user lacks, or returns an empty string."""
         granted, problems = self._resolver.granted(user, namespace)
         return self._explain(user, [grant.rule for grant in granted], wanted, problems)
 
     async def _missing(self, user: request.UserInfo, namespace: str, wanted: tuple[rules.Rule, ...]) -> str:
-        """``missing`` in a worker: the work depends on stored roles, however small the request is."""
+        """Runs ``missing`` in a worker, because its cost depends on the stored roles."""
         granted, problems = self._resolver.granted(user, namespace)
         held = [grant.rule for grant in granted]
         return await budget.offload(user.name, self._explain, user, held, wanted, problems)
@@ -124,7 +129,7 @@ class EscalationCheck:
 
 
 def only_for_collector(obj: Object, old: Object) -> bool:
-    """Whether only fields change that the garbage collector writes: it may, without holding every permission.
+    """Whether only garbage collection fields change, which needs no escalation check.
 
     Source: kubernetes/pkg/registry/rbac/helpers.go (IsOnlyMutatingGCFields).
     """

@@ -1,4 +1,4 @@
-"""Builds the authorizers from the flags or from ``--authorization-config``, and follows that file.
+"""Builds the authorizers from flags or ``--authorization-config``, and reloads that file.
 
 Source: kubernetes/pkg/kubeapiserver/{authorizer/{config,reload}.go,options/authorization.go}.
 """
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 MODES = ("ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook")
 FLAG = "authorization-config"
-#: Flags that say the same as the file does.
+#: Flags that overlap with the configuration file.
 _FLAGS = (
     "authorization-mode",
     "authorization-policy-file",
@@ -36,7 +36,7 @@ _FLAGS = (
 
 
 class AuthorizationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Each field is the flag ``--authorization-<name>``. ``given``: the flags on the command line."""
+    """The ``--authorization-*`` flags. ``given`` names those that were set explicitly."""
 
     mode: tuple[str, ...] = ("AlwaysAllow",)
     config: str = ""
@@ -49,7 +49,7 @@ class AuthorizationOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Authorization(union.UnionAuthorizer):
-    """All modes together. ``rbac`` is there in that mode: escalation checks ask it for rules."""
+    """The configured chain of authorizers. ``rbac`` is exposed for escalation checks."""
 
     def __init__(self, options: AuthorizationOptions, store: Store) -> None:
         self._options = options
@@ -62,7 +62,7 @@ class Authorization(union.UnionAuthorizer):
         self._started = frozenset(self._local)
 
     async def run(self) -> None:
-        """Follows the configuration file, if there is one."""
+        """Watches the configuration file, if there is one."""
         if self._options.config:
             config_reload_metrics.metrics("authorization").applied(config_reload_metrics.digest(self._data))
             await config_reload.follow(self._options.config, self._reload, self._stamp)
@@ -95,7 +95,7 @@ class Authorization(union.UnionAuthorizer):
         return modes
 
     def _from_file(self, *, first: bool) -> list[union.Named]:
-        """Empty when the file says what it said before."""
+        """Builds the authorizers from the file, or returns an empty list if it is unchanged."""
         from control_plane.apiserver.authorization import configuration
 
         path = self._options.config
@@ -115,7 +115,10 @@ class Authorization(union.UnionAuthorizer):
         return modes
 
     def _check_types(self, wanted: set[str]) -> None:
-        """What was there at start stays, what needs a state of its own is not added. Raises: ValueError."""
+        """Rejects a reload that removes an initial authorizer type or adds a stateful one.
+
+        Raises: ValueError.
+        """
         missing = self._started - wanted
         if missing:
             raise ValueError(
@@ -127,7 +130,7 @@ class Authorization(union.UnionAuthorizer):
             )
 
     def _mode(self, mode: str) -> union.ModeAuthorizer:
-        """An authorizer of this process; there is one of each."""
+        """Returns the single instance of a built-in authorizer."""
         found = self._local.get(mode)
         if found is not None:
             return found
@@ -187,7 +190,10 @@ class Authorization(union.UnionAuthorizer):
 
 
 def check(options: AuthorizationOptions) -> None:
-    """Raises: ValueError for flags that do not fit together."""
+    """Checks that the flags are consistent.
+
+    Raises: ValueError.
+    """
     if options.config:
         named = sorted(options.given.intersection(_FLAGS) - {"authorization-policy-file"})
         if named:
@@ -220,12 +226,18 @@ def check(options: AuthorizationOptions) -> None:
 
 
 def build(options: AuthorizationOptions, store: Store) -> Authorization:
-    """Raises: OSError, ValueError, UsageError for flags and files that cannot be used."""
+    """Builds the chain of authorizers.
+
+    Raises: OSError, ValueError, UsageError for flags and files that cannot be used.
+    """
     return Authorization(options, store)
 
 
 def build_authorizer(modes: Sequence[str], store: Store) -> Authorization:
-    """Of ``--authorization-mode`` alone. Raises: ValueError."""
+    """Builds the chain from ``--authorization-mode`` alone.
+
+    Raises: ValueError.
+    """
     return build(AuthorizationOptions(mode=tuple(modes)), store)
 
 

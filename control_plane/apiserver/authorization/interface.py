@@ -1,4 +1,7 @@
-"""How a stage asks whether something is allowed. Source: k8s.io/apiserver/pkg/authorization/authorizer."""
+"""The authorizer interface and its attributes and decisions.
+
+Source: k8s.io/apiserver/pkg/authorization/authorizer.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,11 @@ from control_plane.apiserver.request import UserInfo
 
 
 class AuthorizationAttributes(msgspec.Struct, frozen=True, kw_only=True):
-    """Selectors come as the text of a request, or (from an access review) as requirements, which then count:
-    ``None`` is "not given", an empty tuple "given, but nothing in it is understood"."""
+    """The attributes of a request to authorize.
+
+    Selectors are either a request's raw text or an access review's requirements, which take precedence. None
+    means absent, and an empty tuple means that no requirement was understood.
+    """
 
     user: UserInfo
     verb: str
@@ -32,8 +38,10 @@ class AuthorizationAttributes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """``reason`` is shown to the caller and goes into the audit annotations. ``error`` is what kept an
-    authorizer from deciding: without an allowance the request then fails with 500."""
+    """An authorizer's decision.
+
+    ``reason`` goes to the client and the audit log. An ``error`` causes a 500 unless the request is allowed.
+    """
 
     verdict: Literal["allow", "deny", "no-opinion"]
     reason: str = ""
@@ -45,11 +53,13 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Authorizer(Protocol):
+    """Decides whether a request is allowed."""
+
     async def authorize(self, attributes: AuthorizationAttributes) -> Decision: ...
 
 
 class Rules(NamedTuple):
-    """What a user may do, as far as rules can tell it (SelfSubjectRulesReview)."""
+    """A user's permissions, for a SelfSubjectRulesReview."""
 
     resource: list[dict[str, object]]
     non_resource: list[dict[str, object]]
@@ -58,11 +68,13 @@ class Rules(NamedTuple):
 
 
 class RuleResolver(Protocol):
+    """Lists a user's permissions in a namespace."""
+
     def rules_for(self, user: UserInfo, namespace: str) -> Rules: ...
 
 
 def refused(attributes: AuthorizationAttributes, reason: str) -> errors.StatusError:
-    """403 in upstream's words.
+    """Builds the 403 error with upstream's message.
 
     Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/errors.go (forbiddenMessage).
     """

@@ -1,4 +1,4 @@
-"""Metrics of authorization: counted in a dict on the way, rendered when scraped.
+"""Authorization metrics, which are counted in a dict and rendered on each scrape.
 
 Source: k8s.io/apiserver/pkg/authorization/{metrics,cel}/metrics.go, pkg/endpoints/filters/metrics.go,
 plugin/pkg/authorizer/webhook/metrics.
@@ -43,6 +43,8 @@ REGISTRY.register(DECISIONS)
 
 
 class WebhookMetrics:
+    """The metrics of authorization webhooks and their match conditions."""
+
     def __init__(self) -> None:
         self.evaluations = Counter(
             "apiserver_authorization_webhook_evaluations",
@@ -82,5 +84,5 @@ class WebhookMetrics:
 
 @cache
 def webhook() -> WebhookMetrics:
-    """Made with the first webhook."""
+    """Returns the webhook metrics, which are registered on first use."""
     return WebhookMetrics()

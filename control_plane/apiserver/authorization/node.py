@@ -1,6 +1,6 @@
-"""The node authorizer: a kubelet reads what its pods need, and writes about itself.
+"""The Node authorizer, which limits a kubelet to its own objects and those that its pods need.
 
-What a request's path does not tell (the body) is checked by the NodeRestriction admission plug-in.
+Request bodies are checked by the NodeRestriction admission plugin.
 
 Source: kubernetes/plugin/pkg/auth/authorizer/node/node_authorizer.go, pkg/auth/nodeidentifier.
 """
@@ -39,8 +39,10 @@ _UNRELATED = "no relationship found between node"
 
 
 class NodeAuthorizer:
-    """A kubelet may ask another API server than the one that told it of its pod. So before a relation is
-    denied, this server's cache is brought up to date."""
+    """Authorizes kubelets by the node graph.
+
+    The cache is refreshed before a denial, because the kubelet may have seen its pod on another API server.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -79,7 +81,7 @@ class NodeAuthorizer:
         return ALLOW if self._by_rules(attributes) else _no()
 
     def rules_for(self, user: UserInfo, namespace: str) -> interface.Rules:
-        """What a node may do depends on its pods: there is no list of it."""
+        """Returns an incomplete result for nodes, whose permissions depend on their pods."""
         if not node_identity(user)[1]:
             return interface.Rules([], [], False)
         return interface.Rules([], [], True, "node authorizer does not support user rule resolution")
@@ -168,7 +170,7 @@ class NodeAuthorizer:
         if a.subresource:
             return _no("cannot authorize PodCertificateRequest subresources")
         if a.verb == "create":
-            # Admission looks at whose certificate is asked for.
+            # NodeRestriction checks which pod the certificate is for.
             return ALLOW
         if a.verb == "get":
             return self._related(node, "podcertificaterequests", a)

@@ -1,4 +1,4 @@
-"""Which objects belong to which node, through the pods bound to it.
+"""Tracks which objects each node can access through its pods.
 
 node ← pod ← secret, configmap, serviceaccount, resourceclaim, pvc ← pv ← secret; node ← volumeattachment,
 resourceslice, podcertificaterequest. Edges are counted per node, so that a question is a dictionary look-up.
@@ -36,7 +36,7 @@ Vertex = tuple[str, str, str]
 MIRROR_ANNOTATION = "kubernetes.io/config.mirror"
 #: Volume sources of a pod with ``secretRef.name``.
 _POD_SECRET_REFS = ("cephfs", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos", "cinder")
-#: The same of a persistent volume, where the reference may name a namespace.
+#: The same for PersistentVolumes, whose references can name a namespace.
 _VOLUME_SECRET_REFS = ("cephfs", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos")
 #: Secrets of a CSI volume that the kubelet reads (the others are read by controllers).
 _CSI_SECRET_REFS = ("nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef")
@@ -84,6 +84,8 @@ class _Pod(msgspec.Struct, frozen=True):
 
 
 class NodeGraph:
+    """The graph of relations between nodes and objects, updated from the watch cache."""
+
     def __init__(self, store: Store) -> None:
         self._pods: dict[tuple[str, str], _Pod] = {}
         self._nodes_of: dict[Vertex, Counter[str]] = {}
@@ -188,7 +190,7 @@ class NodeGraph:
 
 
 def pod_vertices(pod: Object) -> Iterator[Vertex]:
-    """Everything that the node of this pod may read because of it."""
+    """Yields the objects that the pod gives its node access to."""
     metadata, spec = pod["metadata"], pod.get("spec") or {}
     namespace, name = metadata["namespace"], metadata["name"]
     yield ("pods", namespace, name)

@@ -22,7 +22,7 @@ from control_plane.apiserver.storage.interface import Event, Store
 
 GROUP = "rbac.authorization.k8s.io"
 NO_OPINION = interface.Decision("no-opinion")
-#: Remembered answers; all are dropped together when there are more.
+#: The size of the decision cache, which is cleared when it is full.
 CACHE_SIZE = 20_000
 
 Subject = tuple[str, str]
@@ -46,14 +46,14 @@ class Binding(msgspec.Struct, frozen=True):
 
 
 class Granted(msgspec.Struct, frozen=True):
-    """A rule and the binding that gives it; ``reason`` is told when it allows."""
+    """A rule that a user holds, with the reason to report when it allows a request."""
 
     rule: rules.Rule
     reason: str
 
 
 class _Answer(msgspec.Struct, frozen=True):
-    """For one (user, namespace, verb, resource): who may do it to any object, or to which names."""
+    """The cached decisions for a user, namespace, verb and resource: for all objects, or by name."""
 
     always: interface.Decision | None
     by_name: dict[str, interface.Decision]
@@ -61,6 +61,8 @@ class _Answer(msgspec.Struct, frozen=True):
 
 
 class RBACAuthorizer:
+    """Authorizes requests by Roles, ClusterRoles and their bindings."""
+
     def __init__(self, store: Store) -> None:
         self._roles: dict[tuple[str, str], tuple[rules.Rule, ...]] = {}
         self._cluster_roles: dict[str, tuple[rules.Rule, ...]] = {}
@@ -242,7 +244,7 @@ def read_binding(obj: Object) -> Binding:
     for subject in obj.get("subjects") or ():
         kind, name = subject.get("kind"), subject.get("name") or ""
         if kind == "ServiceAccount":
-            # In a RoleBinding an account without a namespace is one of the binding's own.
+            # A ServiceAccount subject defaults to the RoleBinding's namespace.
             owner = subject.get("namespace") or namespace
             if owner:
                 key = ("User", f"system:serviceaccount:{owner}:{name}")
@@ -255,6 +257,6 @@ def read_binding(obj: Object) -> Binding:
 
 
 def aggregate(problems: tuple[str, ...]) -> str:
-    """One message as it is, several in brackets, as upstream's aggregated errors."""
+    """Formats messages like upstream's aggregate errors."""
     distinct = list(dict.fromkeys(problems))
     return distinct[0] if len(distinct) == 1 else "[" + ", ".join(distinct) + "]"

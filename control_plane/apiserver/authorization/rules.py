@@ -1,4 +1,4 @@
-"""Policy rules of RBAC: whether one matches a request, whether some cover another, how they are shown.
+"""Matches, compares and formats RBAC policy rules.
 
 Pure functions over ``rbac.authorization.k8s.io/v1`` PolicyRule objects.
 
@@ -24,7 +24,7 @@ _LONGEST_SHOWN: Final = 512
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A policy rule in the form it is matched in."""
+    """A policy rule, compiled for fast matching."""
 
     verbs: frozenset[str]
     api_groups: frozenset[str]
@@ -33,7 +33,7 @@ class Rule(msgspec.Struct, frozen=True):
     non_resource_urls: tuple[str, ...]
 
     def matches_resource(self, verb: str, group: str, combined: str, subresource: str) -> bool:
-        """Whatever the object's name; ``combined`` is ``resource`` or ``resource/subresource``."""
+        """Matches everything but the object's name. ``combined`` is ``resource[/subresource]``."""
         if verb not in self.verbs and ALL not in self.verbs:
             return False
         if group not in self.api_groups and ALL not in self.api_groups:
@@ -66,7 +66,7 @@ def compile_rule(rule: Mapping[str, Any]) -> Rule:
 
 
 def compile_rules(obj: Mapping[str, Any]) -> tuple[Rule, ...]:
-    """Of a Role or ClusterRole."""
+    """Compiles the rules of a Role or ClusterRole."""
     return tuple(compile_rule(rule) for rule in obj.get("rules") or ())
 
 
@@ -205,7 +205,7 @@ def compact(parts: Iterable[Rule]) -> list[Rule]:
 
 
 def show(rule: Rule) -> str:
-    """``{APIGroups:[""], Resources:["pods"], Verbs:["get"]}``, the form of upstream's messages."""
+    """Formats a rule as upstream does: ``{APIGroups:[""], Resources:["pods"], Verbs:["get"]}``."""
     fields = (
         ("APIGroups", sorted(rule.api_groups)),
         ("Resources", sorted(rule.resources)),

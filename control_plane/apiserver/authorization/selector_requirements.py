@@ -1,6 +1,6 @@
-"""Selectors of a request as requirements: what narrows a request may widen who is allowed to make it.
+"""Parses label and field selectors for selector-based authorization.
 
-Requirements are joined by "and", so that dropping one that is not understood asks for more, never for less.
+Requirements are ANDed, so it is safe to drop an unknown one: the request then needs broader permissions.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/authorization.go, kubernetes/pkg/registry/authorization/util,
 KEP-4601.
@@ -49,7 +49,7 @@ def label_requirements(attributes: AuthorizationAttributes) -> tuple[Requirement
 
 
 def show(requirements: Iterable[Requirement]) -> list[Object]:
-    """As the requirements of an access review; operators that it cannot express are left out."""
+    """Formats requirements for an access review, omitting unsupported operators."""
     return [
         {"key": r.key, "operator": _SHOWN[r.operator], "values": list(r.values)}
         if r.operator not in ("Exists", "DoesNotExist")
@@ -79,7 +79,7 @@ def from_review_fields(given: Mapping[str, Any] | None) -> tuple[tuple[Requireme
 
 
 def from_review_labels(given: Mapping[str, Any] | None) -> tuple[tuple[Requirement, ...] | None, bool]:
-    """The same of a ``labelSelector``."""
+    """Like ``from_review_fields``, for a ``labelSelector``."""
     if given is None:
         return None, False
     raw = given.get("rawSelector") or ""
@@ -100,7 +100,10 @@ def from_review_labels(given: Mapping[str, Any] | None) -> tuple[tuple[Requireme
 
 
 def _fields(text: str) -> tuple[Requirement, ...]:
-    """Raises SelectorError."""
+    """Parses a field selector into requirements.
+
+    Raises: SelectorError.
+    """
     return tuple(
         Requirement(r.field, r.operator, (r.value,)) for r in selectors.parse_fields(text).requirements
     )

@@ -1,6 +1,6 @@
-"""The authorizers in order: the first that has an opinion decides.
+"""The chain of authorizers.
 
-``system:masters`` comes before all of them, so that a broken policy can always be mended.
+``system:masters`` is checked first, so that administrators can always fix a broken policy.
 
 Source: k8s.io/apiserver/pkg/authorization/{union,authorizerfactory,metrics}.
 """
@@ -21,9 +21,9 @@ class ModeAuthorizer(interface.Authorizer, interface.RuleResolver, Protocol):
 
 
 class Named(msgspec.Struct, frozen=True):
-    """An authorizer with what its decisions are counted under; without a type they are not.
+    """An authorizer with its metric labels. Decisions are only counted if it has a ``type``.
 
-    ``name`` also stands before the reasons of one that leaves the decision to others.
+    ``name`` also prefixes the reason when it has no opinion.
     """
 
     authorizer: ModeAuthorizer
@@ -32,11 +32,13 @@ class Named(msgspec.Struct, frozen=True):
 
 
 class UnionAuthorizer:
+    """Calls the authorizers in order until one allows or denies the request."""
+
     def __init__(self, modes: Sequence[Named]) -> None:
         self.replace(modes)
 
     def replace(self, modes: Sequence[Named]) -> None:
-        """From now on these decide."""
+        """Replaces the chain of authorizers."""
         self._modes = tuple((mode.authorizer, mode) for mode in modes)
 
     async def authorize(self, attributes: interface.AuthorizationAttributes) -> interface.Decision:
@@ -71,7 +73,7 @@ class UnionAuthorizer:
 
 
 def joined(problems: Sequence[str]) -> str:
-    """One message as it is, several in brackets, as upstream's aggregated errors."""
+    """Formats messages like upstream's aggregate errors."""
     distinct = list(dict.fromkeys(problems))
     if len(distinct) < 2:
         return distinct[0] if distinct else ""
@@ -79,7 +81,7 @@ def joined(problems: Sequence[str]) -> str:
 
 
 class PrivilegedGroups:
-    """Members may do everything."""
+    """Allows every request from members of the given groups."""
 
     def __init__(self, *groups: str) -> None:
         self._groups = frozenset(groups)
@@ -94,6 +96,8 @@ class PrivilegedGroups:
 
 
 class AlwaysAllow:
+    """Allows every request."""
+
     async def authorize(self, attributes: interface.AuthorizationAttributes) -> interface.Decision:
         return interface.Decision("allow")
 
@@ -103,6 +107,8 @@ class AlwaysAllow:
 
 
 class AlwaysDeny:
+    """Never allows a request."""
+
     async def authorize(self, attributes: interface.AuthorizationAttributes) -> interface.Decision:
         return interface.Decision("no-opinion", "Everything is forbidden.")
 

@@ -1,7 +1,7 @@
-"""An authorizer elsewhere: it is sent a SubjectAccessReview and answers with its status.
+"""Webhook authorization, which delegates decisions through SubjectAccessReviews.
 
-Answers are kept for a while, those that allow longer than the others; so nothing that a webhook takes back is
-gone at once.
+Responses are cached, by default longer if they allow, so a revoked permission does not take effect
+immediately.
 
 Source: k8s.io/apiserver/plugin/pkg/authorizer/webhook/webhook.go.
 """
@@ -20,7 +20,7 @@ from control_plane.apiserver.request import UserInfo
 from control_plane.apiserver.webhook.failure import CallFailed
 
 CACHE_SIZE = 8192
-#: What the asker chooses may not fill the cache: longer attributes are asked for every time.
+#: Requests with longer attributes are not cached, so that clients cannot exhaust memory.
 _CACHEABLE_LENGTH = 10_000
 
 
@@ -28,14 +28,17 @@ class Poster(Protocol):
     """Implemented by ``webhook.client.WebhookClient``."""
 
     async def post(self, body: Object, timeout: float | None = None) -> Object:
-        """Raises CallFailed."""
+        """Posts a review and returns the response.
+
+        Raises: CallFailed.
+        """
 
 
 class WebhookAuthorizer:
-    """Args:
-    version: of the reviews that are sent, v1 or v1beta1.
-    authorized_ttl, unauthorized_ttl: seconds that answers are kept; 0: not at all.
-    on_error: the verdict when the webhook or a match condition fails.
+    """Sends SubjectAccessReviews of ``version`` v1 or v1beta1 and caches the decisions.
+
+    The TTLs are in seconds, and 0 disables caching. ``on_error`` is the verdict if the call or a condition
+    fails.
     """
 
     def __init__(
@@ -117,7 +120,7 @@ class WebhookAuthorizer:
         return status if isinstance(status, dict) else {}
 
     def _forget(self) -> None:
-        """Drops what has run out; everything, if nothing has."""
+        """Evicts expired entries, and clears the cache if it is still full."""
         now = self._clock()
         self._known = {key: value for key, value in self._known.items() if value[0] > now}
         if len(self._known) >= CACHE_SIZE:

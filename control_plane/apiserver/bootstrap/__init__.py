@@ -1,2 +1,1 @@
-"""What the API server does once it serves: the objects that every cluster has, and upkeep of a few of
-them."""
+"""Creates and maintains the built-in objects of a cluster after the API server starts."""

@@ -1,7 +1,6 @@
-"""Aggregated ClusterRoles (admin, edit, view) take in the rules of the roles that are labelled for them.
+"""Fills aggregated ClusterRoles, such as admin, edit and view, from the roles that they select.
 
-Level-triggered: any change of a ClusterRole leads to one look at all aggregated ones. Each API server does
-it, and writes only what differs.
+Any ClusterRole change reconciles all of them. Every API server does this and only writes differences.
 
 Source: kubernetes/pkg/controller/clusterroleaggregation (a controller there).
 """
@@ -20,13 +19,15 @@ from control_plane.lib.clock import Clock
 log = logging.getLogger(__name__)
 
 PREFIX = "clusterroles"
-#: Seconds: changes that come together are looked at together; failures are tried again.
+#: The delays in seconds for batching changes and for retrying a failure.
 SETTLE = 0.1
 RETRY = 5.0
 MAX_ROUNDS = 10
 
 
 class Aggregation:
+    """The ClusterRole aggregation controller."""
+
     def __init__(self, store: Store, write: writer.Writer, clock: Clock) -> None:
         self._store = store
         self._write = write
@@ -37,10 +38,10 @@ class Aggregation:
         self._changed.set()
 
     async def reconcile(self) -> None:
-        """Aggregated roles feed each other (view → edit → admin): rounds until nothing changes any more."""
+        """Aggregates repeatedly until nothing changes, because aggregated roles can include each other."""
         roles = [entry.decode() for entry in self._store.scan(PREFIX)]
         changed: dict[str, list[Object]] = {}
-        # Roles that feed each other in a ring could go on for ever.
+        # Roles that include each other in a cycle might never converge.
         for _ in range(MAX_ROUNDS):
             moved = False
             for index, role in enumerate(roles):

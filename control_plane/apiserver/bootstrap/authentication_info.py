@@ -1,4 +1,4 @@
-"""Tells extension API servers how to recognise users: the ConfigMap extension-apiserver-authentication.
+"""Publishes the extension-apiserver-authentication ConfigMap for extension API servers.
 
 Source: kubernetes/pkg/controlplane/controller/clusterauthenticationtrust.
 """
@@ -19,7 +19,10 @@ _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE
 
 
 def wanted_data(options: AuthenticationOptions) -> dict[str, str]:
-    """Raises: OSError."""
+    """Returns the ConfigMap's data for this server's CAs and request headers.
+
+    Raises: OSError.
+    """
     data: dict[str, str] = {}
     if options.client_ca_file:
         data["client-ca-file"] = Path(options.client_ca_file).read_text()
@@ -38,7 +41,7 @@ def wanted_data(options: AuthenticationOptions) -> dict[str, str]:
 
 
 def merged(present: dict[str, str], wanted: dict[str, str]) -> dict[str, str]:
-    """While a CA is being replaced the API servers differ: certificates add up."""
+    """Merges the data and combines CA bundles, because API servers differ during a CA rotation."""
     result = {**present, **wanted}
     for name in ("client-ca-file", "requestheader-client-ca-file"):
         if name in present and name in wanted:

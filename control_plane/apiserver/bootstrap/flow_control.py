@@ -1,8 +1,7 @@
-"""Keeps the bootstrap objects of priority and fairness in the store.
+"""Maintains the default API Priority and Fairness objects.
 
-Mandatory objects are brought back to their specification whoever changed them. Suggested ones follow their
-annotation ``apf.kubernetes.io/autoupdate-spec``: "true" keeps them as the table says, "false" leaves them to
-the operator, none means that nobody has decided: an object that was never edited (generation 1) follows.
+Mandatory objects are always restored. Suggested ones are restored if ``apf.kubernetes.io/autoupdate-spec`` is
+true, or if it is absent and the object was never edited.
 
 Source: kubernetes/pkg/registry/flowcontrol/{rest,ensurer}.
 """
@@ -30,11 +29,11 @@ INTERVAL: Final = 60.0
 
 
 def with_mandatory(found: Object, wanted: Object) -> Object | None:
-    """What a mandatory object must become; ``None``: it is fine."""
+    """Returns the corrected mandatory object, or None if it is up to date."""
     annotations = meta.annotations_of(found)
     spec, same = wanted["spec"], found.get("spec") == wanted["spec"]
     if found["metadata"]["name"] == table.EXEMPT and not same and "exempt" in spec:
-        # The exempt level's shares are the operator's.
+        # Administrators may change the exempt level's shares.
         own = (found.get("spec") or {}).get("exempt")
         spec = {**spec, "exempt": own or spec["exempt"]}
         same = found.get("spec") == spec
@@ -44,7 +43,7 @@ def with_mandatory(found: Object, wanted: Object) -> Object | None:
 
 
 def with_suggested(found: Object, wanted: Object) -> Object | None:
-    """What a suggested object should become; ``None``: it is fine or the operator's own."""
+    """Returns the corrected suggested object, or None if it needs no update."""
     decided = meta.annotations_of(found).get(table.AUTOUPDATE, "").lower()
     follows = decided in ("true", "1", "t")
     if decided not in ("true", "1", "t", "false", "0", "f"):
@@ -62,13 +61,15 @@ def _changed(found: Object, spec: Object | None, setting: str) -> Object:
 
 
 class FlowControlObjects:
+    """Periodically reconciles the default FlowSchemas and PriorityLevelConfigurations."""
+
     def __init__(self, store: Store, write: writer.Writer, clock: Clock) -> None:
         self._store = store
         self._write = write
         self._clock = clock
 
     async def ensure(self) -> None:
-        """One round. Levels come before the schemas that name them."""
+        """Reconciles the priority levels, and then the flow schemas that reference them."""
         await self._maintain(LEVELS, table.LEVELS)
         await self._maintain(SCHEMAS, table.SCHEMAS)
         await self._remove_former(LEVELS, table.LEVELS)
@@ -80,7 +81,7 @@ class FlowControlObjects:
             await self._write.ensure(resource, obj, lambda found, obj=obj, rule=rule: rule(found, obj))  # type: ignore[misc]
 
     async def _remove_former(self, resource: writer.ResourceId, wanted: Sequence[Object]) -> None:
-        """Objects that an older version suggested and nobody has made their own."""
+        """Deletes auto-updated objects that only an earlier release suggested."""
         names = {meta.name_of(obj) for obj in wanted}
         for entry in self._store.scan(resource.resource):
             if entry.name in names:

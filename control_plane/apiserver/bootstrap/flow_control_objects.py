@@ -1,7 +1,4 @@
-"""The priority levels and flow schemas that every API server starts with, as tables.
-
-Mandatory objects hold whatever is in the store; suggested ones are kept up as long as their annotation
-``apf.kubernetes.io/autoupdate-spec`` says so.
+"""The mandatory and suggested priority levels and flow schemas, which ``flow_control`` maintains.
 
 Source: k8s.io/apiserver/pkg/apis/flowcontrol/bootstrap/default.go.
 """

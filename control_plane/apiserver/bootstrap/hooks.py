@@ -32,7 +32,7 @@ from control_plane.lib.clock import Clock, RealClock
 
 log = logging.getLogger(__name__)
 
-#: Seconds between tries of a hook that failed, and between looks at the system's namespaces.
+#: The retry delays for a failed hook and the interval for checking system namespaces, in seconds.
 FIRST_RETRY = 0.2
 LAST_RETRY = 5.0
 NAMESPACES_INTERVAL = 60.0
@@ -41,7 +41,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 
 
 class BootstrapOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``endpoint_reconciler_type``: ``lease`` or ``none``. ``rbac``: whether that mode is on."""
+    """The settings of the post-start hooks. ``endpoint_reconciler_type`` is ``lease`` or ``none``."""
 
     advertise_address: str
     secure_port: int = 6443
@@ -52,7 +52,7 @@ class BootstrapOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Hook(msgspec.Struct, frozen=True):
-    """``upkeep`` runs on as long as the server after ``step`` has succeeded."""
+    """A post-start hook. After ``step`` succeeds, ``upkeep`` runs for the server's lifetime."""
 
     name: str
     step: Step
@@ -60,7 +60,7 @@ class Hook(msgspec.Struct, frozen=True):
 
 
 class PostStartHooks:
-    """Make it before the store starts (it registers a prefix), ``run`` it when the server serves."""
+    """Runs the hooks once the server is serving. Create it before the store starts."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class PostStartHooks:
         return (Hook("rbac/bootstrap-roles", lambda: rbac.reconcile(write), aggregate.run),)
 
     def checks(self) -> dict[str, Step]:
-        """For /readyz: ``poststarthook/<name>`` → raises RuntimeError until the hook has succeeded."""
+        """Returns a ``/readyz`` check for each hook, which fails until the hook has succeeded."""
         return {f"poststarthook/{hook.name}": self._check(hook.name) for hook in self.hooks}
 
     def _check(self, name: str) -> Step:
@@ -130,7 +130,7 @@ class PostStartHooks:
         return check
 
     async def run(self) -> None:
-        """Until cancelled. The first hook makes the namespaces that others write to; they run together."""
+        """Creates the system namespaces, then runs the other hooks concurrently until cancelled."""
         first, *others = self.hooks
         async with asyncio.TaskGroup() as upkeep:
 
@@ -168,7 +168,7 @@ class PostStartHooks:
                 log.error("unable to create the system namespaces: %s", error)
 
     async def stop(self) -> None:
-        """When the server begins to stop: clients of the kubernetes Service go elsewhere."""
+        """Removes this server from the endpoints of the kubernetes Service at the start of shutdown."""
         try:
             async with asyncio.timeout(2.0):
                 await self._service.stop()

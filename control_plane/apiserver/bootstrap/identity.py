@@ -1,4 +1,4 @@
-"""Each API server tells that it lives, by a Lease ``apiserver-<hash>`` in kube-system; who is dead loses it.
+"""API server identity: each server holds a Lease named ``apiserver-<hash>`` in kube-system.
 
 Source: kubernetes/pkg/controlplane/{instance.go, controller/apiserverleasegc}, KEP-1965.
 """
@@ -38,6 +38,8 @@ def lease_name(host: str) -> str:
 
 
 class Identity:
+    """Renews this server's identity Lease and garbage-collects expired ones."""
+
     def __init__(self, store: Store, write: writer.Writer, clock: Clock, host: str = "") -> None:
         self._store = store
         self._write = write
@@ -89,7 +91,7 @@ class Identity:
                 log.error("failed to update lease: %s", error)
 
     async def collect(self) -> None:
-        """Deletes the leases of servers that have been silent for as long as theirs lasts."""
+        """Deletes the expired Leases of other API servers."""
         now = self._clock.now()
         for entry in self._store.scan(_PREFIX, NAMESPACE):
             if entry.labels.get(IDENTITY_LABEL) != IDENTITY or entry.name == self.name:

@@ -1,7 +1,7 @@
-"""The Service ``kubernetes``, and its endpoints: every API server that is alive.
+"""Maintains the ``kubernetes`` Service, whose endpoints are the live API servers.
 
-Each API server keeps a lease (a key with a time to live) with its address, and writes the endpoints from all
-leases. A server that dies leaves them when its lease runs out, at once when it stops in good order.
+Each server stores its address in a key with a TTL and builds the endpoints from all such leases. A server is
+removed when its lease expires, or immediately on graceful shutdown.
 
 Source: kubernetes/pkg/controlplane/controller/kubernetesservice, reconcilers/lease.go.
 """
@@ -27,13 +27,13 @@ log = logging.getLogger(__name__)
 LEASES: Final = "masterleases"
 NAMESPACE: Final = "default"
 NAME: Final = "kubernetes"
-#: Seconds. Upstream has 15 and 10: clients in pods meet a dead server for as long as its lease lasts.
+#: In seconds. These are below upstream's 15 and 10, because pods reach a dead server until its lease expires.
 LEASE_TTL: Final = 12
 INTERVAL: Final = 5.0
 
 
 class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``service_cidrs``: the first one is of the Service's own family."""
+    """The Service's settings. The first of ``service_cidrs`` determines its IP family."""
 
     advertise_address: str
     secure_port: int
@@ -42,6 +42,8 @@ class ServiceOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KubernetesService:
+    """Reconciles the Service, its Endpoints and its EndpointSlice."""
+
     def __init__(self, options: ServiceOptions, store: Store, write: writer.Writer, clock: Clock) -> None:
         self._options = options
         self._store = store
@@ -54,7 +56,7 @@ class KubernetesService:
             store.register(LEASES, lambda obj: ({}, {}), namespaced=False)
 
     async def start(self) -> None:
-        """The Service. Its endpoints are upkeep: a server is ready without them, as upstream's is."""
+        """Creates the Service. As upstream, readiness does not wait for the endpoints."""
         await self._write.ensure(
             writer.SERVICES, kubernetes_service(self._options), lambda found: _with_port(found, self._options)
         )
@@ -66,7 +68,7 @@ class KubernetesService:
             self._wake.set()
 
     async def run(self) -> None:
-        """Keeps the lease and the endpoints. A server that comes or goes is seen at once."""
+        """Renews the lease, and updates the endpoints as soon as a server joins or leaves."""
         if not self._options.lease:
             return
         told = ""

@@ -1,6 +1,6 @@
-"""Since when the use of service-account tokens in Secrets has been tracked: a ConfigMap of kube-system.
+"""Records the date since which the use of legacy service account tokens has been tracked.
 
-The controller that removes unused tokens needs to know it: before, a missing label says nothing.
+The token cleaner needs it, because a missing last-used label says nothing about earlier use.
 
 Source: kubernetes/pkg/controlplane/controller/legacytokentracking/controller.go, KEP-2800.
 """
@@ -25,12 +25,14 @@ _INTERVAL = 60.0
 
 
 class LegacyTokenTracking:
+    """Maintains the tracking ConfigMap in kube-system."""
+
     def __init__(self, write: writer.Writer, clock: Clock) -> None:
         self._write = write
         self._clock = clock
 
     async def ensure(self) -> None:
-        """A date in the future would hold up the removal, and one that is none is no date."""
+        """Creates the ConfigMap, and resets an invalid or future date that would delay the cleanup."""
         today = self._clock.now().date()
         wanted: Object = {
             "apiVersion": "v1",
@@ -51,7 +53,7 @@ class LegacyTokenTracking:
         await self._write.ensure(writer.CONFIG_MAPS, wanted, change)
 
     async def run(self) -> None:
-        """Keeps it there, until cancelled."""
+        """Reconciles the ConfigMap periodically until cancelled."""
         while True:
             await self._clock.sleep(_INTERVAL)
             try:

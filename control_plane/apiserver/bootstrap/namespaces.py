@@ -1,4 +1,4 @@
-"""The namespaces that every cluster has, and the priority classes of its own pods.
+"""Creates the system namespaces and the system PriorityClasses.
 
 Source: kubernetes/pkg/controlplane/controller/systemnamespaces,
 pkg/registry/scheduling/rest/storage_scheduling.go.

@@ -1,4 +1,4 @@
-"""Brings the cluster's roles and bindings up to the tables: what is missing is added, nothing is taken away.
+"""Reconciles the default roles and bindings by adding missing rules and subjects.
 
 Source: kubernetes/pkg/registry/rbac/rest/storage_rbac.go, k8s.io/component-helpers/auth/rbac/reconciliation.
 """
@@ -29,7 +29,7 @@ PHASES: Final = (
         *namespace_roles.ROLE_BINDINGS,
     ),
 )
-#: Writes under way at once: a new cluster gets some 150 objects.
+#: The number of concurrent writes. A new cluster needs about 150 objects.
 PARALLEL: Final = 16
 
 
@@ -62,7 +62,7 @@ async def _reconcile(write: writer.Writer, wanted: Object) -> None:
 
 
 def with_role(found: Object, wanted: Object) -> Object | None:
-    """``found`` with all that ``wanted`` has; ``None`` if it has that already, or may not be touched."""
+    """Adds what ``found`` lacks, or returns None if it is complete or has opted out of updates."""
     if meta.annotations_of(found).get(_AUTOUPDATE) == "false":
         return None
     changed = _with_metadata(found, wanted)

@@ -1,8 +1,7 @@
-"""Storage version migration: every object of a resource is written once more, in today's form.
+"""Storage version migration, which rewrites a resource's objects in the current storage format.
 
-Upstream's controller manager does it; here the API server does, as it is the one that knows how objects are
-stored: what is as it should be is not written. Of several API servers only the one whose identity lease comes
-first works, so that conditions have one author.
+Upstream runs it in the controller manager. Here the API server does, because it can skip objects that are
+already up to date. Only the server whose identity Lease sorts first is active.
 
 Source: kubernetes/pkg/controller/storageversionmigrator, KEP-4192.
 """
@@ -33,13 +32,15 @@ _REASONS: Final = {
     SUCCEEDED: "StorageVersionMigrationSucceeded",
     FAILED: "StorageVersionMigrationFailed",
 }
-#: Seconds: how often another look is taken although nothing has changed (a leader may have gone).
+#: The resync interval in seconds, which detects the loss of the active server.
 INTERVAL: Final = 30.0
-#: Seconds that an identity lease may be behind before its server is taken for gone.
+#: A server counts as dead when its identity Lease is this many seconds old.
 _SILENT: Final = 60
 
 
 class Migrator:
+    """The controller for StorageVersionMigration objects."""
+
     def __init__(self, store: Store, catalog: Catalog, clock: Clock, host: str = "") -> None:
         self._store = store
         self._catalog = catalog
@@ -127,7 +128,7 @@ class Migrator:
         await self._report(name, SUCCEEDED, "")
 
     async def _report_on_crd(self, crd: str, state: str, migration: str) -> None:
-        """Does nothing for a built-in resource."""
+        """Records the migration's state on the CRD. Does nothing for a built-in resource."""
         if await self._write.get(_CRDS, "", crd) is not None:
             now = meta.format_time(self._clock.now())
             change = partial(_with_migration_state, state=state, migration=migration, now=now)

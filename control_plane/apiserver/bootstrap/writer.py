@@ -1,8 +1,8 @@
-"""Writes of the API server itself, through the same registries as everybody else's.
+"""Lets the API server write its own objects through the regular registries.
 
-They are idempotent: several API servers start at the same moment and want the same objects.
+The writes are idempotent, because several API servers can start at once.
 
-Source: kubernetes/pkg/controlplane (the loopback client has this place upstream).
+Source: the loopback client in kubernetes/pkg/controlplane.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ RBAC = {
 
 
 class Writer:
+    """An in-process client that bypasses authorization and admission."""
+
     def __init__(self, registries: Registries) -> None:
         self._registries = registries
 
@@ -71,7 +73,7 @@ class Writer:
         )
 
     async def get(self, resource: ResourceId, namespace: str, name: str) -> Object | None:
-        """From this server's cache."""
+        """Reads an object from this server's cache."""
         context = self._context(resource, "get", namespace, name)
         try:
             reply = await self._registry(resource).get(context, namespace, name, "0")
@@ -82,7 +84,7 @@ class Writer:
         return reply.decode() if isinstance(reply, Entry) else reply
 
     async def create(self, resource: ResourceId, obj: Object) -> bool:
-        """Whether it was this server that created it."""
+        """Creates the object, and returns False if it already exists."""
         namespace, name = meta.namespace_of(obj), meta.name_of(obj)
         registry = self._registry(resource)
         fresh = {**obj, "metadata": dict(obj["metadata"])}
@@ -106,7 +108,7 @@ class Writer:
         *,
         subresource: str = "",
     ) -> None:
-        """``change`` gets the newest object and returns what it should be (the same: nothing is written)."""
+        """Applies ``change`` to the latest version. An unchanged result is not written."""
         registry = self._registry(resource, subresource)
 
         async def transform(old: Object | None) -> Object:
@@ -120,7 +122,7 @@ class Writer:
     async def ensure(
         self, resource: ResourceId, wanted: Object, change: Callable[[Object], Object | None]
     ) -> None:
-        """Creates ``wanted``, or changes what is there; ``change`` returns ``None`` when that is fine."""
+        """Creates ``wanted`` or updates the existing object. ``change`` returns None to skip the update."""
         namespace, name = meta.namespace_of(wanted), meta.name_of(wanted)
         found = await self.get(resource, namespace, name)
         if found is None:

@@ -1,4 +1,4 @@
-"""Server-side apply: from the body of a PATCH to the object that its configuration makes of the present one.
+"""Decodes a server-side apply request and merges its configuration into the live object.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/patch.go (applyPatcher).
 """
@@ -22,7 +22,10 @@ from control_plane.apiserver.request import RequestContext
 async def transform(
     context: RequestContext, target: Target, chosen: options.WriteOptions, data: bytes
 ) -> Callable[[Object | None], Awaitable[Object]]:
-    """How the configuration makes the new object; may run several times. Raises StatusError 400."""
+    """Returns the function that applies the configuration. It may be called several times.
+
+    Raises: StatusError 400.
+    """
     fields, registry = target.fields, target.registry
     assert fields is not None
     try:
@@ -64,7 +67,7 @@ async def transform(
 
 
 def _check_new(obj: Object, context: RequestContext) -> None:
-    """Who knows the UID of an object means one that was there."""
+    """Checks an object that apply would create. A UID implies an existing object, so it conflicts."""
     metadata = obj.get("metadata") or {}
     if uid := metadata.get("uid"):
         raise errors.conflict(
@@ -76,11 +79,9 @@ def _check_new(obj: Object, context: RequestContext) -> None:
 
 
 def decode(data: bytes) -> tuple[Object, list[str]]:
-    """The configuration, an object in YAML, of which JSON is a part; and what strict decoding says of keys
-    that stand more than once in a map.
+    """Decodes a YAML or JSON configuration, and returns it with its duplicate key errors.
 
-    Raises:
-        StatusError: 400.
+    Raises: StatusError 400.
     """
     try:
         return _decode_json(data)
@@ -89,7 +90,10 @@ def decode(data: bytes) -> tuple[Object, list[str]]:
 
 
 def _decode_json(data: bytes) -> tuple[Object, list[str]]:
-    """Raises: ValueError if the body is not JSON. StatusError 400."""
+    """Decodes a JSON configuration.
+
+    Raises: ValueError if the body is not JSON. StatusError 400.
+    """
     if not data.lstrip().startswith((b"{", b"[")):
         raise ValueError("not a JSON object or array")
     nesting.check(data)
@@ -101,7 +105,7 @@ def _decode_json(data: bytes) -> tuple[Object, list[str]]:
             config = msgspec.json.decode(data)
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from error
-    # Fewer keys than in a JSON text are fewer colons: that is looked at before the keys are.
+    # Duplicate keys lose a colon when re-encoded, which is much cheaper to detect.
     has_repeated = data.count(b":") != codec.encode(config).count(b":")
     return _configuration(config, yamltext.repeated_keys(data) if has_repeated else [])
 
@@ -109,7 +113,7 @@ def _decode_json(data: bytes) -> tuple[Object, list[str]]:
 def _decode_yaml(data: bytes) -> tuple[Object, list[str]]:
     try:
         config, repeated = yamltext.parse_body(data)
-        # Aliases stand for one value in many places, each of which may change for itself.
+        # Expand YAML aliases into copies that can change independently.
         config = msgspec.json.decode(codec.encode(config))
     except (ValueError, RecursionError) as error:
         raise errors.bad_request(f"error encoding patch: {error}") from error

@@ -1,8 +1,7 @@
-"""Discovery documents: what clients read first to learn which groups, versions and resources there are.
+"""Builds the discovery documents that list the served groups, versions and resources.
 
-Two forms of one truth, the catalog of what is served: the plain documents at `/api`, `/apis` and below, and
-the aggregated ones, which give everything at once and carry an ETag. Pure: the caller negotiates, writes and
-caches.
+Both the legacy documents and aggregated discovery come from the catalog. The caller negotiates the format and
+caches the result.
 
 Source: kubernetes/apiserver pkg/endpoints/discovery, pkg/endpoints/discovery/aggregated; KEP-3352.
 """
@@ -21,7 +20,7 @@ AGGREGATED_GROUP: Final = "apidiscovery.k8s.io"
 
 
 def api_versions(catalog: Catalog, server_address: str = "") -> meta.Object:
-    """`/api`; `server_address` is `host:port` as clients outside should dial it."""
+    """Returns the document for `/api`. `server_address` is the external `host:port`."""
     return {
         "kind": "APIVersions",
         "versions": list(catalog.versions("")),
@@ -30,13 +29,13 @@ def api_versions(catalog: Catalog, server_address: str = "") -> meta.Object:
 
 
 def api_group_list(catalog: Catalog) -> meta.Object:
-    """`/apis`."""
+    """Returns the document for `/apis`."""
     names = dict.fromkeys(group for group, _ in catalog.group_versions() if group)
     return {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_group(catalog, name) for name in names]}
 
 
 def api_group(catalog: Catalog, group: str) -> meta.Object | None:
-    """`/apis/<group>`, or None if there is no such group."""
+    """Returns the document for `/apis/<group>`, or None for an unknown group."""
     if not group or not catalog.versions(group):
         return None
     return {"kind": "APIGroup", "apiVersion": "v1", **_group(catalog, group)}
@@ -50,7 +49,7 @@ def _group(catalog: Catalog, group: str) -> meta.Object:
 
 
 def api_resource_list(catalog: Catalog, group: str, version: str) -> meta.Object | None:
-    """`/api/v1` or `/apis/<group>/<version>`, or None if that is not served."""
+    """Returns the resource list of a group version, or None if it is not served."""
     resources = catalog.in_group_version(group, version)
     if not resources:
         return None
@@ -130,7 +129,7 @@ def _aggregated_group(catalog: Catalog, group: str) -> meta.Object:
 
 
 def _aggregated_resource(resource: scheme.Resource, custom: bool) -> meta.Object:
-    """``custom``: its kinds come with their group and version, others only where these are not its own."""
+    """Describes one resource. Built-in kinds only state a group and version that differ from its own."""
     own = None if custom else resource
     entry: meta.Object = {
         "resource": resource.resource,

@@ -1,4 +1,4 @@
-"""What a request is asked for beyond its own verb."""
+"""Authorization checks that some requests need in addition to their own verb."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from control_plane.apiserver.request import RequestContext
 
 
 def creating(context: RequestContext) -> AuthorizationAttributes:
-    """The question whether its user may create what the request names."""
+    """Returns the attributes for a ``create`` check on the request's resource."""
     info = context.info
     return AuthorizationAttributes(
         user=context.user,

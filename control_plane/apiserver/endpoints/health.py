@@ -19,7 +19,7 @@ _CHECK_TIMEOUT = 10.0
 
 
 class Outcome:
-    """What a check has said so far."""
+    """A check's latest result and its success and failure counts."""
 
     __slots__ = ("failures", "last", "successes")
 
@@ -36,10 +36,10 @@ class Outcome:
 
 
 class HealthChecks:
-    """Named checks of each endpoint, in the order they were added.
+    """The named checks of each health endpoint, in the order they were added.
 
-    ``livez_grace``: seconds from now on for which failures do not count in /livez: a server that takes long
-    to start must not be restarted for it.
+    /livez ignores failures for the first ``livez_grace`` seconds, so that a slow start does not cause a
+    restart.
     """
 
     def __init__(self, *, livez_grace: float = 0.0, clock: Callable[[], float] = time.monotonic) -> None:
@@ -54,7 +54,7 @@ class HealthChecks:
             self._checks[endpoint][name] = check
 
     async def serve(self, request: http.Request, path: str, query: options.Query) -> http.Response | None:
-        """``None`` when the path is none of these."""
+        """Serves a health endpoint, or returns None for another path."""
         endpoint, _, name = path.strip("/").partition("/")
         checks = self._checks.get(endpoint)
         if checks is None:
@@ -99,8 +99,7 @@ class HealthChecks:
 
 
 def seldom(check: Check, seconds: float, *, clock: Callable[[], float] = time.monotonic) -> Check:
-    """The check, passed over for so many seconds after it succeeded. A failure is not kept, as a load
-    balancer waits for its end.
+    """Caches a check's success for ``seconds``. Failures are not cached, so recovery shows at once.
 
     Source: newETCD3Check in k8s.io/apiserver/pkg/storage/storagebackend/factory/etcd3.go.
     """
@@ -116,7 +115,7 @@ def seldom(check: Check, seconds: float, *, clock: Callable[[], float] = time.mo
 
 
 def once(check: Check) -> Check:
-    """The check of something that is begun: it is not asked again when it has succeeded."""
+    """Wraps a startup check so that it is not repeated after its first success."""
     done = False
 
     async def ask() -> None:
@@ -135,6 +134,6 @@ async def problem_of(check: Check) -> str | None:
     try:
         async with asyncio.timeout(_CHECK_TIMEOUT):
             await check()
-    except Exception as error:  # whatever is wrong, the answer is "not healthy"
+    except Exception as error:  # Any error means unhealthy.
         return str(error) or type(error).__name__
     return None

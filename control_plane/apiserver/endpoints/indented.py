@@ -53,7 +53,7 @@ def yaml_frame(head: Object, field: str) -> tuple[bytes, bytes]:
 
 
 def yaml_items(items: bytes) -> bytes:
-    """`items` are JSON values separated by commas."""
+    """Converts comma-separated JSON values to YAML list items."""
     array = b"[%b]" % items
     if _fits(array, b" "):
         return yaml_writer.dump(msgspec.json.decode(array))

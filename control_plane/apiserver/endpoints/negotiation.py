@@ -1,8 +1,8 @@
-"""Which form the client wants its answer in.
+"""Content negotiation: chooses the response format from the Accept header.
 
-JSON, YAML and (for built-in kinds) protobuf are spoken; objects may be asked for as ``Table`` or
-``PartialObjectMetadata`` of meta.k8s.io. Tables are never protobuf, metadata always can be, and a watch is
-never YAML: a client that offers such a form first gets the next one that it offers.
+The media types are JSON, YAML and, for built-in kinds, protobuf. Objects can be requested as ``Table`` or
+``PartialObjectMetadata``. Tables are never protobuf, metadata always can be, and watches are never YAML. An
+unsupported choice falls through to the client's next one.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/negotiation, handlers/rest.go (AllowsMediaTypeTransform).
 """
@@ -27,15 +27,16 @@ _TRANSFORMS = {
     "PartialObjectMetadataList": ("v1", "v1beta1"),
 }
 ALL_TRANSFORMS = frozenset(_TRANSFORMS)
-#: What is only answered and never kept (a review, a binding) has no columns.
+#: Resources that are never stored, such as reviews and bindings, have no table form.
 NO_TABLE = ALL_TRANSFORMS - {"Table"}
 _PRETTY_AGENTS = ("curl", "Wget", "Mozilla/5.0")
 
 
 class Form(msgspec.Struct, frozen=True):
-    """``transform`` is "", "Table" or "PartialObjectMetadata"; ``version`` that of meta.k8s.io.
+    """A negotiated response format.
 
-    ``include`` (Tables): what of each object a row carries: "Metadata", "Object" or "None".
+    ``transform`` is empty, Table or PartialObjectMetadata, in meta.k8s.io ``version``. ``include`` is a
+    Table's includeObject: Metadata, Object or None.
     """
 
     media: str = JSON
@@ -46,7 +47,7 @@ class Form(msgspec.Struct, frozen=True):
 
     @property
     def plain(self) -> bool:
-        """Stored bytes are the answer."""
+        """Whether the stored bytes can be sent unchanged."""
         return self.media == JSON and not self.transform and not self.pretty
 
 
@@ -62,7 +63,7 @@ class _Clause(msgspec.Struct, frozen=True):
 
     @property
     def order(self) -> tuple[float, bool, bool]:
-        """By quality; wildcards behind what is named."""
+        """The sort key: by quality, with wildcards last."""
         return -self.quality, self.media == "*/*", self.media.endswith("/*")
 
 
@@ -74,10 +75,11 @@ def negotiate(
     stream: bool = False,
     transforms: frozenset[str] = ALL_TRANSFORMS,
 ) -> Form:
-    """The first acceptable form: by quality, then as the client has ordered them.
+    """Returns the best supported format, by quality and then in the client's order.
 
-    ``protobuf``: the kind has such a form. ``stream``: of a watch. ``transforms``: what it may be
-    asked for as. Raises StatusError 406.
+    ``protobuf`` and ``transforms`` say what the kind supports, and ``stream`` marks a watch.
+
+    Raises: StatusError 406.
     """
     if not accept:
         return PLAIN
@@ -94,10 +96,10 @@ def negotiate(
 
 @memo.remembered(512)
 def check_representations(accept: str, collection: bool) -> None:
-    """What upstream's router asks of a built-in resource's request before its media type is negotiated.
+    """Applies the Accept check that upstream's router runs on built-in resources before negotiation.
 
-    Raises:
-        StatusError: 406. Source: go-restful jsr311.go (detectRoute).
+    Raises: StatusError 406.
+    Source: go-restful jsr311.go (detectRoute).
     """
     available = (JSON, YAML, PROTOBUF, *((JSON + STREAM, PROTOBUF + STREAM) if collection else ()))
     for part in media_ranges(accept):
@@ -111,7 +113,7 @@ def check_representations(accept: str, collection: bool) -> None:
 
 @memo.remembered(512)
 def status_media(accept: str) -> str:
-    """What a Status is written in: a plain form that the client takes, or else JSON.
+    """Returns the media type for a Status, falling back to JSON.
 
     Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go (WriteObjectNegotiated).
     """
@@ -181,7 +183,10 @@ def wants_pretty(query: Mapping[str, list[str]], user_agent: str) -> bool:
 
 
 def plain_form(headers: dict[str, str], query: Mapping[str, list[str]]) -> Form:
-    """Of what is no resource. Raises StatusError 406."""
+    """Negotiates the format for a non-resource path.
+
+    Raises: StatusError 406.
+    """
     form = negotiate(headers.get("accept", ""), transforms=frozenset())
     pretty = wants_pretty(query, headers.get("user-agent", ""))
     return msgspec.structs.replace(form, pretty=True) if pretty else form
@@ -196,10 +201,9 @@ def form_of(
     protobuf: bool = False,
     transforms: frozenset[str] = ALL_TRANSFORMS,
 ) -> Form:
-    """``protobuf``: the kind has such a form; ``transforms`` as for ``negotiate``.
+    """Negotiates the format for a resource request. The options are those of ``negotiate``.
 
-    Raises:
-        StatusError: 406 (no form in common) or 400 (bad includeObject).
+    Raises: StatusError 406 (no form in common) or 400 (bad includeObject).
     """
     accept = headers.get("accept", "")
     if (

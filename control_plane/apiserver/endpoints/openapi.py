@@ -1,9 +1,8 @@
-"""The OpenAPI documents: `/openapi/v2`, the index `/openapi/v3` and one document for each group and version.
+"""Builds `/openapi/v2`, the `/openapi/v3` index and the v3 document of each group version.
 
-Built when first asked for and kept compressed: the bare definitions are joined with their descriptions, which
-nothing else needs in memory. kubectl reads version 3 for `explain`, for patch metadata and to learn of
-server-side field validation. Version 2 is served as JSON and as protobuf, version 3 as JSON only; a client
-that insists on protobuf there is to be answered 406.
+Documents are built on demand and cached compressed, because nothing else needs the descriptions in memory.
+kubectl reads v3 for `explain`, patch metadata and field validation support. v2 is available as JSON and
+protobuf. v3 is JSON only, and a request for protobuf gets 406.
 
 Source: kubernetes/kube-openapi pkg/handler, pkg/handler3; KEP-2896.
 """
@@ -24,7 +23,7 @@ from control_plane.apiserver.registry.catalog import Catalog
 T = TypeVar("T")
 
 V2_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"
-#: What kubectl asks for is not a valid media type; the answer is called by this name.
+#: The type that kubectl requests is not a valid media type, so the response uses this one.
 V2_PROTOBUF_VALID: Final = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 V3_PROTOBUF: Final = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"
 
@@ -41,12 +40,12 @@ _BEARER: Final = {
 }
 _COMPONENTS: Final = "#/components/schemas/"
 _DEFINITIONS: Final = "#/definitions/"
-# Answers to watch and list requests that no path refers to by itself.
+# Types that are always included, even if no path references them.
 _ALWAYS: Final = (schema.STATUS, schema.DELETE_OPTIONS, "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent")
 
 
 class Documents:
-    """The documents of what a catalog serves now; each is made when first asked for after a change."""
+    """The OpenAPI documents of a catalog, rebuilt on the first request after a change."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
@@ -56,7 +55,7 @@ class Documents:
         catalog.subscribe(self._forget)
 
     def _forget(self) -> None:
-        # A document that a thread is still making goes into the dictionary that nobody reads any more.
+        # A thread that is still building a document stores it in the discarded dict.
         self._made = {}
 
     def _once(self, key: str, make: Callable[[], T]) -> T:
@@ -69,19 +68,19 @@ class Documents:
     # -- version 2
 
     def v2(self) -> bytes:
-        """`/openapi/v2` as JSON."""
+        """Returns the v2 document as JSON."""
         return compression.decompress(self.v2_gzip())
 
     def v2_gzip(self) -> bytes:
-        """`/openapi/v2` as compressed JSON."""
+        """Returns the v2 document as compressed JSON."""
         return self._once("v2", lambda: self._make_v2(self._json))
 
     def v2_protobuf_gzip(self) -> bytes:
-        """`/openapi/v2` as compressed protobuf."""
+        """Returns the v2 document as compressed protobuf."""
         return self._once("v2 protobuf", lambda: self._make_v2(self._protobuf))
 
     def v2_etag(self) -> str:
-        """With quotes."""
+        """Returns the quoted ETag of the v2 document."""
         return self._once("v2 etag", self._make_v2_etag)
 
     def _make_v2_etag(self) -> str:
@@ -96,7 +95,7 @@ class Documents:
         own = {(served.resource.group, served.resource.version) for served in custom}
         builtin = [pair for pair in self._catalog.group_versions() if pair not in own]
         made = cache(lambda: self._builtin(builtin))
-        # What custom kinds refer to (metadata, status, options) the built-in ones do too.
+        # The built-in kinds already reference every shared type that custom resources use.
         paths = {f"{builtin}": lambda: made()["paths"]}
         for group, version in sorted(own):
             served_there = codec.encode(self._catalog.in_group_version(group, version)).decode()
@@ -128,8 +127,7 @@ class Documents:
     # -- version 3
 
     def v3_index(self) -> bytes:
-        """`/openapi/v3`: where each group and version has its document; the hash makes the address
-        cacheable."""
+        """Returns the v3 index. Its URLs contain a hash, which makes the documents cacheable."""
         return self._once("v3", self._make_v3_index)
 
     def _make_v3_index(self) -> bytes:
@@ -148,7 +146,7 @@ class Documents:
         return None if data is None else compression.decompress(data)
 
     def v3_gzip(self, group_version_path: str) -> bytes | None:
-        """The same, compressed."""
+        """Returns a compressed v3 document, or None if it is not served."""
         found = self._group_version_paths().get(group_version_path)
         if found is None:
             return None
@@ -176,9 +174,7 @@ class Documents:
         return compression.compress(codec.encode(document))
 
     def v3_hash(self, group_version_path: str) -> str:
-        """Changes when the document does. It is taken over what documents are made from, so that none is
-        built for it.
-        """
+        """Returns a hash of a document's inputs, without building the document."""
         return self._once(f"hash {group_version_path}", lambda: self._make_v3_hash(group_version_path))
 
     def _make_v3_hash(self, group_version_path: str) -> str:
@@ -190,7 +186,7 @@ class Documents:
         return digest.hexdigest().upper()
 
     def v3_etag(self, group_version_path: str) -> str:
-        """With quotes."""
+        """Returns the quoted ETag of a v3 document."""
         return f'"{self.v3_hash(group_version_path)}"'
 
     def _group_version_paths(self) -> dict[str, tuple[str, str]]:
@@ -245,7 +241,7 @@ def _schema(bare: meta.Object, description: str, fields: dict[str, str], prefix:
         elif key == "x-kubernetes-group-version-kind":
             result[key] = [{"group": g, "version": v, "kind": k} for g, v, k in value]
         elif key == "oneOf" and prefix == _DEFINITIONS:
-            # Version 2 knows no alternatives; it says what is printed.
+            # OpenAPI v2 has no oneOf, so the serialized type is used.
             result["type"] = "string"
         else:
             result[key] = value
@@ -256,7 +252,7 @@ def _property(field: meta.Object, description: str, prefix: str) -> meta.Object:
     result: meta.Object = {"description": description} if description else {}
     for key, value in field.items():
         if key == "$ref":
-            # In version 3 nothing may stand beside a reference, so it is wrapped.
+            # OpenAPI v3 allows no siblings of $ref, so it is wrapped.
             if prefix == _COMPONENTS and (description or len(field) > 1):
                 result["allOf"] = [{"$ref": prefix + value}]
             else:

@@ -1,8 +1,7 @@
-"""Version 2 of the OpenAPI document, put together out of encoded parts.
+"""Assembles the OpenAPI v2 document from cached, encoded parts.
 
-It holds everything that is served, and is made anew whenever a definition comes, changes or goes: with some
-hundred definitions that takes seconds. So the part of each definition is kept, compressed, until the
-definition changes.
+Every CRD change rebuilds the document, which would take seconds with hundreds of CRDs. Each CRD's part is
+therefore kept compressed until that CRD changes.
 """
 
 from __future__ import annotations
@@ -18,16 +17,18 @@ Section = Literal["paths", "definitions"]
 
 
 class Form(Protocol):
-    """A way to write the document."""
+    """An encoding of the document."""
 
     def entries(self, section: Section, values: meta.Object) -> bytes:
-        """Named values of a section; several such parts may follow each other in it."""
+        """Encodes some entries of a section, so that several parts can be joined."""
 
     def document(self, rest: meta.Object, paths: Sequence[bytes], definitions: Sequence[bytes]) -> bytes:
-        """``rest``: all that is not in parts."""
+        """Joins the encoded parts with the document's remaining fields."""
 
 
 class Json:
+    """Encodes the document as JSON."""
+
     def entries(self, section: Section, values: meta.Object) -> bytes:
         return codec.encode(values)[1:-1]
 
@@ -45,6 +46,8 @@ class Json:
 
 
 class Protobuf:
+    """Encodes the document as protobuf."""
+
     def entries(self, section: Section, values: meta.Object) -> bytes:
         return openapi_protobuf.entries(section, values)
 
@@ -53,15 +56,14 @@ class Protobuf:
 
 
 class Parts:
-    """Encoded parts by section and by a key that changes with what they are made of. Safe to use in several
-    threads: at worst something is made twice."""
+    """A thread-safe cache of encoded parts, keyed by their inputs. A race only builds a part twice."""
 
     def __init__(self, form: Form) -> None:
         self.form = form
         self._kept: dict[tuple[str, str], bytes] = {}
 
     def collect(self, section: Section, makers: dict[str, Callable[[], meta.Object]]) -> list[bytes]:
-        """All of a section, in order. What is no longer asked for is forgotten."""
+        """Returns a section's parts in order, and evicts those that are no longer needed."""
         parts, kept = [], {}
         for key, make in makers.items():
             packed = self._kept.get((section, key))

@@ -1,8 +1,7 @@
-"""The paths of the OpenAPI documents: every operation on every resource, in OpenAPI 3 form.
+"""Generates the OpenAPI v3 paths for all operations on the served resources.
 
-Made from the catalog of what is served, so that nothing else is documented. Clients read more out of
-this than documentation: kubectl looks for the `fieldValidation` parameter of the patch operation before it
-asks for strict validation, and generators name functions by `operationId`.
+Clients depend on the details: kubectl looks for the `fieldValidation` parameter before it requests strict
+validation, and code generators name functions after `operationId`.
 
 Source: kubernetes/kubernetes api/openapi-spec/v3; kubernetes/apiserver pkg/endpoints/installer.go.
 """
@@ -90,7 +89,7 @@ _LOG: Final = (
     "container", "follow", "insecureSkipTLSVerifyBackend", "limitBytes", "previous", "sinceSeconds", "stream",
     "tailLines", "timestamps",
 )  # fmt: skip
-# verb of the table: HTTP method, word in operationId, action, success codes
+# For each verb: the HTTP method, the word in operationId, the action and the success codes.
 _VERBS: Final[dict[str, tuple[str, str, str, tuple[str, ...]]]] = {
     "list": ("get", "list", "list", ("200",)),
     "get": ("get", "read", "get", ("200",)),
@@ -142,7 +141,7 @@ def paths(catalog: Catalog, group: str, version: str) -> dict[str, meta.Object]:
 
 
 def group_words(group: str) -> str:
-    """`RbacAuthorization` for rbac.authorization.k8s.io, `Core` for the core group."""
+    """Returns the group's name in operation IDs, such as `RbacAuthorization` or `Core`."""
     words = (group or "core").removesuffix(".k8s.io").split(".")
     return "".join(word[:1].upper() + word[1:] for word in words)
 

@@ -1,4 +1,4 @@
-"""The OpenAPI v2 document in protobuf, the only form in which kubectl takes version 2.
+"""Encodes the OpenAPI v2 document as protobuf, the only v2 format that kubectl accepts.
 
 kubectl needs it for objects of `kind: List`, and up to 1.26 for everything that it validates. The messages
 are few and the document is only written, so the wire format is produced from tables: JSON key to field number
@@ -52,7 +52,7 @@ def double(number: int, value: float) -> bytes:
 
 
 def anything(number: int, value: Any) -> bytes:
-    """An `Any`: the value as YAML, of which JSON is a part."""
+    """Writes an `Any` message. It holds YAML, so JSON is valid too."""
     return _block(number, text(2, codec.encode(value).decode() + "\n"))
 
 
@@ -69,9 +69,9 @@ def named(writer: Writer) -> Writer:
 
 
 def message(table: Table, extensions: int = 0) -> Writer:
-    """`extensions`: the field of keys that begin with x-.
+    """Returns a message writer. `extensions` is the field number for keys that start with x-.
 
-    Raises (when it writes): KeyError for a key that the table lacks.
+    Raises: KeyError, from the writer, for a key that the table lacks.
     """
 
     def fields(value: Mapping[str, Any]) -> Iterable[bytes]:
@@ -157,7 +157,7 @@ _BODY: Final = message(
 
 
 def _primitive(first: int, *, may_be_empty: bool) -> Table:
-    """What parameters of queries, forms, paths and headers share; `first`: the number of `type`."""
+    """Returns the fields common to non-body parameters. `first` is the field number of `type`."""
     table: dict[str, tuple[int, Writer]] = {
         "required": (1, boolean),
         "in": (2, text),
@@ -232,17 +232,17 @@ _SCHEMAS: Final = 1
 
 
 def entries(section: str, values: Mapping[str, Any]) -> bytes:
-    """Paths or definitions without the message around them: parts made apart may be joined."""
+    """Encodes paths or definitions without the enclosing message, so that parts can be concatenated."""
     field, writer = (_PATHS, _PATH_ITEM) if section == "paths" else (_SCHEMAS, _schema)
     return b"".join(_block(field, text(1, name) + writer(2, value)) for name, value in values.items())
 
 
 def encode(document: Mapping[str, Any]) -> bytes:
-    """`document`: version 2 as `openapi` makes it."""
+    """Encodes a complete v2 document."""
     return join(document, *(entries(section, document[section]) for section in ("paths", "definitions")))
 
 
 def join(rest: Mapping[str, Any], paths: bytes, definitions: bytes) -> bytes:
-    """A document of its `entries`, and of the rest."""
+    """Builds a document from encoded `entries` and the remaining fields."""
     head = b"".join(writer(number, rest[key]) for key, (number, writer) in _DOCUMENT.items())
     return head + _block(8, paths) + _block(9, definitions)

@@ -1,7 +1,7 @@
-"""Schemas of custom resources as OpenAPI version 2 can say them.
+"""Converts CRD schemas to OpenAPI v2.
 
-Version 2 has no alternatives and no nullable, and kubectl reads less into it than it says: what either cannot
-cope with is left out, so that old clients do not refuse what the server would take.
+Constructs that v2 or kubectl cannot handle, such as oneOf and nullable, are dropped so that old clients do
+not reject valid objects.
 
 Source: kubernetes/apiextensions-apiserver pkg/controller/openapi/v2/conversion.go, pkg/controller/openapi/
 builder (buildKubeNative).
@@ -22,7 +22,7 @@ _PRESERVE = "x-kubernetes-preserve-unknown-fields"
 
 
 def from_v3(schema: Object) -> Object:
-    """A published definition for version 2. One that takes any field says nothing of those it knows."""
+    """Converts a published schema. A kind that preserves unknown fields becomes a plain object."""
     if schema.get(_PRESERVE) and _KIND in schema:
         return {"type": "object", _KIND: schema[_KIND]}
     return _converted(schema)
@@ -54,21 +54,21 @@ def _converted(schema: Object) -> Object:
         else:
             result[key] = value
     if schema.get(_PRESERVE) and (result.get("required") or [])[-2:] == _OF_RESOURCES:
-        # Added for version 3; here no field of such an object is known.
+        # These were added for v3, but such an object has no properties in v2.
         result["required"] = result["required"][:-2]
     _relax(result, schema)
     return result
 
 
 def _reference(schema: Object) -> str:
-    """What a schema refers to, be it wrapped as version 3 wants it."""
+    """Returns the target of a reference, even if it is wrapped in allOf."""
     wrapped: Any = schema.get("allOf")
     found = schema.get("$ref") or (wrapped[0].get("$ref") if wrapped and len(wrapped) == 1 else "")
     return str(found or "").replace(_COMPONENTS, _DEFINITIONS)
 
 
 def _relax(result: Object, schema: Object) -> None:
-    """Fields that may be null cannot be required: null is nothing in version 2."""
+    """Makes nullable fields optional, because v2 treats null as absent."""
     values = schema.get("additionalProperties")
     if isinstance(values, dict) and values.get("nullable"):
         result.pop("required", None)

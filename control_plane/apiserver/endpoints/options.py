@@ -1,4 +1,4 @@
-"""Query parameters and DeleteOptions bodies as typed options. Pure.
+"""Parses query parameters and DeleteOptions bodies into typed options.
 
 Source: k8s.io/apimachinery/pkg/apis/meta/v1 (types.go, validation), k8s.io/apiserver/pkg/endpoints/handlers.
 """
@@ -21,7 +21,7 @@ DELETE_OPTIONS = GroupVersionKind("", "v1", "DeleteOptions")
 
 
 class WriteOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``field_validation`` is Strict, Warn or Ignore."""
+    """The options of a create, update or patch. ``field_validation`` is Strict, Warn or Ignore."""
 
     dry_run: bool = False
     field_manager: str = ""
@@ -38,13 +38,16 @@ def first(query: Query, name: str) -> str:
 
 
 def boolean(query: Query, name: str) -> bool | None:
-    """``None`` when it is not given. Only "false" and "0" are false, as upstream has it."""
+    """Returns a boolean parameter, or None if absent. As upstream, only "false" and "0" are false."""
     values = query.get(name)
     return values[0].lower() not in ("false", "0") if values else None
 
 
 def integer(query: Query, name: str) -> int | None:
-    """``None`` when it is not given. Raises StatusError 400."""
+    """Returns an integer parameter, or None if absent.
+
+    Raises: StatusError 400.
+    """
     values = query.get(name)
     if not values:
         return None
@@ -55,11 +58,9 @@ def integer(query: Query, name: str) -> int | None:
 
 
 def write_options(query: Query, kind: str, first_problems: Sequence[FieldError] = ()) -> WriteOptions:
-    """Options of a create, update or patch; ``kind`` (CreateOptions, ...) is for the error, in which others
-    may have found ``first_problems``.
+    """Parses write options. An error names ``kind`` and lists ``first_problems`` first.
 
-    Raises:
-        StatusError: 422.
+    Raises: StatusError 422.
     """
     if not query and not first_problems:
         return _DEFAULT
@@ -92,7 +93,7 @@ def dry_run_errors(values: object) -> list[FieldError]:
 def list_options(query: Query) -> ListOptions:
     if not query:
         return _LIST
-    integer(query, "timeoutSeconds")  # for watches; a list only minds what is no number
+    integer(query, "timeoutSeconds")  # Only watches use it, but it must be a number.
     return ListOptions(
         label_selector=first(query, "labelSelector"),
         field_selector=first(query, "fieldSelector"),
@@ -108,7 +109,10 @@ _LIST = ListOptions()
 
 
 def watch_options(query: Query, name: str = "") -> WatchOptions:
-    """``name`` is the single object of an old ``/watch/`` path. Raises StatusError 400."""
+    """Parses watch options. ``name`` is the object in a legacy ``/watch/`` path.
+
+    Raises: StatusError 400.
+    """
     field_selector = first(query, "fieldSelector")
     if name and not field_selector:
         field_selector = f"metadata.name={selectors.escape(name)}"

@@ -1,4 +1,4 @@
-"""Owner references that a write repeats are stored once, and the writer is warned.
+"""Removes duplicate owner references from written objects.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/{create,rest}.go (dedupOwnerReferencesAndAddWarning).
 """
@@ -14,7 +14,7 @@ _WARNING = (
 
 
 def dedup(obj: Object, warnings: list[str], *, after_admission: bool = False) -> None:
-    """Leaves each owner reference once. ``warnings`` gets upstream's sentence."""
+    """Removes duplicates in place and appends upstream's warning."""
     metadata: Object | None = obj.get("metadata")
     references = metadata.get("ownerReferences") if metadata else None
     if metadata is None or not references or len(references) == 1:

@@ -24,12 +24,12 @@ MERGE_PATCH = patch.MERGE_PATCH
 STRATEGIC_MERGE_PATCH = patch.STRATEGIC_MERGE_PATCH
 APPLY_PATCH = patch.APPLY_PATCH
 
-#: What decoding says before the cause, which alone stands in the error of a patch.
+#: The prefix of a decoding error, which patch errors omit.
 _DECODING = re.compile(r"\S+ in version \"[^\"]*\" cannot be handled as a \S+: ")
 
 _FEW_LEVELS = limits.NESTING_DEPTH // 2
 
-#: From the present object to the patched one.
+#: Maps the current object to the patched one.
 Patch = Callable[[Object], Any]
 Transform = Callable[[Object | None], Awaitable[Object]]
 
@@ -108,7 +108,7 @@ def _transform(
     data: bytes,
     document: Any,
 ) -> Transform:
-    """How a patch makes the new object of the present one; may run several times."""
+    """Returns the function that patches the current object. It may be called several times."""
     registry, fields = target.registry, target.fields
     checked = chosen.field_validation != "Ignore"
     strict = patch_body.strict_errors(media, data, document) if checked else ()
@@ -157,7 +157,7 @@ def _transform(
 
 
 def _change(media: str, document: Any, strict: bool, target: Target) -> Patch:
-    """How the present object becomes the patched one. Its errors are those of a patch to what exists."""
+    """Returns the patch function. Its errors are only raised once the object is known to exist."""
     if media == JSON_PATCH:
 
         def operate(old: Object) -> Any:
@@ -173,7 +173,7 @@ def _change(media: str, document: Any, strict: bool, target: Target) -> Patch:
         if media == MERGE_PATCH:
             return patch.merge_patch(old, document)
         merged = patch.strategic_merge_patch(old, document or {}, kind)
-        # The result is read as what it was, whatever it calls itself.
+        # A patch cannot change the kind or apiVersion.
         return {**merged, "kind": kind.kind, "apiVersion": kind.api_version}
 
     return merge
@@ -205,6 +205,6 @@ def _touches_managed_fields(place: str) -> bool:
 
 
 def _unfit(media: str, shown: Any, detail: str) -> errors.StatusError:
-    """The refusal of a patch whose result is no object of the kind. Strategic merge shows the patch."""
+    """Builds the error for a patch whose result cannot be decoded as the kind."""
     text = types.go_plain(shown) if media == STRATEGIC_MERGE_PATCH else codec.encode(shown).decode()
     return errors.invalid("", "", [errors.field_invalid("patch", text, detail)])

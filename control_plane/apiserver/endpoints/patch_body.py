@@ -1,4 +1,4 @@
-"""What strict decoding says of a patch itself: keys that stand twice, operations that are none.
+"""Decodes patch bodies, and reports duplicate keys and malformed operations.
 
 Source: sigs.k8s.io/json (UnmarshalStrict), k8s.io/apiserver/pkg/endpoints/handlers/patch.go (applyJSPatch).
 """
@@ -22,11 +22,14 @@ _MAX_STRICT_ERRORS = 100
 
 
 class _Pairs(list[tuple[str, Any]]):
-    """A JSON object with all its members, also those that later ones replace."""
+    """A JSON object's members, including duplicates."""
 
 
 def decode(data: bytes) -> Any:
-    """Raises: StatusError 400."""
+    """Decodes the JSON of a patch.
+
+    Raises: StatusError 400.
+    """
     nesting.check(data)
     try:
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
@@ -37,7 +40,10 @@ def decode(data: bytes) -> Any:
 
 
 def check_document(document: Any, media: str) -> None:
-    """A merge patch is an object. Raises: StatusError 400."""
+    """Checks that a merge patch is an object.
+
+    Raises: StatusError 400.
+    """
     if isinstance(document, dict) or (document is None and media == patch.STRATEGIC_MERGE_PATCH):
         return
     if document is None:
@@ -50,7 +56,10 @@ def check_document(document: Any, media: str) -> None:
 
 
 def check_operations(document: Any) -> None:
-    """A JSON patch is a list of operations, whose fields are texts. Raises: StatusError 400."""
+    """Checks that a JSON patch is a list of operations with string fields.
+
+    Raises: StatusError 400.
+    """
     if document is None:
         return
     if not isinstance(document, list):
@@ -75,7 +84,7 @@ _MADE_OF = {"object": "map", "array": "slice", "number": "int64"}
 
 
 def restored(detail: str) -> str:
-    """What is said of a strategic merge's result of the wrong type: that is read without being JSON again.
+    """Rewords a type error as upstream's unstructured converter reports it after a strategic merge.
 
     Source: k8s.io/apimachinery/pkg/runtime/converter.go (fromUnstructured).
     """
@@ -96,9 +105,9 @@ def restored(detail: str) -> str:
 
 
 def strict_errors(media: str, data: bytes, document: Any) -> tuple[str, ...]:
-    """One message for each key that stands twice, and for fields that no JSON patch operation has."""
+    """Returns the errors for duplicate keys and for unknown fields in JSON patch operations."""
     operations = media == patch.JSON_PATCH
-    # Fewer keys than in the text are fewer colons: that is looked at before the keys are.
+    # Duplicate keys lose a colon when re-encoded, which is much cheaper to detect.
     if data.count(b":") == codec.encode(document).count(b":") and not (
         operations and isinstance(document, list) and any(map(_has_unknown, document))
     ):
@@ -113,7 +122,7 @@ def _has_unknown(operation: Any) -> bool:
 
 
 def _problems(value: Any, path: str, operations: bool = False) -> Iterator[str]:
-    """In the order of the text. ``operations``: the list at the top is one of JSON patch operations."""
+    """Yields strict decoding errors in document order. ``operations`` marks a JSON patch."""
     if isinstance(value, _Pairs):
         seen: set[str] = set()
         for key, item in value:

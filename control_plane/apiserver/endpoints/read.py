@@ -60,7 +60,7 @@ async def send_list(
     form: negotiation.Form,
     result: ListResult,
 ) -> http.Response | None:
-    """A short list whole; a long one goes out in pieces, never held as one."""
+    """Sends a list, and streams a long one so that it is never fully buffered."""
     page = result.page
     metadata: Object = {"resourceVersion": str(page.revision)}
     if result.continue_token:
@@ -108,7 +108,7 @@ async def _send_protobuf(
     entries: Sequence[Entry],
     metadata: Object,
 ) -> http.Response | None:
-    """The envelope comes first and tells the whole size, so that all items are encoded before."""
+    """Sends a protobuf list. All items are encoded first, because the envelope states the total size."""
     messages = await rendering.messages(entries, context.user.name)
     pieces = rendering.collection(messages, metadata)
     if sum(map(len, messages)) < responses.STREAM_FROM:
@@ -119,7 +119,7 @@ async def _send_protobuf(
 
 
 def _fill(entries: Iterable[Entry], size: int) -> bool:
-    """Whether they have so many bytes together."""
+    """Whether the entries add up to at least ``size`` bytes."""
     for entry in entries:
         size -= len(entry.data)
         if size <= 0:

@@ -81,7 +81,7 @@ class ListLayout(msgspec.Struct, frozen=True):
         return b'%b,"%b":[' % (_encode(self.head)[:-1], self.field.encode()), b",", b"]}\n"
 
     def items(self, lead: bytes, group: Sequence[Entry]) -> bytes:
-        """``lead`` followed by a group of items."""
+        """Renders a group of items, prefixed with ``lead``."""
         first, *others = self.render(group)
         separator = b"," + self.opening
         if self.form.media != negotiation.YAML and not self.form.pretty:
@@ -105,7 +105,7 @@ def groups(entries: Sequence[Entry]) -> Iterator[tuple[Sequence[Entry], int]]:
 
 
 class Rendering:
-    """How objects of one kind look in one form. ``resource`` is the row of the catalog they belong to."""
+    """Renders the objects of one kind in one negotiated format."""
 
     def __init__(
         self, kind: GroupVersionKind, resource: scheme.Resource, form: Form, columns: Columns | None = None
@@ -113,11 +113,11 @@ class Rendering:
         self.kind = kind
         self._columns = columns if kind.kind == resource.kind else None
         self.form = form
-        # A subresource prints as what it is: the Scale of a Deployment is no Deployment.
+        # A subresource such as Scale uses its own kind's printer.
         self._resource = msgspec.structs.replace(resource, group=kind.group, kind=kind.kind)
 
     def one(self, reply: Entry | Object) -> bytes:
-        """JSON of a single object. Status objects stay what they are."""
+        """Renders a single object as JSON. A Status is never transformed."""
         data = reply.data if isinstance(reply, Entry) else _encode(reply)
         if not self.form.transform or (not isinstance(reply, Entry) and reply.get("kind") == "Status"):
             return data
@@ -178,7 +178,7 @@ class Rendering:
 
     @property
     def _no_rows(self) -> bytes:
-        """Upstream's printers give an empty list, its common one for kinds without a printer nothing."""
+        """The ``rows`` of an empty table. Upstream sends null for kinds without a printer."""
         plain = self._columns is None and not table.has_printer(self._resource.group, self._resource.kind)
         return b"null" if plain else b"[]"
 
@@ -199,7 +199,7 @@ class Rendering:
             }
             return ListLayout(form, head, "items", self._partials, b"null")
         head = {"kind": self._resource.list_kind, "apiVersion": self.kind.api_version, "metadata": metadata}
-        if self._columns is not None:  # custom resources say their kind in lists, too
+        if self._columns is not None:  # Custom resources keep their kind in list items.
             head["metadata"] = {"continue": "", **metadata}
             return ListLayout(form, head, "items", lambda group: [item.data for item in group])
         kind = b'{"kind":"%b","apiVersion":"%b",' % (self.kind.kind.encode(), self.kind.api_version.encode())
@@ -226,8 +226,7 @@ class Rendering:
         return (_LEADS["ADDED"], self._watched(entry, columns), _TAIL)
 
     def event(self, event: Event, kind: str, columns: bool) -> Frame:
-        """The frame of an event, sent as ``kind``. What is not simply the stored bytes is made once for all
-        watchers of the same form."""
+        """Renders a watch event as type ``kind``. Conversions are shared by all watchers of a format."""
         left = kind == "DELETED" and event.type != "DELETED"
         if not self.form.transform and not left:
             return (_LEADS[kind], event.entry.data, _TAIL)
@@ -236,7 +235,8 @@ class Rendering:
         if data is None:
             entry = event.entry
             if left and event.previous is not None:
-                # It has left the selection: the last state that was in it, as of this event's revision.
+                # The object no longer matches the selector. Send its last matching state with this event's
+                # revision.
                 entry = as_of(event.previous, entry.revision)
             data = event.forms[key] = self._watched(entry, columns)
         return (_LEADS[kind], data, _TAIL)
@@ -296,5 +296,5 @@ def _untyped(entries: Sequence[Entry], kind: bytes) -> list[bytes | memoryview]:
 
 
 def _without_kind(entry: Entry) -> bytes:
-    """The same of an object that others wrote with its fields in another order."""
+    """The slow path of ``_untyped``, for objects stored with another field order."""
     return _encode({name: value for name, value in entry.decode().items() if name not in _KIND})[1:]

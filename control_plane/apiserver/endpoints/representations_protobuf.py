@@ -1,7 +1,7 @@
-"""Objects in protobuf: single, in lists, as frames of a watch; and metadata alone.
+"""Renders objects, lists and watch events as protobuf.
 
-An object is encoded when a client of this form first asks for it. What lists and single reads have encoded
-is kept in a cache bounded by bytes; what an event needs is kept with the event, for all its watchers.
+Objects are encoded on demand. Reads share a size-limited cache, and an event keeps its encoding for all its
+watchers.
 
 Source: k8s.io/apimachinery/pkg/runtime/serializer/protobuf, k8s.io/apiserver/pkg/endpoints/handlers/watch.go.
 """
@@ -22,7 +22,7 @@ _WITH_METADATA = "io.k8s.api.core.v1.ConfigMap"
 
 
 class ProtobufRendering(representations.Rendering):
-    """``Rendering`` for the protobuf media type: the same methods give its bytes."""
+    """The protobuf variant of ``Rendering``."""
 
     def _kind(self) -> GroupVersionKind:
         if self.form.transform:
@@ -103,7 +103,7 @@ class ProtobufRendering(representations.Rendering):
         return (frame,)
 
     def _fresh_message(self, entry: Entry) -> bytes:
-        """As ``_message``, for what is kept elsewhere."""
+        """Like ``_message``, but does not add the result to the cache."""
         return encoded_cache.shared.peek(self._convert, entry) or self._convert(entry.data)
 
     def bookmark(self, revision: int, initial_end: bool) -> representations.Frame:

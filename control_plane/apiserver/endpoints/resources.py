@@ -1,4 +1,4 @@
-"""From a resource request to the handler of its verb.
+"""Routes a resource request to the handler for its verb.
 
 Source: k8s.io/apiserver/pkg/endpoints/installer.go (which verb exists where).
 """
@@ -25,18 +25,18 @@ _CONNECT = frozenset(("exec", "attach", "portforward", "proxy", "log"))
 _NEEDS_NAMESPACE = frozenset(("create", "deletecollection"))
 _OF_ONE = frozenset(("update", "patch", "delete"))
 _BUILT_IN_GROUPS = frozenset(group for group, _ in scheme.GROUP_VERSIONS)
-#: Built-in kinds on their way out: every request for them gets the warning.
+#: Deprecated built-in resources and the warning for each request to them.
 _DEPRECATED = {
     ("", "endpoints"): "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
 }
 
 
-#: Groups whose objects are questions.
+#: The groups of reviews and token requests.
 _ASKED = ("authentication.k8s.io", "authorization.k8s.io")
 
 
 class Connector(Protocol):
-    """Streams that end at a kubelet or behind a proxy."""
+    """Serves the subresources that connect to a kubelet or a proxied backend."""
 
     async def serve(
         self,
@@ -48,6 +48,8 @@ class Connector(Protocol):
 
 
 class Resources:
+    """Looks up a request's registry and dispatches it by verb."""
+
     def __init__(
         self,
         catalog: Catalog,
@@ -109,8 +111,7 @@ class Resources:
     def _fields(
         self, resource: scheme.Resource, registry: Registry, subresource: str
     ) -> managed_fields.FieldManager | None:
-        """Who keeps managed fields: what is stored has them and what is asked (reviews, tokens); actions
-        (binding, eviction) have not."""
+        """Returns the field manager for stored objects, reviews and tokens, but not for actions."""
         kept = resource.stored and (not subresource or "update" in registry.verbs)
         if not kept and registry.kind.group not in _ASKED:
             return None
@@ -132,7 +133,7 @@ class Resources:
         if target.deprecation:
             context.warnings.append(target.deprecation)
         if not _allowed(info, target) or request.method == "HEAD":
-            # The verb of HEAD is that of GET, for authorization; upstream has no routes for it.
+            # HEAD is authorized like GET, but upstream has no routes for it.
             raise _not_allowed(info, target)
         accept = request.headers.get("accept", "")
         if accept and not target.custom:
@@ -164,10 +165,9 @@ class Resources:
 
 
 def not_found(group: str) -> http.Response:
-    """The answer to a path that nothing is at; below those of built-in groups it is a Status.
+    """Returns a plain-text 404, or raises it as a Status for built-in groups.
 
-    Raises:
-        StatusError: 404.
+    Raises: StatusError 404.
     """
     if group in _BUILT_IN_GROUPS:
         raise errors.generic_not_found()
@@ -180,7 +180,7 @@ def method_not_allowed() -> errors.StatusError:
 
 
 def _allowed(info: RequestInfo, target: Target) -> bool:
-    """Whether the path has the method of the verb."""
+    """Whether the path supports the request's verb."""
     verb = info.verb
     if verb not in target.registry.verbs:
         return False
@@ -191,7 +191,7 @@ def _allowed(info: RequestInfo, target: Target) -> bool:
 
 
 def _exists(info: RequestInfo, target: Target) -> bool:
-    """Whether the path is one: single objects of namespaced kinds are only found in their namespace."""
+    """Whether the path is valid for the resource's scope."""
     parts = info.parts
     if len(parts) > (3 if info.subresource else 2):
         return False

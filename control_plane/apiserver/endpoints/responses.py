@@ -1,4 +1,4 @@
-"""Answers: objects, errors, long lists; compressed when they are large and the client can read that.
+"""Builds responses for objects, errors and streamed lists, and gzips large ones.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 """
@@ -20,13 +20,13 @@ GZIP_FROM = 128 * 1024
 #: More than this goes out in chunks, so that neither side holds a whole list twice.
 STREAM_FROM = 512 * 1024
 GROUP = 100
-#: Bytes of a list's piece, about: it is copied four times on its way, best inside the processor's cache.
+#: The approximate size of a list chunk. It is copied four times, so it should fit in the CPU cache.
 PIECE = 100_000
 _INLINE_YAML = 16 * 1024
 _INLINE_GZIP = 512 * 1024
 _ENCODING = ("Content-Encoding", "gzip")
 _VARY = ("Vary", "Accept-Encoding")
-#: Characters of all warnings of an answer before they are cut, and of each one then.
+#: When all warnings together exceed the first length, each is truncated to the second.
 _WARNINGS_LIMIT = 4 * 1024
 _WARNING_LIMIT = 256
 
@@ -44,7 +44,7 @@ def failure(request: http.Request, error: errors.StatusError) -> http.Response:
 
 
 def add_warnings(request: http.Request, context: RequestContext) -> None:
-    """Puts the collected warnings into the head, each once (RFC 7234 section 5.5)."""
+    """Adds a Warning header for each distinct warning (RFC 7234 section 5.5)."""
     for warning in _bounded([*dict.fromkeys(context.warnings)]):
         clean = "".join(character if character.isprintable() else " " for character in warning)
         quoted = clean.replace("\\", "\\\\").replace('"', '\\"')
@@ -54,7 +54,7 @@ def add_warnings(request: http.Request, context: RequestContext) -> None:
 
 
 def _bounded(warnings: list[str]) -> Iterable[str]:
-    """All of them, or, when they are too long together, the beginnings of the first ones.
+    """Yields the warnings, truncated if they exceed the total limit.
 
     Source: k8s.io/apiserver/pkg/endpoints/filters/warning.go.
     """
@@ -96,8 +96,7 @@ def is_costly(request: http.Request, form: negotiation.Form, size: int) -> bool:
 def from_bytes(
     request: http.Request, data: bytes | list[bytes], form: negotiation.Form, status: int = 200
 ) -> http.Response:
-    """An answer out of ready JSON, re-encoded only when the client asked for something else; what is in
-    protobuf is ready."""
+    """Builds a response from encoded JSON or protobuf, converting to YAML or pretty JSON if requested."""
     if form.media == negotiation.PROTOBUF:
         return compressed(request, http.Response(status, data, form.media))
     if form.media == negotiation.YAML or form.pretty:
@@ -124,7 +123,7 @@ def accepts_gzip(request: http.Request) -> bool:
 
 
 def compressed(request: http.Request, response: http.Response) -> http.Response:
-    """The same answer, gzipped when it is large enough to be worth it."""
+    """Gzips the response if it is large enough and the client accepts that."""
     if not accepts_gzip(request):
         return response
     parts = [response.body] if isinstance(response.body, bytes) else response.body
@@ -165,7 +164,7 @@ async def _each(chunks: Iterable[bytes]) -> AsyncIterator[bytes]:
 
 
 async def whole(request: http.Request, context: RequestContext, response: http.Response) -> http.Response:
-    """``compressed``, in a worker if the body is large."""
+    """Calls ``compressed``, in a worker if the body is large."""
     size = len(response.body) if isinstance(response.body, bytes) else sum(map(len, response.body))
     if size > _INLINE_GZIP and accepts_gzip(request):
         return await budget.offload(context.user.name, compressed, request, response)

@@ -1,4 +1,4 @@
-"""Everything that is no resource: discovery, OpenAPI, version, health, metrics, flags, OpenID documents.
+"""Serves the non-resource paths: discovery, OpenAPI, version, health, metrics, flags and OIDC.
 
 Source: k8s.io/apiserver/pkg/server/routes, pkg/endpoints/discovery.
 """
@@ -26,22 +26,21 @@ from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.request import RequestContext
 from control_plane.component_base import zpages
 
-#: Makes a document: content type and body.
+#: Returns a document's content type and body.
 Document = Callable[[], Awaitable[tuple[str, bytes]]]
-#: Answers what is below ``/debug/``.
+#: Handles paths under ``/debug/``.
 Debug = Callable[[http.Request, options.Query], Awaitable[http.Response | None]]
 _READ = ("GET", "HEAD")
-#: Others may keep these for an hour: who checks tokens asks for them.
+#: Token verifiers may cache these for an hour.
 _OPENID = ("/.well-known/openid-configuration", "/openid/v1/jwks")
 _FIXED = ("/debug", *(f"/{endpoint}" for endpoint in health.ENDPOINTS))
-#: Where errors are Status objects, as upstream's router answers there.
+#: Paths whose errors are Status objects, as upstream's router sends them.
 _ROUTED = ("/api", "/version", "/openid/", "/.well-known/")
 _NOT_FOUND = "404 page not found\n"
 
 
 class Router:
-    """The endpoint behind the filters. ``documents`` are fixed paths (``/metrics``, ``/version``, OpenID);
-    ``flags`` those that the server was started with; ``server_address`` where others reach it."""
+    """The handler behind the filters. ``documents`` holds fixed paths such as ``/metrics``."""
 
     def __init__(
         self,
@@ -106,8 +105,7 @@ class Router:
         return self._discovery(request, path.rstrip("/"), query)
 
     def _is_routed(self, path: str) -> bool:
-        """Whether upstream's router has the path, which lets through what its methods allow; the handlers of
-        other documents answer whatever method they are called with."""
+        """Whether upstream's router serves the path and so checks its method. Other paths accept any."""
         match path.rstrip("/").split("/")[1:]:
             case ["api"]:
                 return True
@@ -169,7 +167,7 @@ class Router:
         names = (openapi.V2_PROTOBUF, openapi.V2_PROTOBUF_VALID)
         protobuf = version_2 and any(name in accept for name in names)
         if accept and not protobuf and not any(kind in accept for kind in ("json", "*/*", "application/*")):
-            # Clients that want another form alone are told so.
+            # The client does not accept JSON.
             return http.text(406, "only application/json is served here\n")
         media = openapi.V2_PROTOBUF_VALID if protobuf else negotiation.JSON
         if version_2:
@@ -214,7 +212,7 @@ def _aggregated_version(accept: str) -> discovery.AggregatedVersion | None:
 
 
 def cacheable(request: http.Request, how: str) -> None:
-    """What most answers forbid, keeping them, is allowed for this one."""
+    """Overrides the default Cache-Control header, which forbids caching."""
     others = [header for header in request.extra_headers if header[0] != "Cache-Control"]
     request.extra_headers = [*others, ("Cache-Control", how)]
 
@@ -227,7 +225,7 @@ def with_etag(request: http.Request, body: bytes, etag: str, content_type: str) 
 
 
 def document(content_type: str, make: Callable[[], bytes]) -> Document:
-    """A document that is made anew each time."""
+    """Wraps a function that generates the document on each request."""
 
     async def answer() -> tuple[str, bytes]:
         return content_type, make()

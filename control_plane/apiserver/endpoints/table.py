@@ -1,7 +1,6 @@
-"""Server-side printing: objects as the rows of a `meta.k8s.io` Table, and as mere metadata.
+"""Converts objects to a Table, which `kubectl get` requests, or to PartialObjectMetadata.
 
-`kubectl get` asks for this form. Kinds without a printer of their own show their name and when they were
-created. Pure: the present time, from which ages are counted, comes in.
+Kinds without a printer show their name and creation time.
 
 Source: kubernetes/apiserver pkg/endpoints/handlers/response.go, pkg/registry/rest/table.go; KEP-2334.
 """
@@ -52,11 +51,10 @@ def to_table(
     now: datetime,
     columns: Columns | None = None,
 ) -> meta.Object:
-    """The objects as a Table; ``columns`` are those that a custom resource brings along.
+    """Builds a Table. ``columns`` holds a CRD's printer columns.
 
-    `list_meta` is the list's metadata, or None for a single object, whose resourceVersion is shown then.
-    `include_object` says what comes with each row: None, Metadata or Object. A status goes as it is, for
-    errors in a watch are no rows.
+    `list_meta` is None for a single object, whose resourceVersion is then used. `include_object` is None,
+    Metadata or Object.
     """
     if columns is None:
         printer = printer_of(resource.group, resource.kind)
@@ -83,7 +81,7 @@ def to_table(
 
 
 def age(timestamp: str, now: datetime) -> str:
-    """A time stamp as a column of type date shows it."""
+    """Formats a timestamp for a column of type date."""
     try:
         return common.human_duration((now - meta.parse_time(timestamp)).total_seconds())
     except ValueError:
@@ -91,12 +89,12 @@ def age(timestamp: str, now: datetime) -> str:
 
 
 def printer_of(group: str, kind: str) -> common.Printer:
-    """How objects of a kind print."""
+    """Returns a kind's printer, or the default one."""
     return _PRINTERS.get((group, kind), _DEFAULT)
 
 
 def has_printer(group: str, kind: str) -> bool:
-    """Whether it is one of the common printers that shows the kind, not one that its own registry brings."""
+    """Whether upstream prints the kind with its shared printers instead of in its registry."""
     return (group, kind) in _PRINTERS and group != "apiextensions.k8s.io"
 
 
@@ -127,7 +125,7 @@ def to_partial(obj: meta.Object, *, version: str = "v1") -> meta.Object:
 
 
 def _without_template_generation(metadata: meta.Object) -> meta.Object:
-    """The annotation stands for a field of older versions, and comes with the whole object alone."""
+    """Drops the annotation for a legacy field, which upstream only adds to the full object."""
     annotations = dict(metadata.get("annotations") or {})
     annotations.pop(TEMPLATE_GENERATION, None)
     shown = {name: value for name, value in metadata.items() if name != "annotations"}
@@ -137,7 +135,7 @@ def _without_template_generation(metadata: meta.Object) -> meta.Object:
 def to_partial_list(
     objects: Iterable[meta.Object], *, list_meta: meta.Object, version: str = "v1"
 ) -> meta.Object:
-    """A PartialObjectMetadataList; its items name their kind only in the list's, as upstream's do."""
+    """Builds a PartialObjectMetadataList. Tests compare the streaming encoder against it."""
     return {
         "kind": "PartialObjectMetadataList",
         "apiVersion": f"{GROUP}/{version}",

@@ -1,4 +1,4 @@
-"""What a resource request is about, as the verb handlers share it."""
+"""The per-resource context that the verb handlers share."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from control_plane.apiserver.storage.interface import Entry, Store
 
 
 class Target(msgspec.Struct, frozen=True):
-    """The registry of the resource or subresource, and ``resource``, its row in the catalog.
+    """A resource or subresource with its registry, admission chain and output options.
 
-    ``columns`` (custom resources) are how it prints; ``deprecation`` is the warning that requests get.
-    ``protobuf``: the kind has such a form. ``fields`` keeps its managed fields (None: nobody tracks them).
-    ``authorizer`` is asked when an update turns out to create. ``custom``: a definition made the resource."""
+    ``columns`` and ``custom`` describe a custom resource. ``deprecation`` is the warning for each request.
+    ``fields`` tracks managed fields, if any. ``authorizer`` checks updates that create an object.
+    """
 
     registry: Registry
     admission: Admission
@@ -59,7 +59,10 @@ class Target(msgspec.Struct, frozen=True):
         is_list: bool = False,
         watch: bool = False,
     ) -> negotiation.Form:
-        """Raises StatusError 406."""
+        """Negotiates the response format.
+
+        Raises: StatusError 406.
+        """
         answered = self.registry.verbs == {"create"}
         return negotiation.form_of(
             request.headers,
@@ -82,11 +85,11 @@ class Target(msgspec.Struct, frozen=True):
         return self.resource.namespaced
 
     def namespace(self, context: RequestContext) -> str:
-        """As the registry knows it: the request info of a Namespace names the Namespace itself there."""
+        """Returns the storage namespace, which is empty for cluster-scoped kinds, including Namespaces."""
         return context.info.namespace if self.resource.namespaced else ""
 
     async def authorize_creation(self, context: RequestContext) -> None:
-        """An update or patch that creates needs the right to create.
+        """Requires the ``create`` permission for an update or patch that creates the object.
 
         Source: handlers/create.go (withAuthorization).
         """

@@ -1,4 +1,4 @@
-"""The same object under its other versions and groups, as admission webhooks and policies may want to see it.
+"""Converts objects between equivalent resources for admission webhooks and policies.
 
 Resources are equivalent when they share one storage: ``events`` of two groups, the versions of an autoscaler,
 the versions of a custom resource. Implements ``admission.matching.Versions``.
@@ -21,6 +21,8 @@ Key = tuple[str, str, str, str]
 
 
 class Versions:
+    """Finds equivalent resources in the catalog, and converts, checks and defaults their objects."""
+
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
         self._generation = 0
@@ -76,7 +78,7 @@ class Versions:
     def check(self, obj: Object, matched: Matched) -> Object:
         registry = self._catalog.lookup(matched.group, matched.version, matched.resource, matched.subresource)
         if registry is None:
-            # Options of connections have no registry.
+            # Connect options have no registry.
             return codec.check(obj, matched.kind).obj
         return registry.check(obj).obj
 

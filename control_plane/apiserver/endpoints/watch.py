@@ -1,9 +1,8 @@
-"""Watches: events of the cache as frames of a chunked answer.
+"""Streams watch events from the cache to clients.
 
-An event is encoded once for all watchers of one form. Events that follow each other quickly are gathered for
-a few milliseconds and written together, because a write costs more than the frames in it, and longer the more
-there are; a lone event goes out at once. A client that does not read is dropped: it would hold its backlog in
-memory.
+Each event is encoded once per format. Bursts are batched for a few milliseconds, because a write costs more
+than its frames, while a single event is sent immediately. A client that stops reading is dropped to free its
+backlog.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/watch.go, pkg/storage/cacher.
 """
@@ -29,13 +28,13 @@ from control_plane.apiserver.storage.interface import Entry, Event, WatchEnded
 BOOKMARK_INTERVAL = 60.0
 #: The last bookmark comes this long before the end, so that the client resumes at a fresh revision.
 BOOKMARK_BEFORE_END = 2.0
-#: Seconds that events are gathered for after a write, for each event in that write, and at most.
+#: The batching delay after a write in seconds: for each event written, and at most.
 GATHER = 0.005
 GATHER_MOST = 0.03
 
 
 class WatchSettings(msgspec.Struct, frozen=True):
-    """``min_request_timeout`` in seconds: watches end at random between this and twice this."""
+    """Watch settings. A watch times out after one to two times ``min_request_timeout`` seconds."""
 
     min_request_timeout: float = 1800.0
 
@@ -62,7 +61,7 @@ async def watch(
     except errors.StatusError as error:
         if error.code != 410:
             raise
-        # A watch that starts too far back has begun and then fails: clients look for the event.
+        # Clients expect an expired resourceVersion as an ERROR event in a started watch.
         refusal = error
     if context.accidents is not None and opened is not None:
         context.accidents.watching(opened.watch)
@@ -120,7 +119,7 @@ class _Pump:
         self._is_following = False
 
     async def run(self) -> None:
-        """Until the deadline, or until the watch fails."""
+        """Sends events until the deadline or a failure."""
         await self._initial()
         self._is_following = True
         watch, matches = self._opened.watch, self._opened.matches
@@ -152,7 +151,7 @@ class _Pump:
                 if frames:
                     await self._out.send(frames)
                 del frames
-            del events  # the next may be an hour away
+            del events  # The next event may be an hour away.
             if sent:
                 self._counters.sent(sent)
                 last_write, gather = now, min(GATHER * sent, GATHER_MOST)
@@ -161,8 +160,11 @@ class _Pump:
                 bookmark_at = next_bookmark(now, self._deadline, self._phase)
 
     def farewell(self) -> list[representations.Frame]:
-        """A last bookmark, once ``run`` is cancelled. A server that has just been restarted knows no earlier
-        revision: with one from a minute ago, all clients that go there would have to list again."""
+        """Returns a final bookmark after ``run`` is cancelled.
+
+        A freshly restarted server has no history, so clients that reconnect with an older revision would have
+        to relist.
+        """
         if not (self._bookmarks and self._is_following):
             return []
         return [self._rendering.bookmark(self._opened.watch.revision, False)]
@@ -179,7 +181,7 @@ class _Pump:
             self._counters.sent(len(group))
             if pacer.due:
                 await pacer.pause()
-        initial.clear()  # objects as they were then, which the cache lets go of when they change
+        initial.clear()  # Do not keep outdated versions of the objects alive.
         if self._opened.send_initial_bookmark:
             await self._out.send([self._rendering.bookmark(self._opened.initial_revision, True)])
 
@@ -226,7 +228,7 @@ class _Pump:
 
 
 def next_bookmark(now: float, deadline: float, phase: float) -> float:
-    """All watches of a connection get theirs at one moment, and so in one write."""
+    """Returns the next bookmark time, aligned so that a connection's watches share one write."""
     soonest = now + BOOKMARK_INTERVAL / 4
     regular = soonest + (phase * BOOKMARK_INTERVAL - soonest) % BOOKMARK_INTERVAL
     last = deadline - BOOKMARK_BEFORE_END
@@ -234,7 +236,7 @@ def next_bookmark(now: float, deadline: float, phase: float) -> float:
 
 
 def _seen_as(event: Event, matches: Callable[[Entry], bool]) -> str | None:
-    """The event's type for somebody who sees only what ``matches``; ``None``: nothing has happened."""
+    """Returns the event's type for a filtered watch, or None if it is invisible there."""
     before = event.previous is not None and matches(event.previous)
     if event.type == "DELETED":
         return "DELETED" if before or (event.previous is None and matches(event.entry)) else None

@@ -1,4 +1,4 @@
-"""Counts of watches: events sent, events that watches begin with, watchers cut off.
+"""Metrics for sent watch events, initial events and terminated watchers.
 
 Source: k8s.io/apiserver/pkg/endpoints/metrics (WatchEvents), pkg/storage/cacher/metrics.
 """
@@ -26,12 +26,12 @@ _TERMINATED = Counter(
     "Counter of watchers closed due to unresponsiveness broken by resource type.",
     ("group", "resource"),
 )
-#: Group, version and resource of all that have counts.
+#: The group, version and resource of each existing series.
 _counted: set[tuple[str, str, str]] = set()
 
 
 def forget_gone(find: Callable[[str, str, str], object | None]) -> None:
-    """To be called when other resources are served than before. ``find``: one that is served."""
+    """Removes the series of resources that ``find`` no longer returns."""
     gone = {labels for labels in _counted if find(*labels) is None}
     _counted.difference_update(gone)
     for labels in gone:
@@ -43,7 +43,7 @@ def forget_gone(find: Callable[[str, str, str], object | None]) -> None:
 
 
 class WatchCounters:
-    """Those of one resource."""
+    """The watch counters of one resource."""
 
     def __init__(self, info: RequestInfo) -> None:
         _counted.add((info.group, info.version, info.resource))

@@ -1,4 +1,4 @@
-"""Where a watch's frames go: a chunked answer, or a WebSocket whose messages are the events.
+"""Writes watch events to a chunked response or a WebSocket.
 
 Both drop a client that does not read: it would hold its backlog in memory.
 
@@ -20,7 +20,7 @@ from control_plane.apiserver.endpoints.connect import websocket
 
 SLOW_CLIENT: float = limits.UNREAD_SECONDS
 _TOKEN_PROTOCOL = "base64url.bearer.authorization.k8s.io."
-#: The size that stands before each event in protobuf; a WebSocket message has its own.
+#: The length prefix of a protobuf event, which WebSocket messages omit.
 _LENGTH = 4
 
 
@@ -29,17 +29,24 @@ class TooSlow(http.Disconnected):
 
 
 class Output(Protocol):
+    """The transport of a watch."""
+
     async def send(self, frames: Sequence[representations.Frame]) -> None:
-        """Raises TooSlow, or Disconnected."""
+        """Sends frames to the client.
+
+        Raises: TooSlow, or Disconnected.
+        """
 
     def end(self, last: Sequence[representations.Frame] = ()) -> None:
-        """The watch is over in good order; ``last`` goes with the end where it can."""
+        """Ends the watch cleanly, and sends ``last`` if possible."""
 
     async def run(self, pump: Awaitable[None]) -> None:
-        """Runs what sends, as long as the client is there."""
+        """Runs the sender until it finishes or the client disconnects."""
 
 
 class ChunkedOutput:
+    """Sends events in a streamed HTTP response."""
+
     def __init__(self, request: http.Request, form: negotiation.Form) -> None:
         # JSON watches have always been sent as plain JSON.
         media = form.media if form.media == negotiation.JSON else form.media + negotiation.STREAM
@@ -65,7 +72,7 @@ class ChunkedOutput:
 
 
 class WebSocketOutput:
-    """Text messages for JSON, binary ones for protobuf. What the client sends is thrown away."""
+    """Sends JSON as text messages and protobuf as binary messages, and ignores client input."""
 
     def __init__(self, request: http.Request, form: negotiation.Form) -> None:
         offered = [name for name in websocket.protocols(request) if not name.startswith(_TOKEN_PROTOCOL)]
@@ -82,7 +89,7 @@ class WebSocketOutput:
             raise TooSlow("the client does not read its watch") from error
 
     def end(self, last: Sequence[representations.Frame] = ()) -> None:
-        """``run`` has said goodbye."""
+        """Does nothing, because ``run`` sends the close frame."""
 
     async def run(self, pump: Awaitable[None]) -> None:
         slow = False
@@ -116,5 +123,8 @@ async def _awaited(pump: Awaitable[None]) -> None:
 
 
 def open_output(request: http.Request, form: negotiation.Form) -> ChunkedOutput | WebSocketOutput:
-    """Answers the request's head. Raises StatusError 400 for WebSockets of another version."""
+    """Starts the response or accepts the WebSocket.
+
+    Raises: StatusError 400 for WebSockets of another version.
+    """
     return WebSocketOutput(request, form) if websocket.is_upgrade(request) else ChunkedOutput(request, form)

@@ -1,5 +1,7 @@
-"""Create, update and delete: decode → default → mutating admission → registry (validates, asks validating
-admission, stores) → encode.
+"""The create, update and delete handlers.
+
+They decode and default the object and run mutating admission. The registry then validates it, runs validating
+admission and stores it.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers (create.go, update.go, delete.go).
 """
@@ -24,9 +26,9 @@ _LEAD = re.compile(
     r"\S+ in version \"[^\"]*\" cannot be handled as a \S+: "
     r"|the object provided is unrecognized \(must be of type \S+\): "
 )
-#: How etcd, and the connection to it, say that a request is too big.
+#: The messages with which etcd and gRPC reject an oversized request.
 _TOO_LARGE = ("request is too large", "message larger than max")
-#: Metadata that only the server gives to an object.
+#: Metadata that only the server sets.
 _SYSTEM_FIELDS = (
     "uid",
     "creationTimestamp",
@@ -61,7 +63,7 @@ _RETURN_DELETED = frozenset(
 def check_strictness(
     context: RequestContext, decoded: codec.Decoded, kind: meta.GroupVersionKind, field_validation: str
 ) -> Object:
-    """The decoded object; unknown fields are refused, warned of or ignored, as the client asked."""
+    """Returns the decoded object, and rejects, reports or ignores unknown fields as requested."""
     context.off = decoded.off
     fits = not (decoded.unknown_fields or decoded.duplicate_fields or decoded.repeated_keys)
     if fits or field_validation == "Ignore":
@@ -84,7 +86,7 @@ def decode(
 async def read_object(
     request: http.Request, context: RequestContext, data: bytes, target: Target, field_validation: str
 ) -> Object:
-    """``decode`` within the request's budget."""
+    """Decodes the body, in a worker if it is large."""
     media = request.headers.get("content-type", "").lower()
     if "yaml" in media:
         await bodies.expect_aliases(context, data)
@@ -103,7 +105,10 @@ def _complete(context: RequestContext, target: Target, obj: Object) -> None:
 
 
 def ensure_namespace(obj: Object, target: Target, namespace: str) -> None:
-    """The object's namespace is the request's. Source: apiserver/pkg/registry/rest/meta.go."""
+    """Sets the object's namespace from the request, and rejects a mismatch.
+
+    Source: apiserver/pkg/registry/rest/meta.go.
+    """
     metadata = obj.get("metadata")
     if metadata is None:
         metadata = obj["metadata"] = {}
@@ -160,7 +165,7 @@ async def create(
 
 
 async def own(target: Target, context: RequestContext, old: Object | None, obj: Object, manager: str) -> None:
-    """Notes whose the fields are: also those that features which are off would have had."""
+    """Updates the managed fields, including fields of disabled features."""
     if target.fields is None:
         return
     for holder, name, value in context.off:
@@ -171,7 +176,7 @@ async def own(target: Target, context: RequestContext, old: Object | None, obj: 
 
 
 def _check_subresource_name(context: RequestContext, target: Target, obj: Object) -> None:
-    """What is said to a pod names it; a request for a token need not name the account."""
+    """Checks the name in a subresource's body against the URL. A TokenRequest may omit it."""
     name = context.info.name
     if not name or not context.info.subresource:
         return
@@ -216,14 +221,17 @@ async def respond(
     target: Target,
     status: int,
 ) -> http.Response:
-    """``answer``, in a worker if the object is expensive to convert."""
+    """Builds the response, in a worker if the object is expensive to convert."""
     if responses.is_costly(request, form, len(reply.data)) if isinstance(reply, Entry) else budget.is_heavy():
         return await budget.offload(context.user.name, answer, request, reply, form, target, status)
     return answer(request, reply, form, target, status)
 
 
 def check_name(context: RequestContext, target: Target, obj: Object) -> None:
-    """The name in the body is the one in the path. Source: handlers/rest.go (checkName)."""
+    """Checks that the name in the body matches the URL.
+
+    Source: handlers/rest.go (checkName).
+    """
     name, namespace = context.info.name, target.namespace(context)
     stated, stated_namespace = meta.name_of(obj), meta.namespace_of(obj)
     if not stated:
@@ -285,10 +293,7 @@ async def update(
 
 
 def is_too_large(error: errors.StatusError) -> bool:
-    """Whether the store would not take an object because of its size.
-
-    Managed fields can be much of an object: what does not fit with them may fit without.
-    """
+    """Whether the datastore rejected an object as too large. It may fit without managed fields."""
     return error.code == 413 or any(phrase in error.message for phrase in _TOO_LARGE)
 
 
@@ -302,7 +307,7 @@ def without_managed_fields(transform: UpdateTransform) -> UpdateTransform:
 
 
 async def mutate(target: Target, attributes: AdmissionAttributes) -> None:
-    """Mutating admission, which cannot make managed fields unreadable, nor repeat owners."""
+    """Runs mutating admission, then reverts invalid managed fields and drops duplicate owners."""
     assert attributes.object is not None
     before = (attributes.object.get("metadata") or {}).get("managedFields")
     await target.admission.mutate(attributes)
@@ -364,7 +369,7 @@ async def _delete_body(request: http.Request, context: RequestContext, target: T
     try:
         return (await budget.run(body_decoding.decode, data, media, options.DELETE_OPTIONS)).obj
     except errors.StatusError as error:
-        # What is said of other bodies says what they have to be; here the cause stands alone.
+        # Errors in DeleteOptions report only the cause, without the expected kind.
         raise errors.StatusError(error.code, error.reason, _cause(error.message)) from error
 
 

@@ -49,7 +49,9 @@ def dump(value: Any) -> bytes:
 
 
 class _Writer:
-    """``lead`` starts the first line of a collection, and ``indent`` the others. They have the same width."""
+    """Writes YAML lines. ``lead`` starts a collection's first line and an equally wide ``indent``
+    the rest.
+    """
 
     def __init__(self) -> None:
         self.lines: list[str] = []

@@ -1,1 +1,1 @@
-"""What happens to a request before it is routed: limits, authentication, authorization, audit."""
+"""The filters that run before routing: authentication, audit, flow control and authorization."""

@@ -1,4 +1,4 @@
-"""How authentication and authorization ended, counted on the way and rendered when scraped.
+"""Metrics for the results and latency of authentication and authorization.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/metrics.go.
 """
@@ -25,7 +25,7 @@ class Outcomes:
     """Attempts and how long they took, by result."""
 
     def __init__(self, subject: str, text: str) -> None:
-        """``subject``: ``authentication`` or ``authorization``; ``text``: the histogram's help."""
+        """Takes ``authentication`` or ``authorization`` and the histogram's help text."""
         self._subject = subject
         self._text = text
         self._by_result: dict[str, _Seconds] = {}

@@ -1,4 +1,7 @@
-"""Who is asking. Source: k8s.io/apiserver/pkg/endpoints/filters/{authentication,metrics}.go."""
+"""The authentication filter.
+
+Source: k8s.io/apiserver/pkg/endpoints/filters/{authentication,metrics}.go.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,18 @@ _USUAL = ("host", "accept", "accept-encoding", "user-agent", "content-type", "co
 
 
 class Authenticate:
-    """Sets the exchange's user. Raises StatusError 401.
+    """Authenticates the request and removes its credentials.
 
-    ``private_headers``: beginnings of the headers that only authentication may read.
+    ``private_headers`` holds the prefixes of headers that only authentication may read.
+
+    Raises: StatusError 401.
     """
 
     def __init__(self, authenticator: Authenticator, private_headers: Iterable[str] = ()) -> None:
         self._authenticator = authenticator
         self._private = (*_PRIVATE, *(name.lower() for name in private_headers if name))
         self._plain = frozenset(name for name in _USUAL if not name.startswith(self._private))
-        #: Bounded: whoever may make up names must not fill the memory.
+        #: The set is fixed, so that arbitrary user names cannot exhaust memory.
         self._users = dict.fromkeys((*_SHOWN, "email_id", "other"), 0)
         self._outcomes = Outcomes(
             "authentication", "Authentication duration in seconds broken out by result."
@@ -71,7 +76,7 @@ class Authenticate:
             request.extra_headers.append(("Warning", f'299 - "{warning}"'))
 
     def collect(self) -> Iterable[Metric]:
-        """For the registry of metrics. These counters have no ``_total`` in their names."""
+        """Yields the authentication metrics. The counters' names have no ``_total`` suffix."""
         users = UnknownMetricFamily(
             "authenticated_user_requests",
             "Counter of authenticated requests broken out by username.",

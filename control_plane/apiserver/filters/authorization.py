@@ -1,4 +1,7 @@
-"""Whether the caller may do this. Source: k8s.io/apiserver/pkg/endpoints/filters/authorization.go."""
+"""The authorization filter.
+
+Source: k8s.io/apiserver/pkg/endpoints/filters/authorization.go.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ _SELECTING = frozenset(("list", "watch", "deletecollection"))
 
 
 class Authorize:
-    """Raises StatusError 403 unless the authorizer allows the request, 500 if it could not decide."""
+    """Rejects a request with 403 unless it is allowed, or with 500 if the authorizer failed.
+
+    Raises: StatusError.
+    """
 
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
@@ -53,7 +59,7 @@ class Authorize:
         raise refused(attributes, decision.reason)
 
     def collect(self) -> Iterable[Metric]:
-        """For the registry of metrics."""
+        """Yields the authorization metrics."""
         attempts = CounterMetricFamily(
             "authorization_attempts",
             "Counter of authorization attempts broken down by result. It can be either 'allowed', 'denied', "

@@ -1,9 +1,8 @@
-"""The stages of a request, in order, and what surrounds them: deadline, errors as Status, audit, metrics,
-log.
+"""The handler chain, which runs the filters and then the endpoint.
 
-``stages`` is the flow: authenticate → impersonate → limit → authorize → (endpoint). A stage raises
-StatusError to end the request. Everything is answered here, so that each request is counted, audited and
-logged once.
+The order is authentication, impersonation, flow control and authorization. A filter raises StatusError to
+reject a request. Deadlines and errors are handled here, so that each request is counted, audited and logged
+once.
 
 Source: k8s.io/apiserver/pkg/server/config.go (DefaultBuildHandlerChain).
 """
@@ -43,12 +42,16 @@ _NO_STORE = ("Cache-Control", "no-cache, private")
 
 
 class Endpoint(Protocol):
+    """The handler for requests that have passed all filters."""
+
     def __call__(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> Awaitable[http.Response | None]: ...
 
 
 class Auditor(Protocol):
+    """The audit hooks for the end of a request."""
+
     async def ended(
         self, exchange: Exchange, response: http.Response | None, error: errors.StatusError | None
     ) -> None: ...
@@ -59,15 +62,16 @@ class Auditor(Protocol):
 
 
 class Tracing(Protocol):
+    """The tracing hook for the end of a request."""
+
     def finish(self, span: Span, status: int, sent: int) -> None: ...
 
 
 class Chain:
-    """Args:
-    stages: run in this order before the endpoint.
-    request_timeout: seconds a request that is not long-running may take.
-    goaway_chance: how often an answer closes its connection, so that clients spread over all servers again
-        (HTTP/1.1 has no GOAWAY: its ``Connection: close`` says the same).
+    """Runs ``stages`` in order before the endpoint.
+
+    ``request_timeout`` is in seconds and does not apply to long-running requests. ``goaway_chance`` is the
+    probability that a response closes its connection, which rebalances clients across servers.
     """
 
     def __init__(
@@ -181,7 +185,7 @@ class Chain:
     def _refusal(self, exchange: Exchange, error: errors.StatusError) -> http.Response | None:
         request = exchange.request
         if request.status:
-            # The head is out already: only a broken connection can tell the client.
+            # The headers are already sent, so only an aborted connection can signal the error.
             request.connection.abort()
             return None
         if exchange.context is not None and exchange.context.warnings:
@@ -231,7 +235,10 @@ class Chain:
 
 
 def _parse(request: http.Request) -> tuple[dict[str, list[str]], RequestInfo]:
-    """Raises: StatusError 400."""
+    """Parses the request's path and query.
+
+    Raises: StatusError 400.
+    """
     query = request_info.parse_query(request.query) if request.query else {}
     return query, request_info.parse(request.method, request.path, query)
 
@@ -256,7 +263,7 @@ async def _parse_long(request: http.Request, size: int) -> tuple[dict[str, list[
 
 
 def _try_again(info: RequestInfo) -> errors.StatusError:
-    """The store did not answer; whether a write took effect is not known.
+    """Builds the error for a datastore timeout, after which a write's outcome is unknown.
 
     Source: k8s.io/apimachinery/pkg/api/errors (NewServerTimeout).
     """
@@ -272,14 +279,13 @@ def _try_again(info: RequestInfo) -> errors.StatusError:
 
 
 def _identifiers() -> Iterator[str]:
-    """For requests, in the form of version 4 UUIDs. They need not be unpredictable: after a random beginning
-    they are counted."""
+    """Yields request IDs in UUID format. They need not be unpredictable, so they use a counter."""
     beginning = str(uuid.uuid4())[:24]
     for number in itertools.count(random.getrandbits(47)):
         yield f"{beginning}{number:012x}"
 
 
 def failed(request: http.Request, error: BaseException) -> http.Response:
-    """The server's answer when even the chain failed."""
+    """Returns the 500 response for an error in the chain itself."""
     log.error("%s %s failed outside of the stages", request.method, request.path, exc_info=error)
     return responses.failure(request, errors.internal(str(error) or type(error).__name__))

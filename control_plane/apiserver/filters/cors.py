@@ -1,4 +1,4 @@
-"""Browsers of other origins: who may call, and the answer to their preflight questions.
+"""Cross-origin resource sharing (CORS), for ``--cors-allowed-origins``.
 
 Source: k8s.io/apiserver/pkg/server/filters/cors.go.
 """
@@ -24,10 +24,13 @@ _HEADERS = (
 
 
 class Cors:
-    """``origins`` are regular expressions; each must say where it begins and ends."""
+    """Allows the origins that match one of the anchored regular expressions."""
 
     def __init__(self, origins: Iterable[str]) -> None:
-        """Raises: UsageError for an expression that would let strangers in, or is none."""
+        """Compiles the allowed origins.
+
+        Raises: UsageError for an invalid or unanchored expression.
+        """
         self._allowed: list[re.Pattern[str]] = []
         for origin in origins:
             anchored = origin.startswith(("//", "^")) or "^" in origin

@@ -1,4 +1,4 @@
-"""One request on its way through the stages, and what the stages have found out about it."""
+"""The per-request state that the filters share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _NOBODY = UserInfo("")
 
 
 class Answered(Exception):
-    """A stage answers in the endpoint's place, with something else than a Status."""
+    """A filter ends the request with a response that is not a Status."""
 
     def __init__(self, response: http.Response) -> None:
         super().__init__(response.status)
@@ -33,8 +33,10 @@ class AuditRecord(Protocol):
 
 
 class Exchange:
-    """``user`` is who acts (after impersonation), ``authenticated`` who really asks. ``release`` undoes, at
-    the end, what stages took (in-flight slots).
+    """A request in the handler chain.
+
+    ``user`` is the identity after impersonation, and ``authenticated`` the original one. The ``release``
+    callbacks run at the end and free resources such as seats.
     """
 
     __slots__ = (
@@ -71,7 +73,7 @@ class Exchange:
         self.flow_distinguisher = ""
         self.record: AuditRecord | None = None
         self.span: Span | None = None
-        #: Seconds that it stood in a queue.
+        #: Seconds spent in a flow control queue.
         self.waited = 0.0
         self.audit_annotations: dict[str, str] = {}
         self.accidents: Accidents | None = None

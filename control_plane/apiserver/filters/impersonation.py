@@ -1,9 +1,8 @@
-"""Acting as somebody else, where authorization allows it.
+"""User impersonation, including constrained impersonation.
 
-Constrained impersonation comes in modes: each allows the impersonation of one kind of user, only for certain
-verbs (``impersonate-on:<mode>:<verb>``), and with the fixed groups of that kind. The ``impersonate`` verb,
-which allows everything as the other user, is the last mode. The first mode that fits and is allowed wins;
-the refusal that is told is the first one.
+Each constrained mode covers one kind of user with fixed groups, and only the verbs granted as
+``impersonate-on:<mode>:<verb>``. The unrestricted ``impersonate`` verb is tried last. The first mode that is
+allowed wins, and otherwise the first denial is reported.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/impersonation, KEP-5284.
 """
@@ -44,10 +43,10 @@ _NODES_GROUP = "system:nodes"
 _AUTHENTICATION = "authentication.k8s.io"
 _NODE_NAME = "authentication.kubernetes.io/node-name"
 _ASSOCIATED_KEYS = "authentication.kubernetes.io/associated-node-keys"
-#: From as many checks on, one for everything is tried first.
+#: With at least this many checks, a wildcard check is tried first.
 _MANY = 4
 
-#: Whether a mode supports this user being impersonated by that one.
+#: Whether a mode applies to the impersonated user and the requester.
 _Filter = Callable[[UserInfo, UserInfo], bool]
 
 
@@ -86,7 +85,10 @@ class Impersonate:
 
 
 def requested(request: http.Request) -> UserInfo | None:
-    """The user that the headers name, as they name it. Raises StatusError 400: they name none."""
+    """Returns the user in the impersonation headers.
+
+    Raises: StatusError 400 if they lack a user name.
+    """
     name = request.headers.get("impersonate-user", "")
     uid = request.headers.get("impersonate-uid", "")
     groups = tuple(request.values("impersonate-group"))
@@ -103,7 +105,7 @@ def requested(request: http.Request) -> UserInfo | None:
 
 
 def _shown(uid: str, groups: Sequence[str], extra: Mapping[str, Sequence[str]]) -> str:
-    """As Go prints a user."""
+    """Formats a user as Go does."""
 
     def texts(found: Sequence[str]) -> str:
         return "{" + ", ".join(json.dumps(one) for one in found) + "}"
@@ -115,7 +117,7 @@ def _shown(uid: str, groups: Sequence[str], extra: Mapping[str, Sequence[str]]) 
 
 
 class _Mode:
-    """``name`` empty: the verb of old. ``constraint`` is the verb that allowed it, for the audit event."""
+    """An impersonation mode. The legacy mode has no name. ``constraint`` goes into the audit event."""
 
     def __init__(self, authorizer: Authorizer, name: str, supports: _Filter) -> None:
         self._authorizer = authorizer
@@ -234,7 +236,7 @@ class _Mode:
 
 
 def _without_node(attributes: AuthorizationAttributes, verb: str) -> AuthorizationAttributes:
-    """A service account acts as the node that it runs on, whichever that is: the rule must hold for all."""
+    """Removes the node's identity from the check, so that the rule must hold for any node."""
     user = attributes.user
     keys = UserInfo(user.name, user.uid, user.groups, {_ASSOCIATED_KEYS: tuple(sorted(user.extra))})
     name = "*" if attributes.verb == verb else attributes.name

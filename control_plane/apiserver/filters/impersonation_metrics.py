@@ -1,4 +1,4 @@
-"""Metrics of impersonation; made with the first attempt.
+"""Impersonation metrics, which are registered on first use.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/impersonation/metrics.
 """
@@ -14,6 +14,8 @@ _LABELS = ("mode", "decision")
 
 
 class ImpersonationMetrics:
+    """Counts and times impersonation attempts and their authorization checks."""
+
     def __init__(self) -> None:
         prefix = "apiserver_impersonation"
         self._attempts = Counter(

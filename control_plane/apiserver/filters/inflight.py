@@ -1,4 +1,7 @@
-"""How many requests may run at once. Source: k8s.io/apiserver/pkg/server/filters/maxinflight.go."""
+"""Limits the number of concurrent read-only and mutating requests.
+
+Source: k8s.io/apiserver/pkg/server/filters/maxinflight.go.
+"""
 
 from __future__ import annotations
 

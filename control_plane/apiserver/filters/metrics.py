@@ -33,7 +33,7 @@ Key = tuple[str, str, str, str, str, str]
 
 
 class _Histogram:
-    """``RequestMetrics.observe`` adds to it in place: calls would be most of its cost."""
+    """A histogram that ``RequestMetrics.observe`` updates inline, to avoid call overhead."""
 
     __slots__ = ("_bounds", "counts", "total")
 
@@ -63,10 +63,9 @@ class _Series:
 
 
 class RequestMetrics:
-    """A prometheus_client collector.
+    """Collects request counts, latencies and sizes for Prometheus.
 
-    Names that clients make up are no labels: memory would grow with every one of them. ``find``: the served
-    resource of a group, version and plural name.
+    Only resources that ``find`` returns become labels, so that clients cannot create unbounded series.
     """
 
     def __init__(
@@ -101,7 +100,7 @@ class RequestMetrics:
         return not key[3] or self._find(*key[1:4]) is not None
 
     def forget_gone(self) -> None:
-        """To be called when other resources are served than before."""
+        """Removes the series of resources that are no longer served."""
         kept = self._is_served
         self._total = {entry: count for entry, count in self._total.items() if kept(entry[0])}
         self._terminated = {entry: count for entry, count in self._terminated.items() if kept(entry[0])}
@@ -114,7 +113,7 @@ class RequestMetrics:
         dry_run = exchange.context is not None and exchange.context.dry_run
         total = (key, status, dry_run)
         count = self._total.get(total, 0)
-        if not count and not self._is_served(key):  # it went while the request was under way
+        if not count and not self._is_served(key):  # The resource was removed meanwhile.
             key = (key[0], "", "", "", "", key[5])
             total = (key, status, dry_run)
             count = self._total.get(total, 0)
@@ -271,5 +270,5 @@ _PATHS = (
 
 
 def _known_path(path: str) -> str:
-    """Bounded, so that scanners cannot fill the memory with label values."""
+    """Maps a path to a fixed set of labels, so that scanners cannot create unbounded series."""
     return next((known for known in _PATHS if path == known or path.startswith(known + "/")), "")

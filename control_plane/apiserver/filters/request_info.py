@@ -1,4 +1,4 @@
-"""What a request line asks for, in the API's terms. Pure.
+"""Derives the verb, resource, namespace and name from a request's method and URL.
 
 Source: k8s.io/apiserver/pkg/endpoints/request/requestinfo.go.
 """
@@ -38,7 +38,10 @@ def parse_query(query: str) -> dict[str, list[str]]:
 
 
 def parse(method: str, path: str, query: dict[str, list[str]]) -> RequestInfo:
-    """Raises StatusError 400 for paths whose resource cannot be told."""
+    """Returns the RequestInfo for a request.
+
+    Raises: StatusError 400 if the resource cannot be determined.
+    """
     parts = [*filter(None, path.split("/"))]
     if len(parts) < 3 or parts[0] not in ("api", "apis"):
         return RequestInfo(is_resource_request=False, path=path, verb=method.lower())
@@ -73,7 +76,7 @@ def parse(method: str, path: str, query: dict[str, list[str]]) -> RequestInfo:
             verb = "watch" if asked and asked[0].lower() not in ("false", "0") else "list"
         elif verb == "delete":
             verb = "deletecollection"
-    # By position: names would be looked up, one by one, for each request.
+    # Positional arguments are faster on this hot path.
     return RequestInfo(
         True, path, verb, prefix, group, version, namespace, resource, subresource, name, tuple(parts),
         field_selector, label_selector,
@@ -93,7 +96,7 @@ def _name_of(field_selector: str) -> str:
         name = selectors.parse_fields(field_selector).exact_match("metadata.name") or ""
     except ValueError:
         return ""
-    # Something that is no path segment is left out, so that it cannot pass for another name.
+    # An invalid path segment is ignored, so that it cannot pass for another name.
     return "" if name in (".", "..") or "/" in name or "%" in name else name
 
 

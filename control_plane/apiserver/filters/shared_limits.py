@@ -34,7 +34,7 @@ class Usage:
 
 
 class Table:
-    """Must be created before the workers are forked."""
+    """The counters in shared memory. Create it before the workers are forked."""
 
     def __init__(self, workers: int) -> None:
         self._workers = workers

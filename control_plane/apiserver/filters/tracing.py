@@ -1,7 +1,7 @@
-"""Spans of requests, sent to a collector by OTLP. OpenTelemetry is loaded only when that is configured.
+"""Exports request spans over OTLP. OpenTelemetry is only loaded if tracing is configured.
 
-A trace that the caller brings along (W3C ``traceparent``) is continued for ``system:masters`` only; others'
-would let anybody make the server sample. Theirs is linked instead.
+An incoming W3C ``traceparent`` is continued only for ``system:masters``, because it can force sampling. Other
+callers' traces are linked instead.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/traces.go, pkg/server/options/tracing.go,
 k8s.io/component-base/tracing, KEP-647.
@@ -40,7 +40,7 @@ _MILLION = 1_000_000
 class TracingConfiguration(
     msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True, kw_only=True
 ):
-    """``sampling_rate_per_million``: how many of a million requests are traced that nobody traces already."""
+    """The tracing configuration file. The sampling rate applies to requests without a parent trace."""
 
     api_version: str
     kind: str
@@ -49,7 +49,10 @@ class TracingConfiguration(
 
 
 def load(path: str) -> TracingConfiguration:
-    """Raises: UsageError."""
+    """Reads and validates ``--tracing-config-file``.
+
+    Raises: UsageError.
+    """
     try:
         document = configfile.parse(read_file(path, "tracing-config-file"), path)
         found = msgspec.convert(document, TracingConfiguration)
@@ -69,7 +72,7 @@ def load(path: str) -> TracingConfiguration:
 
 
 class Tracing:
-    """The stage after authentication; ``finish`` ends a request's span."""
+    """The filter that starts a request's span after authentication."""
 
     def __init__(self, provider: TracerProvider) -> None:
         from opentelemetry import trace
@@ -111,12 +114,12 @@ class Tracing:
         span.end()
 
     def close(self) -> None:
-        """Sends what is left. Blocks for some seconds at most."""
+        """Flushes the remaining spans, blocking for a few seconds at most."""
         tracing.close(self._provider)
 
 
 def _name(exchange: Exchange) -> str:
-    """The method and the path with its variable parts named, so that names are few."""
+    """Returns the span name, with placeholders in the path to keep cardinality low."""
     info = exchange.info
     method = exchange.request.method
     if not info.is_resource_request:
@@ -133,7 +136,10 @@ def _name(exchange: Exchange) -> str:
 
 
 def build(path: str) -> Tracing:
-    """Raises: UsageError when the file is wrong or OpenTelemetry is not installed."""
+    """Builds the tracing filter from its configuration file.
+
+    Raises: UsageError when the file is wrong or OpenTelemetry is not installed.
+    """
     configuration = load(path)
     resource = {"service.name": "apiserver", "service.instance.id": socket.gethostname()}
     rate = configuration.sampling_rate_per_million

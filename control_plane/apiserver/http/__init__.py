@@ -1,12 +1,11 @@
-"""HTTP/1.1 on httptools: one protocol instance per connection, one task per request.
+"""The API server's HTTP/1.1 and HTTP/2 implementation, with one task per request.
 
-The handler gets a ``Request`` as soon as its head is read, and returns a ``Response`` or answers itself:
-through ``Request.start`` (a stream: lists, watches, logs) or ``Request.hijack`` (the raw connection after an
-``Upgrade``). Requests of one connection are answered in order; a pipelined one waits.
+The handler gets a ``Request`` once its headers are read. It returns a ``Response``, streams with
+``Request.start``, or takes over an upgraded connection with ``Request.hijack``.
 
-Invariants: nothing is written to a connection by anybody but the request whose turn it is. A request that is
-not read to its end closes the connection after its answer. A lost connection cancels reads and streams;
-writes run to their end, because whether they took effect must not depend on the client's patience.
+In HTTP/1.1, pipelined requests run in order and only the current one writes. An unread body closes the
+connection after the response. A disconnect cancels reads and streams, but writes always finish, so that their
+outcome does not depend on the client.
 
 Source: RFC 9112; limits as net/http's server in kube-apiserver (headers 1 MiB).
 """

@@ -1,7 +1,4 @@
-"""What carries a request: a connection of HTTP/1.1, or a stream of HTTP/2; and how each runs one.
-
-The server sweeps over both alike: whoever has no request is idle, whoever has one may be out of time.
-"""
+"""Runs a request on its carrier, which is an HTTP/1.1 connection or an HTTP/2 stream."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from control_plane.apiserver.http.request import Carrier, Request
 
 
 async def run(carrier: Carrier, request: Request) -> None:
-    """A request's life, from its head to its answer."""
+    """Calls the handler and sends its response."""
     try:
         response = await carrier.server.handler(request)
     except asyncio.CancelledError:
@@ -21,7 +18,7 @@ async def run(carrier: Carrier, request: Request) -> None:
         raise
     except Disconnected:
         response = None
-    except Exception as error:  # the last line of defence: a request never takes the server down
+    except Exception as error:  # A request must never stop the server.
         response = None if request.status else carrier.server.failed(request, error)
         if response is None:
             carrier.abort()
@@ -31,7 +28,7 @@ async def run(carrier: Carrier, request: Request) -> None:
 
 
 def began(request: Request) -> None:
-    """The head of a streamed answer or of an upgrade goes out."""
+    """Runs the callbacks for the start of a streamed response or an upgrade."""
     callbacks, request.start_callbacks = request.start_callbacks, None
     for callback in callbacks or ():
         callback()

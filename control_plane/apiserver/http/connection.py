@@ -1,4 +1,4 @@
-"""A connection: parses what arrives, runs one request after the other, writes what they answer."""
+"""The server side of an HTTP/1.1 connection, which handles one request at a time."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ from control_plane.apiserver.http.write_buffer import Outlet
 from control_plane.lib import sockets
 
 LINGER = 0.5
-#: Requests of one connection that came before the first was answered: beyond this it is an attack.
+#: More pipelined requests than this are treated as an attack.
 PIPELINE_FLOOD = limits.PIPELINED_REQUESTS
-#: Bytes from which on a head that is not complete is a large one, and how many of them all connections may
-#: have at once: strangers must not fill the memory with halves of requests.
+#: The size at which incomplete headers count as large, and how many such may exist across all connections.
+#: This bounds the memory that unauthenticated clients can use.
 LARGE_HEAD = limits.LARGE_HEADER_BYTES
 LARGE_HEADS_LIMIT = limits.LARGE_HEADERS
 #: Lower-case forms of the first header names that clients sent. Only short names are kept.
@@ -63,7 +63,7 @@ class HttpConnection(asyncio.Protocol):
         self._target = b""
         self._pairs: list[tuple[bytes, bytes]] = []
         self._head_size = 0
-        #: When the first byte of a head that is not complete yet came (or could have come); 0: no such head.
+        #: The time since which request headers have been pending, or 0.
         self.head_since = self.idle_since
         self._refusal: tuple[int, str, str] | None = None
         self._head_bytes = 0
@@ -78,7 +78,7 @@ class HttpConnection(asyncio.Protocol):
     # -- transport callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # uvloop's TLS transport has the methods, but is no subclass.
+        # uvloop's TLS transport has the same methods, but is not a subclass.
         self.transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername")
         if peer:
@@ -111,17 +111,17 @@ class HttpConnection(asyncio.Protocol):
         except httptools.HttpParserUpgrade as upgrade:
             self._upgrade_tail = data[upgrade.args[0] :]
         except httptools.HttpParserError:
-            # Also what the callbacks raise: they have said why.
+            # This includes errors from the callbacks, which have recorded their reason.
             self._broken()
         else:
             if self.head_since or self._incoming is not None:
-                # A head, or trailers: of a body it would be reset (``on_body``).
+                # These are headers or trailers. ``on_body`` resets the count for body data.
                 self._head_grows(len(data))
             elif between and self.current is not None and not self._queue:
                 self._usual.learn(self.current, data)
 
     def _begin_usual(self, data: bytes) -> bool:
-        """Begins the request if it is one more of those that this client always sends."""
+        """Starts the request without parsing if its headers match the cached ones."""
         target = self._usual.target(data)
         if target is None:
             return False
@@ -154,8 +154,7 @@ class HttpConnection(asyncio.Protocol):
                 self.task.cancel()
         if self._incoming is not None:
             self._incoming.wake()
-        # These hold the connection in turn: without a cut the memory of its TLS would wait for a collection
-        # of the oldest generation, which is rare.
+        # Break the reference cycles, or the TLS buffers would stay until a rare full garbage collection.
         self.transport = self._outlet = None
         self._parser = self._raw = None
 
@@ -199,8 +198,7 @@ class HttpConnection(asyncio.Protocol):
             self._reject(431, "Request Header Fields Too Large")
 
     def _head_grows(self, size: int) -> None:
-        """A head that is not complete has got ``size`` bytes more; the parser does not tell of a header's
-        value before its end."""
+        """Counts incomplete header bytes, because the parser only reports a header once it is complete."""
         self._head_bytes += size
         too_large = self._head_bytes > HEADER_LIMIT
         if self._head_bytes > LARGE_HEAD and not self._large_head:
@@ -264,7 +262,7 @@ class HttpConnection(asyncio.Protocol):
 
     def on_body(self, data: bytes) -> None:
         if self._incoming is not None:
-            # What comes with it in one piece does not count.
+            # Bytes from the same read as body data do not count as headers.
             self._head_bytes = -READ_AHEAD
             self._incoming.feed(data)
 
@@ -278,7 +276,7 @@ class HttpConnection(asyncio.Protocol):
 
     @functools.cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
-        """In Python 3.11 asking for it is a system call."""
+        """The event loop, cached because looking it up is a system call in Python 3.11."""
         return asyncio.get_running_loop()
 
     def _begin(self, request: Request) -> None:
@@ -305,7 +303,7 @@ class HttpConnection(asyncio.Protocol):
         self.resume_reading()
 
     def send(self, request: Request, response: Response) -> None:
-        """Writes a whole answer. A second answer to one request is refused loudly."""
+        """Writes a complete response. A second response to the same request raises RuntimeError."""
         if request.status:
             if self._refusal is not None:
                 return
@@ -372,7 +370,7 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def unsent(self) -> int:
-        """Bytes of answers that the client has not taken yet."""
+        """The number of response bytes that are still buffered."""
         return self._outlet.unsent if self._outlet is not None else 0
 
     def pause_reading(self) -> None:
@@ -386,8 +384,10 @@ class HttpConnection(asyncio.Protocol):
             self.transport.resume_reading()
 
     def _linger(self) -> None:
-        """Closes after a moment in which the rest of a body is thrown away: closing at once would reset the
-        connection, and the client might lose the answer that says why its body is not wanted."""
+        """Discards the rest of the body briefly, then closes.
+
+        Closing immediately would reset the connection, and the client might lose the error response.
+        """
         self._closing = True
         self.resume_reading()
         asyncio.get_running_loop().call_later(LINGER, self.close)
@@ -403,7 +403,7 @@ class HttpConnection(asyncio.Protocol):
             self.transport.abort()
 
     def _broken(self) -> None:
-        """What comes cannot be understood: nothing more is read. What was asked before is answered first."""
+        """Stops reading after malformed input. Earlier requests still get their responses."""
         if self._refusal is None:
             self._refusal = (400, "Bad Request", "")
         self._closing = True
@@ -413,7 +413,7 @@ class HttpConnection(asyncio.Protocol):
         if self.current is None or self.lost:
             self._refuse()
         elif incoming is self.current:
-            # Its own body is broken: it ends as if the client had gone.
+            # The current request's body is malformed, which is handled like a disconnect.
             if not incoming.status:
                 incoming.status = self._refusal[0]
                 self._refuse()

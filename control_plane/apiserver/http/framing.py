@@ -1,4 +1,4 @@
-"""Heads: what makes a request unreadable, and how answers begin. Pure.
+"""Validates HTTP/1.1 request framing and formats response headers.
 
 Source: RFC 9112 (sections 3.2, 6.1, 6.3), net/http (readRequest, readTransfer).
 """
@@ -12,9 +12,9 @@ from control_plane.apiserver.http.request import Request
 
 
 def problem(request: Request, version: str) -> tuple[int, str, str] | None:
-    """What two servers in a row could understand differently is not understood at all.
+    """Returns the status, reason and detail for rejecting an ambiguous request, or None.
 
-    Status, reason phrase and detail of the refusal; the parser has refused the worst already.
+    This adds to the parser's own checks against request smuggling.
     """
     headers = request.headers
     encoding = headers.get("transfer-encoding")
@@ -33,7 +33,7 @@ def problem(request: Request, version: str) -> tuple[int, str, str] | None:
 
 
 def head(request: Request, status: int, content_type: str, headers: Pairs, framing: str) -> bytes:
-    """``framing`` is the header line that tells where the body ends."""
+    """Formats the status line and headers. ``framing`` is the header that delimits the body."""
     pairs = [*request.extra_headers, *headers] if headers else request.extra_headers
     lines = "\r\n".join((_status_line(status), *map(": ".join, pairs)))
     kind = f"Content-Type: {content_type}\r\n" if content_type else ""
@@ -47,7 +47,7 @@ def _status_line(status: int) -> str:
 
 
 def refusal(status: int, message: str, detail: str) -> bytes:
-    """A whole answer to what could not be read as a request."""
+    """Formats the complete response to a malformed request."""
     body = (f"{status} {message}: {detail}" if detail else f"{status} {message}").encode()
     return (
         f"HTTP/1.1 {status} {message}\r\nContent-Type: text/plain; charset=utf-8\r\n"

@@ -1,6 +1,6 @@
-"""What a client always sends: its requests differ in the target only, so their headers are read once.
+"""Skips header parsing for GET requests that differ from the previous one only in their target.
 
-It holds for whole GETs that come alone. Anything else goes to the parser, which knows nothing of this.
+This applies when one read holds exactly one request. Everything else goes to the parser.
 """
 
 from __future__ import annotations
@@ -9,16 +9,16 @@ import re
 
 from control_plane.apiserver.http.request import Request
 
-#: Bytes of a request up to which its headers are kept.
+#: Larger requests are not cached.
 LIMIT = 4096
-#: Headers of requests that have a body, or want to be asked for it.
+#: Headers that announce a body.
 _BODY = frozenset(("content-length", "transfer-encoding", "expect"))
-#: No blank and no line break: what has one is another request line than it seems.
+#: Whitespace in the target would change the meaning of the request line.
 _TARGET = re.compile(rb"/[!-~]*")
 
 
 class UsualHead:
-    """Of one connection: what stood behind the target of its last GET, as bytes and as headers."""
+    """The raw and parsed headers of a connection's last GET request."""
 
     __slots__ = ("_headers", "_tail")
 
@@ -27,7 +27,7 @@ class UsualHead:
         self._headers: dict[str, str] = {}
 
     def learn(self, request: Request, data: bytes) -> None:
-        """``data`` is what the parser has made this request of, no more and no less."""
+        """Caches a request's headers. ``data`` must be exactly the bytes of that request."""
         end = data.find(b" HTTP/1.1\r\n")
         if (
             request.method == "GET"
@@ -38,7 +38,7 @@ class UsualHead:
             and len(data) <= LIMIT
         ):
             self._tail = data[end:]
-            # Stages take out what others must not see.
+            # Copied because filters remove credentials from the request.
             self._headers = request.headers.copy()
 
     def target(self, data: bytes) -> bytes | None:

@@ -1,7 +1,7 @@
-"""A connection of HTTP/2: many requests at once, each a stream with windows of its own.
+"""The server side of an HTTP/2 connection.
 
-A Go client keeps one such connection where HTTP/1.1 needs one for each watch. What many streams write in one
-turn of the loop goes out in one piece: on TLS the write is the dearer part.
+A Go client multiplexes all its watches on one connection. Writes from one event loop iteration are coalesced,
+because each TLS write is expensive.
 
 Source: RFC 9113; limits as k8s.io/apiserver/pkg/server/secure_serving.go and net/http's HTTP/2 server.
 """
@@ -30,14 +30,16 @@ _RECENT_RESETS = 256
 
 
 def take_over(first: Carrier, transport: asyncio.Transport) -> None:
-    """The client has chosen HTTP/2 in the TLS handshake of a connection that has just been accepted."""
+    """Switches a new connection to HTTP/2 after ALPN selected it."""
     connection = Http2Connection(first, transport)
     transport.set_protocol(connection)
     connection.greet()
 
 
 class Http2Connection(asyncio.Protocol):
-    #: Its streams have requests, it has none.
+    """Multiplexes streams and manages their flow control windows."""
+
+    #: Requests belong to the streams.
     current: Request | None = None
     task: asyncio.Task[None] | None = None
 
@@ -64,7 +66,7 @@ class Http2Connection(asyncio.Protocol):
         #: Running handlers with large headers, and what each counts towards HTTP2_OPEN_HEADER_BYTES.
         self._large: dict[asyncio.Task[None], int] = {}
         self._leaving = False
-        #: The last request's headers, as they came and as they were read.
+        #: The last request's headers, raw and parsed.
         self._usual: tuple[hpack.Headers, dict[str, str], dict[str, list[str]]] = ((), {}, {})
         self._out: list[bytes | memoryview] = []
         self._out_size = 0
@@ -103,7 +105,7 @@ class Http2Connection(asyncio.Protocol):
         return 0 if self.lost else self._outlet.unsent
 
     def close(self) -> None:
-        """No stream begins any more; those that are open end first."""
+        """Stops accepting streams, and closes once the open ones finish."""
         if self.lost:
             return
         if self.head_since and self.server.clock() - self.head_since > limits.HEADER_SECONDS:
@@ -187,7 +189,7 @@ class Http2Connection(asyncio.Protocol):
             kind, flags = frames.CONTINUATION, 0
 
     def send_now(self, stream: Http2Stream, parts: list[bytes], size: int, *, end: bool) -> bool:
-        """Whether the windows took all of it."""
+        """Sends the data if all of it fits the flow control windows, and returns whether it did."""
         if size and (self.paused or size > min(self._frame_size, self._window, stream.window)):
             return False
         self._window -= size
@@ -232,7 +234,7 @@ class Http2Connection(asyncio.Protocol):
                 return
 
     def answered(self, stream: Http2Stream, request: Request) -> None:
-        """The handler has ended, though its answer may still wait for the client."""
+        """Handles the end of a handler, whose response may still be buffered."""
         if not stream.ending:
             self.reset(stream, frames.INTERNAL_ERROR)
         elif not stream.pending:
@@ -378,7 +380,7 @@ class Http2Connection(asyncio.Protocol):
         return sum(self._large.values()) + sum(unsent)
 
     def _request(self, stream: Http2Stream, headers: hpack.Headers) -> Request | None:
-        """What clients always send is read once. None: it is malformed."""
+        """Builds the request, reusing parsed headers if they repeat. Returns None if it is malformed."""
         head = read_head(headers)
         if head is None:
             return None
@@ -390,7 +392,7 @@ class Http2Connection(asyncio.Protocol):
             self._usual = (rest, *read)
         _, fields, repeated = self._usual
         request = Request(stream, method, target.encode("latin-1"))
-        # Stages take out what others must not see.
+        # Copied because filters remove credentials from the request.
         request.headers = fields.copy()
         if repeated:
             request.repeated = {name: list(values) for name, values in repeated.items()}

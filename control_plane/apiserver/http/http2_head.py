@@ -1,4 +1,4 @@
-"""The head of a request of HTTP/2: what it says, and whether it is well formed."""
+"""Parses and validates HTTP/2 request headers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TARGET = re.compile(r"/[!-~\x80-\xff]*")
 
 
 def read_head(headers: hpack.Headers) -> tuple[str, str, str | None, hpack.Headers] | None:
-    """Method, target, authority and the other headers; None: it is malformed (RFC 9113, 8.3.1)."""
+    """Returns the method, target, authority and other headers, or None if malformed (RFC 9113, 8.3.1)."""
     regular = 0
     for name, _ in headers:
         if name not in _PSEUDO:
@@ -37,7 +37,7 @@ def read_head(headers: hpack.Headers) -> tuple[str, str, str | None, hpack.Heade
 
 
 def read_fields(headers: hpack.Headers) -> tuple[dict[str, str], dict[str, list[str]]] | None:
-    """By name, and those that came more than once; None: one is malformed (RFC 9113, 8.2.1 and 8.2.2)."""
+    """Returns the headers by name and the repeated ones, or None if malformed (RFC 9113, 8.2)."""
     fields: dict[str, str] = {}
     repeated: dict[str, list[str]] = {}
     for name, value in headers:

@@ -43,7 +43,7 @@ class Broken(Exception):
 
 
 class Receiver(Protocol):
-    """All methods but ``on_error`` may raise ``Broken``."""
+    """Receives parsed frames. All methods except ``on_error`` may raise ``Broken``."""
 
     def on_data(self, number: int, flags: int, payload: bytes) -> None: ...
 
@@ -68,6 +68,8 @@ class _Block:
 
 
 class FrameReader:
+    """Parses frames incrementally and yields to the event loop after a bounded amount of work."""
+
     def __init__(self, server: Server, transport: asyncio.Transport, receiver: Receiver) -> None:
         self._server = server
         self._transport = transport
@@ -221,7 +223,10 @@ class FrameReader:
 
 
 def unpadded(flags: int, payload: bytes) -> bytes:
-    """Raises: Broken."""
+    """Strips a frame's padding.
+
+    Raises: Broken.
+    """
     try:
         return frames.unpadded(flags, payload)
     except (ValueError, IndexError):

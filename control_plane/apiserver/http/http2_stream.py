@@ -1,7 +1,4 @@
-"""One request of an HTTP/2 connection, with what its client takes and has not taken yet.
-
-Towards the request and the server it stands where a connection of HTTP/1.1 stands: ``carrier.Carrier``.
-"""
+"""An HTTP/2 stream, which carries one request and its response."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ from control_plane.apiserver.http.request import Request, Server
 from control_plane.apiserver.http.streams import Stream
 from control_plane.lib.grpc import frames
 
-#: Headers that speak of one HTTP/1.1 connection (RFC 9113, 8.2.2).
+#: Connection-specific headers, which HTTP/2 forbids (RFC 9113, 8.2.2).
 OF_A_CONNECTION = frozenset(("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"))
 #: The flow-control window of a request whose handler reads the body.
 _BODY_WINDOW = 2 * READ_AHEAD
@@ -56,6 +53,8 @@ class Multiplexer(Protocol):
 
 
 class Http2Stream:
+    """Implements ``request.Carrier`` with per-stream buffering and flow control."""
+
     __slots__ = (
         "_connection",
         "_drain_waiters",
@@ -82,7 +81,7 @@ class Http2Stream:
     def __init__(self, connection: Multiplexer, number: int, window: int) -> None:
         self._connection = connection
         self.number = number
-        #: Bytes that the client takes now.
+        #: The send window in bytes.
         self.window = window
         self.server = connection.server
         self.certificate = connection.certificate
@@ -91,11 +90,11 @@ class Http2Stream:
         self.task: asyncio.Task[None] | None = None
         self.lost = False
         self.idle_since = self.head_since = 0.0
-        #: What waits for the client's windows, and whether the answer ends with it.
+        #: The data that waits for flow control, and whether it ends the response.
         self.pending: deque[memoryview] = deque()
         self.ending = False
         self._unsent = 0
-        #: Of the body: whether it is whole, and its bytes until now.
+        #: Whether the request body is complete, and its size so far.
         self.complete = False
         self.received = 0
         #: The Content-Length of the request, if it has one.
@@ -117,7 +116,7 @@ class Http2Stream:
         return self.expected is not None and self.received + len(data) > self.expected
 
     def feed(self, data: bytes, size: int) -> bool:
-        """``size`` counts the padding too. False: more came than was asked for."""
+        """Accepts body data, or returns False if it exceeds the window. ``size`` includes padding."""
         self.room -= size
         self.received += len(data)
         if self.room < 0:
@@ -199,7 +198,7 @@ class Http2Stream:
         self.put([data], len(data), end=False)
 
     def put(self, parts: list[bytes], size: int, *, end: bool) -> None:
-        """A piece of the body: at once where the windows allow, else as soon as they do."""
+        """Sends body data now, or queues it until the windows allow."""
         if self.lost or self.ending:
             return
         self.ending = end
@@ -209,7 +208,7 @@ class Http2Stream:
             self._connection.send_later(self)
 
     def sent(self, size: int) -> None:
-        """``size`` bytes of what was pending have gone out."""
+        """Records that ``size`` pending bytes were sent."""
         self._unsent -= size
         if self._drain_waiters and not self.paused:
             self.wake()
@@ -239,7 +238,7 @@ class Http2Stream:
             self._connection.answered(self, request)
 
     def _be_swept(self) -> None:
-        """The rest of an answer may never be read."""
+        """Re-enables timeout checks, because the client may never read the rest of the response."""
         if self in self.server.endless:
             self.server.endless.remove(self)
             if not self.lost:
@@ -257,7 +256,7 @@ class Http2Stream:
             self._connection.reset(self, frames.INTERNAL_ERROR)
 
     def gone(self) -> None:
-        """The client has given the request up, or the connection is lost."""
+        """Handles a reset stream or a lost connection."""
         self.lost = True
         self._be_swept()
         self.pending.clear()

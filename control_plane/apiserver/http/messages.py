@@ -1,4 +1,4 @@
-"""Answers as values, and what both ends may not exceed."""
+"""The response type and the size limits of the HTTP server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
 class Response:
-    """A complete answer. ``body`` may come in parts, which are joined only on the way into the transport."""
+    """A complete response. The parts of ``body`` are only joined when they are written."""
 
     __slots__ = ("body", "content_type", "headers", "status")
 
@@ -42,7 +42,7 @@ def text(status: int, message: str, headers: Pairs = ()) -> Response:
 
 
 class Disconnected(ConnectionError):
-    """The client has gone; whoever was writing to it stops."""
+    """The client has disconnected."""
 
 
 _date: tuple[int, str] = (0, "")

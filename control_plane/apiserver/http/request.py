@@ -1,4 +1,4 @@
-"""A request: its head, and its body as it arrives."""
+"""An incoming request, and the interfaces of the connection and server that it belongs to."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ class Server(Protocol):
     """What a connection needs of the server that accepted it."""
 
     connections: set[Swept]
-    #: In their place, streams of HTTP/2 while they answer without a deadline: a sweep has nothing to see.
+    #: HTTP/2 streams without a deadline are kept here instead, so that timeout checks skip them.
     endless: set[Swept]
     draining: bool
     large_heads: int
-    #: Requests that one connection of HTTP/2 may have at once.
+    #: The maximum number of concurrent streams on an HTTP/2 connection.
     stream_limit: int
 
     def clock(self) -> float: ...
@@ -39,9 +39,9 @@ class Server(Protocol):
 
 
 class Swept(Protocol):
-    """What the server looks at once a second. ``current`` is the request that is being answered.
+    """A connection or stream that the server checks for timeouts once a second.
 
-    ``head_since``: when the first byte of a head that is not complete came; 0: there is none.
+    ``current`` is the request in progress. ``head_since`` is when incomplete headers started to arrive, or 0.
     """
 
     current: Request | None
@@ -55,33 +55,35 @@ class Swept(Protocol):
 
     @property
     def unsent(self) -> int:
-        """Bytes of answers that the client has not taken yet."""
+        """The number of response bytes that are still buffered."""
 
     def close(self) -> None:
-        """In good order: what was written still goes out."""
+        """Closes gracefully, after buffered data is sent."""
 
     def abort(self) -> None:
-        """At once, so that the client sees that something is missing."""
+        """Closes immediately, so that the client notices the truncation."""
 
 
 class Carrier(Swept, Channel, Protocol):
+    """The HTTP/1.1 connection or HTTP/2 stream that carries a request."""
+
     server: Server
     certificate: PeerCertificate | None
     remote_address: str
 
     @property
     def phase(self) -> float:
-        """By chance between 0 and 1, the same for all requests of a connection."""
+        """A random number between 0 and 1 that all requests of a connection share."""
 
     def ask_for_body(self) -> None:
-        """``100 Continue``."""
+        """Sends ``100 Continue``."""
 
     def start_stream(self, request: Request, status: int, content_type: str, headers: Pairs) -> Stream: ...
 
     def hijack(self, request: Request, head: bytes) -> RawStream: ...
 
     def send(self, request: Request, response: Response) -> None:
-        """Writes a whole answer."""
+        """Writes a complete response."""
 
     def finish(self, request: Request) -> None:
         """The handler is done with the request."""
@@ -143,7 +145,7 @@ class Request:
         self.expects_continue = False
         self.cancel_on_disconnect = True
         self.start_callbacks: list[Callable[[], None]] | None = None
-        #: Whether a copy of the body, and how many bytes of a streamed answer, are kept for the record.
+        #: For the audit log: whether to keep the body, and how many bytes of a streamed response.
         self.keep_body = False
         self.keep_answer = 0
         self.body = b""
@@ -177,7 +179,7 @@ class Request:
 
     @property
     def has_more(self) -> bool:
-        """Whether something of a body is unread, or may yet come."""
+        """Whether part of the body is unread or still to arrive."""
         return not self.complete or self._size > 0
 
     def feed(self, data: bytes) -> None:
@@ -198,7 +200,7 @@ class Request:
             waiter.set_result(None)
 
     def call_on_start(self, callback: Callable[[], None]) -> None:
-        """When the head of a streamed answer or of an upgrade goes out."""
+        """Registers a callback for the start of a streamed response or an upgrade."""
         if self.start_callbacks is None:
             self.start_callbacks = []
         self.start_callbacks.append(callback)
@@ -250,9 +252,9 @@ class Request:
                 raise Disconnected("the client closed the connection")
 
     def start(self, status: int, content_type: str, headers: Pairs = ()) -> Stream:
-        """Begins an answer whose length is not known; write to what this returns, then ``end`` it."""
+        """Starts a streamed response. Write to the returned stream, then call its ``end``."""
         return self.connection.start_stream(self, status, content_type, headers)
 
     def hijack(self, head: bytes = b"") -> RawStream:
-        """Takes the connection out of HTTP after writing ``head``. The handler owns it from here on."""
+        """Writes ``head`` and hands the raw connection over to the handler."""
         return self.connection.hijack(self, head)

@@ -1,4 +1,4 @@
-"""Answers of unknown length, and connections taken out of HTTP."""
+"""Streamed response bodies and hijacked connections."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ class StreamedRequest(Protocol):
     kept: list[bytes]
 
 
-#: The last chunk of several parts.
+#: The most recently joined parts and their chunk.
 _last: tuple[list[bytes], bytes] = ([], b"")
 
 
 def _chunk(parts: list[bytes], size: int) -> bytes:
-    """Watchers of the same objects get the same parts one after the other: those are joined once for all."""
+    """Encodes a chunk. The last one is cached, because watchers send the same parts in turn."""
     global _last
     if len(parts) > 1 and parts == _last[0]:
         return _last[1]

@@ -1,8 +1,8 @@
-"""What a connection writes, handed to TLS in pieces and no faster than the socket takes them.
+"""Feeds response data to TLS in pieces, no faster than the socket accepts it.
 
-OpenSSL's buffer grows to the most that it was ever given at once, and stays so as long as the connection:
-a client that has listed once and watches ever after would cost the size of that list. Small pieces take more
-CPU, so that they are the smaller the more clients there are.
+OpenSSL's buffer keeps the size of the largest write for the life of the connection, so each watcher would
+otherwise hold memory for its initial list. Small pieces cost more CPU, so they shrink only as clients
+increase.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ _LOW_WATER = WRITE_HIGH_WATER // 4
 
 
 class Outlet:
-    """The protocol passes ``pause_writing`` on to ``stop``, and ``resume_writing`` to ``go_on``."""
+    """A connection's write buffer. Call ``stop`` on pause_writing and ``go_on`` on resume_writing."""
 
     __slots__ = ("_full", "_server", "_size", "_transport", "_waiting", "stopped")
 
     def __init__(self, transport: asyncio.Transport, server: Server) -> None:
-        # A client within this process has no TLS, and takes what there is once in each turn of the loop.
+        # An in-process client has no TLS and drains the buffer once per loop iteration.
         has_tls = transport.get_extra_info("ssl_object") is not None
         transport.set_write_buffer_limits(high=SMALLEST_PIECE // 2 if has_tls else WRITE_HIGH_WATER)
         self._transport = transport
@@ -37,7 +37,7 @@ class Outlet:
         self._waiting: deque[bytes | memoryview] | None = None
         self._size = 0
         self._full = False
-        #: The socket takes no more.
+        #: Whether the socket's buffer is full.
         self.stopped = False
 
     @property
@@ -45,7 +45,7 @@ class Outlet:
         return self._size + self._transport.get_write_buffer_size()
 
     def write(self, data: bytes) -> bool:
-        """Takes all of it; True: so much waits that the writer should."""
+        """Buffers the data, and returns True if the writer should pause."""
         if self._waiting is None:
             if not self.stopped and (len(data) <= SMALLEST_PIECE or len(data) <= self._piece_size()):
                 self._transport.write(data)
@@ -59,12 +59,12 @@ class Outlet:
         self.stopped = True
 
     def go_on(self) -> bool:
-        """Answers as ``write``."""
+        """Resumes sending, and returns True if the writer should stay paused."""
         self.stopped = False
         return self._pass_on()
 
     def close(self) -> None:
-        """The transport gets what waits, and ends when it has sent it."""
+        """Flushes the buffer to the transport and closes it."""
         waiting, self._waiting, self._size = self._waiting, None, 0
         if waiting:
             self._transport.write(b"".join(waiting))

@@ -1,4 +1,4 @@
-"""How bodies of built-in kinds become objects: by the definitions of their types."""
+"""Decodes request bodies of built-in kinds according to their schemas."""
 
 from __future__ import annotations
 

@@ -1,15 +1,12 @@
-"""What is served right now: the built-in resources, and those that definitions of custom resources bring.
+"""The catalog of currently served built-in and custom resources.
 
-Everything that answers requests looks resources up here. Each *source* (a definition's name) publishes all
-that it serves at once; what it published before is replaced in one synchronous step, so that no request sees
-half of a change. ``generation`` counts the changes: documents made from the catalog (discovery, OpenAPI) are
-made anew when it has moved on.
-
-Invariant: a lookup is one dictionary access, however many custom resources there are.
+Each source, which is a CRD's name, replaces its resources in one synchronous step, so no request sees a
+partial change. ``generation`` counts the changes and invalidates discovery and OpenAPI documents. A lookup is
+a single dict access.
 
 Source: kubernetes/apiextensions-apiserver pkg/apiserver (customresource_handler.go,
-customresource_discovery_controller.go), kubernetes/kubernetes
-pkg/controlplane/controller/crdregistration (priorities).
+customresource_discovery_controller.go), kubernetes/kubernetes pkg/controlplane/controller/crdregistration
+(priorities).
 """
 
 from __future__ import annotations
@@ -32,7 +29,7 @@ Key = tuple[str, str, str, str]
 
 
 class Columns(msgspec.Struct, frozen=True):
-    """How objects print in a Table: column definitions as they go over the wire, and an object's cells.
+    """A custom resource's Table column definitions and the function that computes its cells.
 
     ``reads`` has the dotted paths of all fields that ``cells`` uses, if they are known.
     """
@@ -43,10 +40,10 @@ class Columns(msgspec.Struct, frozen=True):
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True):
-    """One resource in one version. ``registries`` are by subresource, the resource itself under ``""``.
+    """One served version of a resource. ``registries`` is keyed by subresource, or "" for the main one.
 
-    ``definitions`` makes the OpenAPI v3 schemas by name when somebody asks for them; ``fingerprint`` changes
-    when they do. ``deprecation`` is the warning that every request to this version gets.
+    ``definitions`` builds the OpenAPI v3 schemas on demand, and ``fingerprint`` changes with them.
+    ``deprecation`` is the warning for each request.
     """
 
     resource: scheme.Resource
@@ -58,7 +55,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def version_priority(version: str) -> tuple[int, int, int, str]:
-    """Sorts as Kubernetes orders versions when the smallest comes first: v2, v1, v1beta2, v1alpha1, foo."""
+    """Returns the sort key for Kubernetes version order: v2, v1, v1beta2, v1alpha1, foo."""
     match = _VERSION.fullmatch(version)
     if match is None:
         return (1, 0, 0, version)
@@ -67,7 +64,7 @@ def version_priority(version: str) -> tuple[int, int, int, str]:
 
 
 class Catalog:
-    """Implements ``interface.Registries``. Not to be changed from other threads than the event loop's."""
+    """Looks up resources and their registries. Only change it from the event loop's thread."""
 
     def __init__(
         self,
@@ -114,7 +111,7 @@ class Catalog:
             rank = {group: index for index, (group, _) in reversed(list(enumerate(self._order)))}
             last = len(rank) + len(self._order)
             added = sorted(custom, key=lambda gv: (rank.get(gv[0], last), gv[0], version_priority(gv[1])))
-            # A custom version of a built-in group stands behind that group's own versions.
+            # A custom version in a built-in group sorts after the built-in versions.
             merged = list(self._order)
             for group, version in added:
                 own = [index for index, pair in enumerate(merged) if pair[0] == group]
@@ -138,7 +135,7 @@ class Catalog:
         return tuple(grouped.get((group, version), ()))
 
     def custom_in_group_version(self, group: str, version: str) -> tuple[Served, ...]:
-        """The published part of ``in_group_version``."""
+        """Returns the custom resources of a group version."""
         found = (self.served(group, version, r.resource) for r in self.in_group_version(group, version))
         return tuple(filter(None, found))
 
@@ -147,13 +144,13 @@ class Catalog:
         return tuple(self._resources.values())
 
     def custom(self) -> tuple[Served, ...]:
-        """All that sources have published."""
+        """Returns all custom resources."""
         return tuple(self._custom.values())
 
     # -- changing it
 
     def publish(self, source: str, served: Sequence[Served]) -> None:
-        """Replaces all that ``source`` served. What is built in, or another source's, stays as it is."""
+        """Replaces the resources of ``source``. It cannot override built-in or other sources' ones."""
         old = self._sources.pop(source, ())
         if not old and not served:
             return
@@ -176,13 +173,13 @@ class Catalog:
         self._changed()
 
     def install(self, group: str, version: str, resource: str, registries: Mapping[str, Registry]) -> None:
-        """Other registries, by subresource, for a resource that is built in."""
+        """Replaces the registries of a built-in resource, by subresource."""
         for subresource, registry in registries.items():
             self._registries[group, version, resource, subresource] = registry
         self._changed()
 
     def withdraw(self, source: str) -> None:
-        """Nothing of ``source`` is served any more."""
+        """Removes all resources of ``source``."""
         self.publish(source, ())
 
     def _drop(self, old: Iterable[Served]) -> None:
@@ -202,7 +199,7 @@ class Catalog:
             callback()
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """``callback`` is called after each change. Returns what unsubscribes."""
+        """Calls ``callback`` after each change, and returns a function that unsubscribes."""
         self._callbacks.append(callback)
 
         def unsubscribe() -> None:

@@ -1,5 +1,7 @@
-"""Who may have which part of a ResourceClaim: devices with admin access are for labelled namespaces, the
-allocation is written by who may bind claims, and a device's status by who may speak for its driver.
+"""Fine-grained authorization for ResourceClaims.
+
+Admin access requires a labeled namespace, changing the allocation requires the binding permission, and a
+device's status requires the permission for its driver.
 
 Source: kubernetes/kubernetes pkg/registry/resource (resourceclaim/strategy.go, authorization.go), KEP-5018,
 KEP-4817.
@@ -26,17 +28,20 @@ _ACCOUNT: Final = "system:serviceaccount:"
 
 
 async def _nothing(done: bool) -> None:
-    """What is asked for needs no giving back."""
+    """Does nothing, because these checks allocate nothing."""
 
 
 class AdminAccess:
-    """Around the creation of claims and of their templates."""
+    """Restricts claims and templates with admin access to labeled namespaces."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
 
     async def begin_create(self, context: RequestContext, obj: Object) -> Finish:
-        """Raises StatusError 422."""
+        """Checks the namespace if the object requests admin access.
+
+        Raises: StatusError 422.
+        """
         spec = obj.get("spec") or {}
         requests = ((spec.get("spec") or spec).get("devices") or {}).get("requests") or ()
         for index, request in enumerate(requests):
@@ -47,11 +52,11 @@ class AdminAccess:
         return _nothing
 
     async def begin_update(self, context: RequestContext, new: Object, old: Object) -> Finish:
-        """Specs do not change."""
+        """Checks nothing, because the spec is immutable."""
         return _nothing
 
     async def after_delete(self, obj: Object) -> None:
-        """Nothing was taken."""
+        """There is nothing to release."""
 
     async def problems(self, namespace: str, path: str) -> list[FieldError]:
         entry = await self._store.get("namespaces", "", namespace)
@@ -64,7 +69,7 @@ class AdminAccess:
 
 
 class StatusAccess:
-    """Around updates of ``resourceclaims/status``."""
+    """Authorizes updates of ``resourceclaims/status`` field by field."""
 
     def __init__(self, store: Store, authorizer: Authorizer) -> None:
         self._admin = AdminAccess(store)
@@ -75,7 +80,10 @@ class StatusAccess:
         return _nothing
 
     async def begin_update(self, context: RequestContext, new: Object, old: Object) -> Finish:
-        """Raises StatusError 422."""
+        """Checks the permission for each changed part of the status.
+
+        Raises: StatusError 422.
+        """
         status, before = new.get("status") or {}, old.get("status") or {}
         found: list[FieldError] = []
         if _admin_result(before) is None and (index := _admin_result(status)) is not None:
@@ -89,7 +97,7 @@ class StatusAccess:
         return _nothing
 
     async def after_delete(self, obj: Object) -> None:
-        """Nothing was taken."""
+        """There is nothing to release."""
 
     async def _binding(self, context: RequestContext) -> list[FieldError]:
         wanted = _attributes(context, context.info.verb, "binding")
@@ -103,7 +111,7 @@ class StatusAccess:
         return [errors.field_forbidden("status.allocation", text)]
 
     async def _devices(self, context: RequestContext, status: Object, before: Object) -> list[FieldError]:
-        """Each driver's devices are its own business; on its own node that takes less of a permission."""
+        """Authorizes each changed driver. On the allocated node, the associated-node verb is enough."""
         verbs = [f"arbitrary-node:{context.info.verb}"]
         if _is_on_node(context.user, _node_of(status["allocation"])):
             verbs.insert(0, f"associated-node:{context.info.verb}")
@@ -125,7 +133,7 @@ class StatusAccess:
         return found
 
     async def _problem(self, attributes: AuthorizationAttributes) -> str:
-        """Empty when it is allowed."""
+        """Returns the denial message, or an empty string if allowed."""
         decision = await self._authorizer.authorize(attributes)
         if decision.allowed:
             return ""
@@ -150,7 +158,7 @@ def _attributes(context: RequestContext, verb: str, subresource: str) -> Authori
 
 
 def _admin_result(status: Object) -> int | None:
-    """The place of the first allocated device with admin access."""
+    """Returns the index of the first allocated device with admin access."""
     results = ((status.get("allocation") or {}).get("devices") or {}).get("results") or ()
     return next((index for index, result in enumerate(results) if result.get("adminAccess")), None)
 

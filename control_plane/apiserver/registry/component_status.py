@@ -1,6 +1,6 @@
-"""``componentstatuses``: whether scheduler, controller manager and store are healthy, asked when read.
+"""The deprecated ComponentStatus API, which probes the scheduler, controller manager and datastore.
 
-Deprecated upstream, and true only on a control-plane machine: the first two are looked for on this host.
+As upstream, it expects the first two on the local host.
 
 Source: kubernetes/kubernetes pkg/registry/core/componentstatus, pkg/registry/core/rest
 (componentStatusStorage).
@@ -30,12 +30,12 @@ _STORE = "etcd-0"
 _TIMEOUT = 5.0
 _LONGEST_ANSWER = 64 * 1024
 
-#: Whether a component is healthy, and its own words.
+#: Returns whether a component is healthy, and its message.
 Probe = Callable[[], Awaitable[tuple[bool, str]]]
 
 
 def _insecure() -> ssl.SSLContext:
-    """Health answers are public, and the components' certificates may be self-signed, as upstream's."""
+    """Returns an unverified TLS context. Health is public, and the certificates may be self-signed."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -43,7 +43,7 @@ def _insecure() -> ssl.SSLContext:
 
 
 async def probe(port: int) -> tuple[bool, str]:
-    """``/healthz`` of a component on this machine."""
+    """Requests ``/healthz`` from a local component."""
     where = f"127.0.0.1:{port}"
     request = f"GET /healthz HTTP/1.0\r\nHost: {where}\r\nUser-Agent: kube-probe/kubeforge\r\n\r\n"
     try:
@@ -85,7 +85,7 @@ def probes(store: Store) -> dict[str, Probe]:
 
 
 class ComponentStatusRegistry(Refusing):
-    """Only get and list."""
+    """A read-only registry that runs the probes on each get or list."""
 
     verbs = frozenset(("get", "list"))
 

@@ -1,5 +1,4 @@
-"""Serves a resource in a version that is not the stored one, by converting around the registry that stores
-it.
+"""Serves a built-in resource in a version other than its storage version.
 
 Source: kubernetes/kubernetes pkg/registry/events (events are one storage under two groups),
 pkg/apis/autoscaling.

@@ -1,6 +1,6 @@
-"""What a deletion means for one object: gone now, marked as terminating, or already on its way.
+"""Decides whether a deletion removes an object or marks it as terminating.
 
-Pure: the generic registry calls ``plan`` with the newest object, as often as races demand.
+``plan`` has no side effects, so the generic registry can call it again after a conflict.
 
 Source: k8s.io/apiserver/pkg/registry/rest/delete.go (BeforeDelete), generic/registry/store.go
 (deletionFinalizersForGarbageCollection, markAsDeleting).
@@ -24,24 +24,22 @@ NO_FINALIZERS: tuple[str, ...] = ()
 
 
 class Remove(msgspec.Struct, frozen=True):
-    """Nothing holds the object: take it out of the store.
-
-    ``marks`` are the fields of its metadata by which its last state says that it is being deleted.
-    """
+    """The object can be removed now. ``marks`` is the deletion metadata for its final state."""
 
     marks: Object = {}
 
 
 class Keep(msgspec.Struct, frozen=True):
-    """The object stays until others let it go; ``object`` is what to store (the same one: nothing to
-    write)."""
+    """The object stays for its finalizers or grace period. An unchanged ``object`` is not written."""
 
     object: Object
 
 
 def check_preconditions(obj: Object, options: DeleteOptions, kind: str, group: str) -> None:
-    """Raises StatusError 409, which names the kind, when the client meant another object or another state of
-    it."""
+    """Checks the UID and resourceVersion preconditions.
+
+    Raises: StatusError 409.
+    """
     metadata = obj.get("metadata") or {}
     name = metadata.get("name") or ""
     if options.precondition_uid and options.precondition_uid != metadata.get("uid"):
@@ -64,7 +62,7 @@ def check_preconditions(obj: Object, options: DeleteOptions, kind: str, group: s
 
 
 def check_options(options: DeleteOptions) -> StatusError | None:
-    """422 for options that contradict each other."""
+    """Returns a 422 error if the options are inconsistent."""
     found = option_errors(options)
     return errors.invalid("DeleteOptions", "", found, "meta.k8s.io") if found else None
 
@@ -91,7 +89,7 @@ def option_errors(options: DeleteOptions) -> list[errors.FieldError]:
 
 
 def _finalizers(current: list[str], options: DeleteOptions, strategy: Strategy) -> list[str]:
-    """The finalizers with the garbage collector's ones as the propagation policy asks."""
+    """Returns the finalizers, adjusted for the propagation policy."""
     if strategy.policy == "Unsupported":
         return current
     policy = options.propagation_policy
@@ -112,7 +110,7 @@ def _finalizers(current: list[str], options: DeleteOptions, strategy: Strategy) 
 
 
 def plan(obj: Object, options: DeleteOptions, strategy: Strategy, now: datetime) -> Remove | Keep:
-    """What to do with ``obj`` (not changed; a changed copy is returned)."""
+    """Decides how to delete ``obj``, without modifying it."""
     metadata = obj.get("metadata") or {}
     finalizers = list(metadata.get("finalizers") or ())
     changes: Object = {}
@@ -149,8 +147,7 @@ def plan(obj: Object, options: DeleteOptions, strategy: Strategy, now: datetime)
 
 
 def _shortened(ends: datetime, granted: int, asked: int, now: datetime) -> Object:
-    """Counted from the deletion's start; what is over already leaves a second for those who still have to let
-    the object go."""
+    """Shortens the grace period from the start of the deletion. An elapsed one becomes at most 1 s."""
     ends += timedelta(seconds=asked - granted)
     if ends < now:
         ends, asked = now, min(asked, 1)
@@ -169,7 +166,7 @@ def _mark(metadata: Object, now: datetime) -> Object:
 
 
 def gone_after_update(new: Object, old: Object) -> bool:
-    """Whether an update took the last thing that held a terminating object.
+    """Whether an update removed the last obstacle to deleting a terminating object.
 
     A namespace is also held by ``spec.finalizers``, which only its own controller empties.
     """

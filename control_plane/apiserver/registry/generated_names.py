@@ -1,4 +1,4 @@
-"""Names that the server makes of a ``generateName``.
+"""Generates object names from ``generateName``.
 
 Source: k8s.io/apiserver/pkg/storage/names/generate.go.
 """

@@ -1,8 +1,7 @@
-"""The generic registry: upstream's REST semantics over the ``Store`` contract, for one resource.
+"""The generic registry, which implements create, update and delete on top of a ``Store``.
 
-Everything that differs between resources is in its ``Strategy``; what needs other objects (addresses of
-Services) is a ``Lifecycle``. Objects here are in the storage version; ``converted.ConvertedRegistry`` serves
-others.
+A ``Strategy`` supplies the resource-specific rules, and a ``Lifecycle`` handles side effects such as Service
+IP allocation. Objects are in the storage version, and ``converted`` serves the other versions.
 
 Source: k8s.io/apiserver/pkg/registry/generic/registry/store.go, pkg/registry/rest.
 """
@@ -40,7 +39,7 @@ from control_plane.lib.clock import Clock
 
 _GENERATE_ATTEMPTS = 8
 _DELETE_WORKERS = 32
-_VERSION_DIGITS = 20  # of 64 bits
+_VERSION_DIGITS = 20  # The digits of a 64-bit integer.
 _RESOURCE_VERSION_ON_CREATE = "resourceVersion should not be set on objects to be created"
 
 #: Called once with whether the write happened.
@@ -48,7 +47,7 @@ Finish = Callable[[bool], Awaitable[None]]
 
 
 class Lifecycle(Protocol):
-    """Takes and gives back what an object needs beyond itself, around its writes."""
+    """Hooks around writes that allocate and release resources outside the object."""
 
     async def begin_create(self, context: RequestContext, obj: Object) -> Finish: ...
 
@@ -58,7 +57,7 @@ class Lifecycle(Protocol):
 
 
 class _Remove(Exception):
-    """Inside an optimistic update: the object must not be written but removed."""
+    """Aborts an update because the object must be removed instead."""
 
     def __init__(self, obj: Object, revision: int) -> None:
         super().__init__()
@@ -67,15 +66,15 @@ class _Remove(Exception):
 
 
 class _Changed(Exception):
-    """The object that was to be removed has been written meanwhile."""
+    """The object changed before it could be removed."""
 
 
 class _Mark(Exception):
-    """Inside a removal: the object must not go yet, something has to be written into it first."""
+    """Aborts a removal because the object must be marked as terminating instead."""
 
 
 class GenericRegistry(write_validation.CheckingRegistry):
-    """One stored resource."""
+    """Implements all verbs for one stored resource."""
 
     def __init__(
         self,
@@ -208,7 +207,7 @@ class GenericRegistry(write_validation.CheckingRegistry):
             new = {**new, "metadata": dict(new.get("metadata") or {})}
             self._check_current(context, name, new, existing, revision)
             self._inherit(new["metadata"], existing.get("metadata") or {})
-            if not context.dry_run:  # what stores clears it
+            if not context.dry_run:  # The store clears it.
                 new["metadata"].pop("selfLink", None)
             new["kind"], new["apiVersion"] = self.resource.kind, self.api_version
             if self.lifecycle is not None:
@@ -238,7 +237,7 @@ class GenericRegistry(write_validation.CheckingRegistry):
                 except KeyError as error:
                     raise self.not_found(name) from error
                 except _Remove as removal:
-                    with contextlib.suppress(_Changed):  # then once more, with the newest
+                    with contextlib.suppress(_Changed):  # Retry with the latest version.
                         return await self._remove_after_update(namespace, name, removal), False
                     continue
                 done = True
@@ -296,7 +295,7 @@ class GenericRegistry(write_validation.CheckingRegistry):
     def _check_current(
         self, context: RequestContext, name: str, new: Object, existing: Object, revision: int
     ) -> None:
-        """Optimistic concurrency, and that who sends a whole object means this one and not a namesake."""
+        """Checks an update's UID and resourceVersion against the stored object."""
         metadata = new["metadata"]
         uid, current_uid = metadata.get("uid"), existing["metadata"].get("uid")
         if uid and uid != current_uid and context.info.verb != "patch":
@@ -319,7 +318,7 @@ class GenericRegistry(write_validation.CheckingRegistry):
 
     @staticmethod
     def _inherit(metadata: Object, old: Object) -> None:
-        """System fields that clients may leave out."""
+        """Copies the system fields that clients may omit from the old metadata."""
         for field in ("uid", "namespace", "name"):
             if not metadata.get(field) and field in old:
                 metadata[field] = old[field]
@@ -358,7 +357,7 @@ class GenericRegistry(write_validation.CheckingRegistry):
             if revision != removal.revision:
                 raise _Changed
 
-        with contextlib.suppress(KeyError):  # Somebody else removed it first: the wanted state.
+        with contextlib.suppress(KeyError):  # It was removed concurrently.
             await self.store.delete(self.prefix, namespace, name, unchanged)
         if self.lifecycle is not None:
             await self.lifecycle.after_delete(removal.object)
@@ -490,14 +489,17 @@ class GenericRegistry(write_validation.CheckingRegistry):
 
 
 def _drop_version(metadata: Object) -> None:
-    """What is created has no version yet. Raises StatusError 500 if it has; what is no number is none."""
+    """Removes the resourceVersion from a new object.
+
+    Raises: StatusError 500 if it is a nonzero number.
+    """
     version = metadata.pop("resourceVersion", None) or "0"
     if version.isascii() and version.isdigit() and len(version) <= _VERSION_DIGITS and int(version):
         raise StatusError(500, "", _RESOURCE_VERSION_ON_CREATE)
 
 
 def _marked(reply: Reply, marks: Object) -> Reply:
-    """The last state of a deleted object as its reader sees it: under deletion."""
+    """Adds the deletion metadata to an object's final state."""
     if not marks:
         return reply
     return meta.with_metadata(reply.decode() if isinstance(reply, Entry) else reply, **marks)

@@ -1,4 +1,4 @@
-"""What the HTTP handlers see of a resource: verbs on objects, without HTTP.
+"""The interface between the HTTP handlers and the registries.
 
 Order of a create: decode (endpoint) → ``default`` → mutating admission (endpoint) → ``create``: prepare,
 validate, ``validating`` (the endpoint's validating admission), store. An update runs ``transform`` inside the
@@ -30,6 +30,8 @@ Validating = Callable[[Object | None, Object | None], Awaitable[None]]
 
 
 class ListOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """The query parameters of a list request."""
+
     label_selector: str = ""
     field_selector: str = ""
     limit: int = 0
@@ -40,6 +42,8 @@ class ListOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """The query parameters of a watch request."""
+
     label_selector: str = ""
     field_selector: str = ""
     resource_version: str = ""
@@ -47,12 +51,12 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     send_initial_events: bool | None = None
     allow_bookmarks: bool = False
     continue_token: str = ""
-    #: Changes by routine may be left out: ``storage.interest.SUBSTANCE``.
+    #: Allows skipping routine updates such as heartbeats. See ``storage.watch_index.SUBSTANCE``.
     skip_routine: bool = False
 
 
 class DeleteOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``propagation_policy``: Orphan, Background, Foreground or "" (the resource's default)."""
+    """The options of a delete request. An empty ``propagation_policy`` selects the default."""
 
     grace_period_seconds: int | None = None
     propagation_policy: str = ""
@@ -63,17 +67,18 @@ class DeleteOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ListResult(msgspec.Struct, frozen=True):
-    """``entries`` in key order; ``continue_token`` and ``remaining`` go into ListMeta."""
+    """One page of a list in key order, and the token for the next page."""
 
     page: Page
     continue_token: str = ""
 
 
 class OpenWatch(msgspec.Struct, frozen=True):
-    """``initial`` entries are sent first as ADDED (synthetic); with ``send_initial_bookmark`` a bookmark
-    annotated ``k8s.io/initial-events-end`` follows; then ``watch``. ``matches`` filters entries.
+    """A started watch and its initial state.
 
-    Who has sent ``initial`` empties it."""
+    ``initial`` is sent first as ADDED events and then cleared. With ``send_initial_bookmark``, a
+    ``k8s.io/initial-events-end`` bookmark follows. ``matches`` filters the events.
+    """
 
     initial: list[Entry]
     initial_revision: int
@@ -93,22 +98,22 @@ class Registry(Protocol):
 
     @property
     def field_type(self) -> structured_schema.Type | None:
-        """How the fields of these objects are merged and owned; None where nobody tracks owners."""
+        """The server-side apply type, or None if managed fields are not tracked."""
 
     async def in_version(self, obj: Object, version: str) -> tuple[Object, structured_schema.Type] | None:
-        """An object of this kind in another version (``apps/v1``) and that version's type, for managed
-        fields that were recorded there; None where it is not served. An empty object only asks for the
-        type."""
+        """Returns the object and its type in another version, or None if that is not served.
+
+        This is for managed fields recorded in that version. Pass an empty object to get only the type.
+        """
 
     def decode(self, data: bytes, content_type: str, *, check_duplicates: bool) -> codec.Decoded:
-        """A request body as an object of this kind, type-checked and pruned.
+        """Decodes, type-checks and prunes a request body.
 
-        Raises:
-            StatusError: 400 for what cannot be read as that kind, 415 for a media type that is not spoken.
+        Raises: StatusError 400 for an invalid body, or 415 for an unsupported media type.
         """
 
     def check(self, obj: Object) -> codec.Decoded:
-        """The same for an object that is already a dict (the result of a patch)."""
+        """Type-checks and prunes an already decoded object, such as the result of a patch."""
 
     def default(self, obj: Object) -> None:
         """Upstream's defaulting, in place."""
@@ -124,7 +129,7 @@ class Registry(Protocol):
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
-        """``name`` is the parent's for subresources (binding, eviction, token), else empty."""
+        """Creates an object. ``name`` is only set for subresources, and names the parent."""
 
     async def update(
         self,
@@ -156,7 +161,7 @@ class Registry(Protocol):
         selection: ListOptions,
         validating: Callable[[Object], Validating],
     ) -> ListResult:
-        """The selected objects as they were before; stored bytes, as there may be many."""
+        """Deletes the selected objects and returns their previous state, still encoded."""
 
 
 class Registries(Protocol):

@@ -1,6 +1,6 @@
-"""Entries of ``metadata.managedFields`` in their wire form: read, written, validated, kept from harm.
+"""Decodes, encodes and validates the entries of ``metadata.managedFields``.
 
-An entry whose set of fields and time stay as they are stays the very same dict.
+An unchanged entry keeps its original dict.
 
 Source: k8s.io/apimachinery/pkg/util/managedfields/internal/{managedfields,capmanagers}.go,
 pkg/apis/meta/v1/validation, k8s.io/apiserver/pkg/endpoints/handlers/fieldmanager/{admission,equality}.go.
@@ -29,7 +29,7 @@ INVALID_AFTER_ADMISSION: Final = (
 
 
 class Identity(NamedTuple):
-    """What tells managers apart. Those that apply are the same in every version."""
+    """Identifies a field manager. The API version is ignored for Apply operations."""
 
     manager: str
     operation: str
@@ -38,7 +38,7 @@ class Identity(NamedTuple):
 
 
 class Managed(msgspec.Struct):
-    """Decoded managed fields. ``entries`` are the wire forms that are still true."""
+    """Decoded managed fields. ``entries`` holds the encoded entries that are still valid."""
 
     owners: Managers
     times: dict[Hashable, str]
@@ -46,14 +46,17 @@ class Managed(msgspec.Struct):
 
 
 class Undecodable(ValueError):
-    """Entries that are not managed fields; the text is upstream's."""
+    """The managed fields are malformed. The message is upstream's."""
 
 
 # ---- wire form
 
 
 def decode(entries: list[Object], *, trusted: bool) -> Managed:
-    """Raises: Undecodable. ``trusted``: they come from the store, where their sets are in canonical form."""
+    """Decodes managed fields. ``trusted`` entries come from the store and are already canonical.
+
+    Raises: Undecodable.
+    """
     owners: Managers = {}
     times: dict[Hashable, str] = {}
     known: dict[Hashable, Object] = {}
@@ -139,7 +142,7 @@ def _encode_entry(managed: Managed, identity: Hashable, owned: Owned) -> Object:
 
 
 def validate(entries: object, path: str = "metadata.managedFields") -> list[errors.FieldError]:
-    """What ObjectMeta's validation says of managed fields."""
+    """Validates the managed fields in ObjectMeta."""
     found: list[errors.FieldError] = []
     for index, entry in enumerate(entries if isinstance(entries, list) else ()):
         at = f"{path}[{index}]"
@@ -158,7 +161,7 @@ def validate(entries: object, path: str = "metadata.managedFields") -> list[erro
 
 
 def manager_errors(manager: str, path: str) -> list[errors.FieldError]:
-    """What is wrong with the name of a field manager."""
+    """Validates a field manager's name."""
     found: list[errors.FieldError] = []
     if len(manager.encode()) > MAX_MANAGER_LENGTH:
         found.append(errors.field_too_long(path, MAX_MANAGER_LENGTH))
@@ -181,7 +184,7 @@ def put(metadata: Object, entries: list[Object]) -> None:
 
 
 def cap(managed: Managed) -> None:
-    """At most ten updating managers: the oldest of each version share one entry.
+    """Limits Update managers to ten by merging the oldest ones of each version.
 
     Source: capmanagers.go.
     """
@@ -216,7 +219,7 @@ def cap(managed: Managed) -> None:
 
 
 def revert_times(new: Object, old: Object) -> None:
-    """Takes back time stamps that are all that a write would change.
+    """Reverts the timestamps if they are the only change of a write.
 
     Source: handlers/fieldmanager/equality.go (IgnoreManagedFieldsTimestampsTransformer).
     """
@@ -236,7 +239,7 @@ def revert_times(new: Object, old: Object) -> None:
 
 
 def after_admission(obj: Object, before: list[Object] | None, warnings: list[str]) -> None:
-    """Puts managed fields back that mutating admission has made unreadable."""
+    """Restores the managed fields if mutating admission made them invalid."""
     metadata = obj.get("metadata")
     if not isinstance(metadata, dict):
         return

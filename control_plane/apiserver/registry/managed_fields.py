@@ -1,11 +1,7 @@
-"""``metadata.managedFields``: who set which field, kept up to date by every write, and server-side apply.
+"""Tracks field ownership in ``metadata.managedFields`` and implements server-side apply.
 
-Entries stay in their wire form; one whose set of fields does not change stays the very same dict. A write
-that changes nothing leaves the list as it is, time stamps included.
-
-Order of an update, as upstream chains its managers: take the entries (the client may reset them), compare
-the objects, take what changed from all others, give it to the writer, keep at most ten updating managers,
-sort.
+An update compares the objects, moves the changed fields to the writer, keeps at most ten Update managers and
+sorts the entries. Unchanged entries keep their original dict, and a no-op write keeps the timestamps too.
 
 Source: k8s.io/apimachinery/pkg/util/managedfields/internal (all of it),
 k8s.io/apiserver/pkg/endpoints/handlers/fieldmanager.
@@ -50,13 +46,13 @@ _UNOWNED: Final = frozenset(
     )
 )
 _NOTHING: Final[Object] = {}
-#: What an object is compared to that is created: nobody owns metadata as such.
+#: The baseline for a new object, so that no manager owns ``metadata`` itself.
 _NEW: Final[Object] = {"metadata": {}}
 
 
 @memo.remembered(1024)
 def manager_of(field_manager: str, user_agent: str) -> str:
-    """Who writes: the ``fieldManager`` option, else what stands before the user agent's first slash."""
+    """Returns the ``fieldManager`` option, or else the user agent up to its first slash."""
     if field_manager:
         return field_manager
     prefix = user_agent[: limits.PARSED_HEADER_BYTES].partition("/")[0]
@@ -93,7 +89,7 @@ class FieldManager:
 
     @cached_property
     def _type(self) -> types.Type:
-        """Types are large; reads need none."""
+        """The merge type, built on demand because it is large and reads do not need it."""
         return self._make_type()
 
     @cached_property
@@ -117,18 +113,18 @@ class FieldManager:
             return
         managed, entries = self._taken(live, metadata)
         if not managed.owners and live is not None:
-            # Nobody has been tracked so far: only an apply starts that.
+            # Only an apply starts tracking an untracked object.
             metadata.pop("managedFields", None)
             return
         before = _NEW if live is None else _owned_part(live)
-        # A custom object may not be what its schema says: validation, which comes later, will tell.
+        # A custom resource may not match its schema. Validation reports that later.
         try:
             owners, changed = await self._updater.update(before, _owned_part(new), managed.owners)
         except types.BadElement:
-            # Nobody can own an item without its key: all stays as it was.
+            # A list item without its key cannot be owned, so ownership stays unchanged.
             owners, changed = managed.owners, fieldset.EMPTY
         except RecursionError:
-            # As upstream where ownership cannot be told: none is better than a wrong one.
+            # As upstream does, drop the managed fields rather than keep wrong ones.
             _LOG.warning("managed fields of %s are dropped: it is nested too deeply", meta.name_of(new))
             metadata.pop("managedFields", None)
             return
@@ -142,7 +138,7 @@ class FieldManager:
         if changed:
             identity = self._identity(manager, "Update")
             previous = owners.get(identity)
-            # The larger set first: what is not changed is not looked at.
+            # The larger set goes first, so that its unchanged parts are not traversed.
             fields = changed if previous is None else fieldset.union(previous.fields, changed)
             owners[identity] = Owned(fields, self._version, False)
             managed.times[identity] = self._now()
@@ -150,7 +146,7 @@ class FieldManager:
         managed_entries.put(metadata, managed_entries.encode(managed))
 
     def _taken(self, live: Object | None, metadata: Object) -> tuple[managed_entries.Managed, list[Object]]:
-        """The managed fields to go on from: the client's if it sends readable ones, else the live object's.
+        """Returns the client's managed fields if it sent valid ones, otherwise the live object's.
 
         A subresource's are always the live object's; one empty entry resets them. An empty list does not: it
         may be from a client that knows nothing of managed fields.
@@ -177,14 +173,11 @@ class FieldManager:
     async def apply(
         self, live: Object | None, config: Object, manager: str, force: bool
     ) -> tuple[Object, list[Object]]:
-        """The object that a configuration makes of ``live`` (None: it is created), without its managed
-        fields, and those.
+        """Applies a configuration to ``live``, and returns the object and its managed fields separately.
 
-        Neither is changed; the result shares with both.
+        ``live`` is None on creation. The inputs are not modified, but the result shares data with them.
 
-        Raises:
-            StatusError: 400 for a configuration of another kind or that does not fit the kind's schema, 409
-            when others own what would change.
+        Raises: StatusError 400 for a wrong kind or a schema mismatch, or 409 for ownership conflicts.
         """
         self._check_config(config)
         metadata = live.get("metadata") or _NOTHING if live is not None else _NOTHING
@@ -225,7 +218,7 @@ class FieldManager:
             raise errors.bad_request("metadata.managedFields must be nil")
 
     def _unfit(self, config: Object) -> errors.StatusError:
-        """Upstream's sentence about a configuration that does not fit the schema."""
+        """Builds upstream's error for a configuration that does not match the schema."""
         problems: list[str] = []
         self._type.check(config, "", problems)
         metadata = config.get("metadata")
@@ -252,7 +245,7 @@ class FieldManager:
             raise errors.bad_request("json: exceeded max depth") from error
 
     async def _own_existing(self, live: Object, managed: managed_entries.Managed) -> None:
-        """What is there before the first apply belongs to a manager of that name."""
+        """Assigns the existing fields to the ``before-first-apply`` manager."""
         _, fields = await self._updater.update(_NEW, _owned_part(live), {})
         if fields:
             identity = self._identity(BEFORE_FIRST_APPLY, "Update")
@@ -262,7 +255,7 @@ class FieldManager:
     # -- client-side apply
 
     def _beyond_last_applied(self, live: Object, conflicts: Conflicts) -> Conflicts:
-        """Conflicts that are not about fields which ``kubectl apply`` set and nobody has changed since."""
+        """Drops the conflicts on fields that are unchanged since the last client-side apply."""
         allowed = self._last_applied_fields(live)
         if not allowed:
             return conflicts
@@ -291,7 +284,7 @@ class FieldManager:
 
 
 def of(registry: Registry, resource: scheme.Resource, subresource: str, clock: Clock) -> FieldManager:
-    """Of a registry's objects; ``resource`` is its row in the catalog."""
+    """Builds the field manager for a registry."""
 
     def type_() -> types.Type:
         found = registry.field_type
@@ -318,7 +311,7 @@ _STRIPPED: Final[FieldSet] = {
 
 
 def without_managed_fields(obj: Object) -> Object:
-    """The object itself if it has none."""
+    """Returns a copy without managed fields, or the object itself if it has none."""
     metadata = obj.get("metadata") or _NOTHING
     if "managedFields" not in metadata:
         return obj
@@ -326,7 +319,7 @@ def without_managed_fields(obj: Object) -> Object:
 
 
 def _owned_part(obj: Object) -> Object:
-    """The object without what nobody owns."""
+    """Returns the object without the fields that cannot be owned."""
     metadata = obj.get("metadata") or _NOTHING
     part = {name: value for name, value in obj.items() if name not in ("kind", "apiVersion")}
     part["metadata"] = {name: value for name, value in metadata.items() if name not in _UNOWNED}
@@ -339,7 +332,7 @@ def _last_applied(obj: Object) -> str:
 
 
 def _set_last_applied(metadata: Object, config: Object) -> None:
-    """The annotation of client-side apply follows what kubectl applies on the server's side."""
+    """Keeps the last-applied-configuration annotation in sync with kubectl's server-side apply."""
     stated = dict(config)
     inner = dict(stated.get("metadata") or {})
     annotations = inner.pop("annotations", None)
@@ -357,7 +350,10 @@ def _set_last_applied(metadata: Object, config: Object) -> None:
 
 
 def _conflict(conflicts: Conflicts) -> errors.StatusError:
-    """Upstream's 409. Source: conflict.go."""
+    """Builds the 409 error for apply conflicts.
+
+    Source: conflict.go.
+    """
     ordered = sorted(conflicts.found, key=lambda found: _identifier(found[0]))[: limits.REPORTED_ERRORS]
     found = [(_show_manager(owner), path) for owner, path in ordered]
     causes = [
@@ -384,7 +380,7 @@ def _conflict(conflicts: Conflicts) -> errors.StatusError:
 
 
 def _identifier(identity: Hashable) -> str:
-    """By which upstream tells managers apart, and sorts them: the JSON of an entry without its fields."""
+    """Returns upstream's identifier and sort key for a manager."""
     assert isinstance(identity, managed_entries.Identity)
     fields = zip(("manager", "operation", "apiVersion", "subresource"), identity, strict=True)
     return codec.encode({name: value for name, value in fields if value}).decode()

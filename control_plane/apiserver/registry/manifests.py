@@ -1,4 +1,4 @@
-"""Objects that come out of files instead of requests: with a create's defaults, and under its rules."""
+"""Defaults and validates objects from static manifests as if they were being created."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from control_plane.apiserver.registry.validation import objectmeta
 
 
 def check(document: Object) -> Object:
-    """The object with its defaults. Raises: StatusError for a kind that is not built in, a field that it does
-    not have, or what a create would refuse."""
+    """Returns the object with its defaults.
+
+    Raises: StatusError for a kind that is not built in, an unknown field or an invalid object.
+    """
     kind = meta.gvk_of(document)
     resource = scheme.for_kind(*kind)
     if resource is None:

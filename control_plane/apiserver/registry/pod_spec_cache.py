@@ -1,8 +1,7 @@
-"""Pod specs that were looked at before.
+"""Remembers pod specs that passed a check, so that identical ones can skip it.
 
-Nearly every pod is made from a template, and so equals another one in all but the random name that the
-volume of its token gets. What a pure check has found in order once needs no second look: writing a spec as
-text costs a tenth of going through it.
+Pods from one template differ only in the random name of their token volume. Encoding a spec costs a tenth as
+much as validating it.
 """
 
 from __future__ import annotations
@@ -22,27 +21,27 @@ _last: tuple[Object, bytes] = {}, b""
 
 
 def mark(spec: Object, *more: object) -> int:
-    """A number for what a check looks at: the spec, whatever its token's volume is called, and ``more``."""
+    """Hashes the spec and ``more``, ignoring the name of the token volume."""
     global _last
     text = _encode(spec)
     volumes = spec.get("volumes")
     if volumes:
         name = volumes[-1].get("name") or ""
         if _TOKEN_VOLUME.fullmatch(name):
-            # JSON holds no bare control characters, so that no other text becomes the same.
+            # JSON has no raw control characters, so this cannot collide with other content.
             text = text.replace(name.encode(), b"\0")
     _last = spec, text
     return hash((text, *more))
 
 
 def mark_again(spec: Object, *more: object) -> int:
-    """``mark``, for a spec that has not been changed since it got one."""
+    """Like ``mark``, but reuses the last encoding. The spec must not have changed since."""
     marked, text = _last
     return hash((text, *more)) if marked is spec else mark(spec, *more)
 
 
 class Sound:
-    """The marks of what one check had nothing against."""
+    """The hashes of the specs that passed one check."""
 
     def __init__(self) -> None:
         self._marks: set[int] = set()

@@ -21,7 +21,7 @@ from control_plane.lib.clock import Clock
 
 
 class ReadingRegistry(body_decoding.BuiltinCoding):
-    """What of a stored resource can be read."""
+    """Implements get, list and watch for a stored resource."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         return ListResult(page, token)
 
     def _addressable(self, namespace: str) -> bool:
-        """Whether a name alone tells the key."""
+        """Whether a name is enough to determine the storage key."""
         return bool(namespace) or not self.resource.namespaced
 
     def _one(self, namespace: str, chosen: selection.Selection) -> Page:

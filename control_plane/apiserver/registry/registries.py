@@ -1,4 +1,4 @@
-"""Builds the registry of every served resource and subresource, and tells the store how to index them.
+"""Builds the registries of all built-in resources and registers them with the store.
 
 The only place where strategies, subresources and the services' allocators meet.
 """
@@ -39,16 +39,18 @@ from control_plane.lib.clock import Clock, RealClock
 _LOG = logging.getLogger(__name__)
 #: How often upstream's repair loops run.
 REPAIR_SECONDS = 180.0
-#: Every API server repairs: they must not do it at the same moment for ever.
+#: Jitter keeps the API servers from repairing at the same time.
 REPAIR_JITTER = 0.2
 
 Key = tuple[str, str, str, str]
 
 
 class RegistryOptions(msgspec.Struct, kw_only=True):
-    """``service_cidrs``: one network, or one of each IP family, the first being the default family.
-    ``node_port_range``: first and last port. ``event_ttl`` in seconds. ``authenticator`` answers
-    TokenReviews."""
+    """The settings and dependencies of the registries.
+
+    ``service_cidrs`` has one CIDR per IP family, the primary first. ``node_port_range`` is inclusive, and
+    ``event_ttl`` is in seconds. ``authenticator`` handles TokenReviews.
+    """
 
     service_cidrs: tuple[str, ...] = ("10.96.0.0/12",)
     node_port_range: tuple[int, int] = (30000, 32767)
@@ -63,7 +65,7 @@ class RegistryOptions(msgspec.Struct, kw_only=True):
 
 
 class Registries:
-    """Implements ``interface.Registries``."""
+    """Looks up registries and runs the repair loop for Service allocations."""
 
     def __init__(self, catalog: catalog.Catalog, repairer: repair.Repairer, clock: Clock) -> None:
         self.catalog = catalog
@@ -74,18 +76,18 @@ class Registries:
         return self.catalog.lookup(group, version, resource, subresource)
 
     async def start(self) -> None:
-        """After the store is loaded: the ServiceCIDR object, and addresses and ports that services hold."""
+        """Creates the default ServiceCIDR and repairs allocations, after the store has loaded."""
         await self._repairer.run()
 
     async def run(self) -> None:
-        """Repairs now and then, until cancelled: what two rounds find to be held by nobody is given back."""
+        """Repairs allocations periodically until cancelled."""
         while True:
             await self._clock.sleep(REPAIR_SECONDS * random.uniform(1, 1 + REPAIR_JITTER))
             try:
                 await self._repairer.run()
             except (StatusError, BackendUnavailable) as error:
                 _LOG.warning("unable to repair service addresses and node ports: %s", error)
-            except Exception:  # one odd service must not take the API server down: the next round tries again
+            except Exception:  # One bad Service must not stop the server. The next round retries.
                 _LOG.exception("unable to repair service addresses and node ports")
 
 

@@ -1,4 +1,4 @@
-"""Which fields a write through a resource or subresource cannot change: nobody comes to own them by it.
+"""The fields that a resource or subresource ignores on writes, and so grants no ownership of.
 
 Source: GetResetFields and GetResetFieldsFilter of the strategies in kubernetes/kubernetes pkg/registry,
 apiextensions-apiserver pkg/registry.
@@ -44,7 +44,7 @@ _INCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
 
 
 def filter_of(group: str, resource: str, subresource: str, has_status: bool) -> Filter | None:
-    """What takes such fields out of a set; None where every field can be written.
+    """Returns a filter that removes the ignored fields from a set, or None if there are none.
 
     Custom resources follow the rule that most built-in ones do: the resource writes no status, its
     subresource ``status`` writes no spec.
@@ -66,7 +66,7 @@ def _except(excluded: FieldSet, fields: FieldSet) -> FieldSet:
 
 
 def _only(pattern: FieldSet, fields: FieldSet) -> FieldSet:
-    """The members on the way to what the pattern names, and all below that."""
+    """Keeps the fields that match the pattern, with their ancestors and descendants."""
     result: dict[str, Any] = {}
     for element, node in fields.items():
         wanted = pattern.get(element, pattern.get(_ANY))

@@ -1,4 +1,4 @@
-"""Questions that are answered on create and never stored: who is this token, may this user do that.
+"""Token, access and rules reviews, which are evaluated on create and never stored.
 
 Source: kubernetes/kubernetes pkg/registry/authentication, pkg/registry/authorization.
 """
@@ -22,14 +22,14 @@ from control_plane.apiserver.request import RequestContext, UserInfo
 
 _AUTHENTICATION = "authentication.k8s.io"
 _AUTHORIZATION = "authorization.k8s.io"
-#: Metadata that is the server's: what a client says of it is forgotten.
+#: Server-managed metadata, which is dropped from the request.
 _SYSTEM: Final = ("creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink")
 _NO_TOKEN: Final = "invalid bearer token"
 _ONE_QUESTION: Final = "exactly one of nonResourceAttributes or resourceAttributes must be specified"
 
 
 def show_user(user: UserInfo) -> Object:
-    """``authentication/v1`` UserInfo; empty parts are left out."""
+    """Converts a user to an ``authentication/v1`` UserInfo without empty fields."""
     shown: Object = {}
     if user.name:
         shown["username"] = user.name
@@ -69,6 +69,8 @@ def _metadata(obj: Object) -> Object:
 
 
 class TokenReviewRegistry(_Review):
+    """Authenticates the token in a TokenReview."""
+
     def __init__(self, authenticator: TokenAuthenticator | None, api_audiences: tuple[str, ...]) -> None:
         super().__init__(_AUTHENTICATION, "TokenReview", "tokenreviews")
         self._authenticator = authenticator
@@ -89,14 +91,14 @@ class TokenReviewRegistry(_Review):
         try:
             result = await self._authenticator.authenticate_token(token, audiences)
         except StatusError as error:
-            # Upstream first compares the token with its own, which tells this much.
+            # Upstream checks its loopback token first, which adds this message.
             why = error.message if error.message == _NO_TOKEN else f"[{_NO_TOKEN}, {error.message}]"
             return self._answer(obj, {"user": {}, "error": why})
         if result is None:
             status = {"user": {}, "error": _NO_TOKEN} if token.strip() else {"user": {}}
             return self._answer(obj, status)
         status = {"authenticated": True, "user": show_user(result.user)}
-        # Who asks for audiences learns which of them the token is meant for.
+        # Report which of the requested audiences the token is valid for.
         granted = [name for name in audiences if name in result.audiences] or list(result.audiences)
         if granted:
             status["audiences"] = granted
@@ -104,6 +106,8 @@ class TokenReviewRegistry(_Review):
 
 
 class SelfSubjectReviewRegistry(_Review):
+    """Returns the caller's identity, for ``kubectl auth whoami``."""
+
     def __init__(self) -> None:
         super().__init__(_AUTHENTICATION, "SelfSubjectReview", "selfsubjectreviews")
 
@@ -116,7 +120,7 @@ class SelfSubjectReviewRegistry(_Review):
 
 
 def _attributes(spec: Mapping[str, Any], user: UserInfo) -> tuple[AuthorizationAttributes, list[str]]:
-    """What to ask, and which selectors of the question are not understood."""
+    """Returns the attributes to authorize, and the selectors that could not be parsed."""
     resource = spec.get("resourceAttributes")
     if resource is None:
         url = spec.get("nonResourceAttributes") or {}
@@ -168,7 +172,7 @@ def _selector_problems(resource: Mapping[str, Any]) -> Iterator[FieldError]:
 
 
 def _requirement_problems(requirement: Mapping[str, Any], path: str, selector: str) -> Iterator[FieldError]:
-    """Operators of newer clients that nobody here knows are let through: they are then ignored."""
+    """Validates a selector requirement. Unknown operators from newer clients are ignored."""
     key, values = requirement.get("key") or "", requirement.get("values") or []
     if selector == "fieldSelector" and not key:
         yield errors.field_required(f"{path}.key", "must be specified")
@@ -189,7 +193,7 @@ def _requirement_problems(requirement: Mapping[str, Any], path: str, selector: s
 
 
 class AccessReviewRegistry(_Review):
-    """SubjectAccessReview, its local form, and the one about oneself."""
+    """Evaluates SubjectAccessReviews, including the local and self variants."""
 
     def __init__(self, kind: str, resource: str, authorizer: Authorizer | None) -> None:
         super().__init__(_AUTHORIZATION, kind, resource)
@@ -256,7 +260,7 @@ class AccessReviewRegistry(_Review):
 
 
 class RulesReviewRegistry(_Review):
-    """What the asker may do in a namespace, as far as rules can tell."""
+    """Lists the caller's permissions in a namespace."""
 
     def __init__(self, resolver: RuleResolver | None) -> None:
         super().__init__(_AUTHORIZATION, "SelfSubjectRulesReview", "selfsubjectrulesreviews")

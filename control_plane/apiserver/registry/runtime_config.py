@@ -15,7 +15,7 @@ from control_plane.api import scheme
 _TRUE = frozenset(("", "1", "t", "T", "true", "TRUE", "True"))
 _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _SPECIAL = ("api/all", "api/ga", "api/beta", "api/alpha")
-#: What the server itself reads and writes.
+#: The APIs that the server itself depends on.
 _NEEDED = (
     ("", "v1"),
     ("apiregistration.k8s.io", "v1"),
@@ -29,7 +29,10 @@ _NEEDED = (
 
 
 def served(config: Mapping[str, str]) -> Callable[[scheme.Resource], bool]:
-    """Raises: ValueError for settings that mean nothing here, or take away what the server needs."""
+    """Returns a predicate for whether a resource is served.
+
+    Raises: ValueError for an unknown setting or one that disables a required API.
+    """
     if not config:
         return _by_default
     settings = {

@@ -1,4 +1,4 @@
-"""Managed fields of ``scale``: owners of an object's replica count, seen as owners of a Scale's, and back.
+"""Maps ownership of the replica count between an object and its scale subresource.
 
 Source: k8s.io/apimachinery/pkg/util/managedfields/scalehandler.go.
 """
@@ -24,12 +24,12 @@ Paths = Mapping[str, Path | None]
 
 
 def replicas_path(json_path: str) -> Path:
-    """The path in field sets of a simple JSON path as CustomResourceDefinitions have (``.spec.replicas``)."""
+    """Converts a simple JSON path, such as ``.spec.replicas``, to a field set path."""
     return tuple(f"f:{name}" for name in json_path.split(".") if name)
 
 
 def of_scale(entries: list[Object], paths: Paths) -> list[Object]:
-    """Managed fields of the Scale of an object with these."""
+    """Derives a Scale's managed fields from its parent's."""
     parent = managed_entries.decode(entries, trusted=True)
     scale = Managed({}, {}, {})
     for identity, owned in parent.owners.items():
@@ -42,10 +42,9 @@ def of_scale(entries: list[Object], paths: Paths) -> list[Object]:
 
 
 def of_parent(entries: list[Object], scale: list[Object], version: str, paths: Paths) -> list[Object]:
-    """Managed fields of the object after its Scale, which had ``of_scale(entries)``, came to have others.
+    """Applies changes in a Scale's managed fields to its parent's.
 
-    Who no longer owns the Scale's replicas has lost the object's; who does and was not known before owns the
-    object's replicas in ``version``.
+    Managers that lost the Scale's replicas lose the parent's, and new ones own them in ``version``.
     """
     parent = managed_entries.decode(entries, trusted=True)
     others: dict[Hashable, Owned] = managed_entries.decode(scale, trusted=True).owners

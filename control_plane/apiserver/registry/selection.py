@@ -1,6 +1,4 @@
-"""What clients may ask of list and watch: selectors, resource versions, and the tokens that continue a list.
-
-Pure functions; the generic registry acts on what they return.
+"""Parses the selectors, resource versions and continue tokens of list and watch requests.
 
 Source: k8s.io/apiserver/pkg/storage (continue.go, selection_predicate.go), apimachinery
 pkg/apis/meta/internalversion/validation, KEP-365 (chunked lists), KEP-3157 (watch-list).
@@ -39,7 +37,7 @@ _TOO_OLD_REVISION = "The resourceVersion for the provided list is too old."
 
 
 class ContinueToken(msgspec.Struct, frozen=True):
-    """Where a list goes on: at ``start`` (below the list's own key prefix) as of ``rv`` (-1: as of now)."""
+    """The next page's key, relative to the list's prefix, and its revision, or -1 for the latest."""
 
     rv: int = 0
     v: str = ""
@@ -99,24 +97,23 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
             "(version meta.k8s.io/v1)"
         )
     start = found.start if found.start.startswith("/") else "/" + found.start
-    # Not by posixpath.normpath: that of Python 3.11.0, which Ubuntu 22.04 has, ends at the key's zero byte.
+    # posixpath.normpath truncates at a zero byte in Python 3.11.0, which Ubuntu 22.04 ships.
     if not {"", ".", ".."}.isdisjoint(start[1:].split("/")):
         raise errors.bad_request(f"invalid continue token: continue key is not valid: {found.start}")
     return key_prefix + start[1:], found.rv
 
 
 def expired(token_key: str, key_prefix: str, continued: bool) -> StatusError:
-    """What a client is told when the revision that it pages through is compacted."""
+    """Builds the 410 error for a list whose revision has been compacted."""
     if not continued:
         return errors.resource_expired(_TOO_OLD_REVISION)
     return ContinueExpired(encode_token(token_key, key_prefix, INCONSISTENT))
 
 
 def parse_revision(text: str, *, of_list: bool = True) -> int:
-    """0 for the empty string.
+    """Parses a resourceVersion. An empty one is 0.
 
-    Raises:
-        StatusError: 400 for anything but a number; 500 where it is not a list that is asked for.
+    Raises: StatusError for an invalid one, with code 400 in a list and 500 otherwise.
     """
     if not text:
         return 0
@@ -129,7 +126,7 @@ def parse_revision(text: str, *, of_list: bool = True) -> int:
 
 
 def revision_problem(text: str) -> str:
-    """Why this is no revision, in the words of upstream's parser; empty for one."""
+    """Returns upstream's parse error for a resourceVersion, or an empty string."""
     problem = ""
     if not (text.isascii() and text.isdigit()):
         problem = "invalid syntax"
@@ -152,7 +149,10 @@ _EVERYTHING = Selection(None)
 
 
 def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
-    """Raises StatusError 400 for selectors that cannot be understood or ask for unknown fields."""
+    """Parses the label and field selectors.
+
+    Raises: StatusError 400 for selectors that cannot be understood or ask for unknown fields.
+    """
     if not label_text and not field_text:
         return _EVERYTHING
     try:
@@ -178,7 +178,7 @@ def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
 
 
 def _interest(name: str | None, node: str, labels: selectors.LabelSelector) -> Interest:
-    """The condition that the fewest objects meet, as far as can be told."""
+    """Returns the index condition that is probably the most selective."""
     if name is not None:
         return Interest(Property("name"), name)
     if node:
@@ -213,7 +213,10 @@ def _field_matcher(fields: selectors.FieldSelector) -> Callable[[Entry], bool]:
 
 
 def check_list(options: ListOptions) -> None:
-    """Raises StatusError 422 for combinations that upstream refuses."""
+    """Validates the combination of list options.
+
+    Raises: StatusError 422 for combinations that upstream refuses.
+    """
     found: list[FieldError] = []
     match = options.resource_version_match
     if match:
@@ -243,7 +246,10 @@ def check_list(options: ListOptions) -> None:
 
 
 def check_watch(options: WatchOptions) -> None:
-    """Raises StatusError 422 for combinations that upstream refuses."""
+    """Validates the combination of watch options.
+
+    Raises: StatusError 422 for combinations that upstream refuses.
+    """
     found: list[FieldError] = []
     match = options.resource_version_match
     if options.send_initial_events is not None:
@@ -263,7 +269,7 @@ def check_watch(options: WatchOptions) -> None:
         )
     if match and match != NOT_OLDER_THAN:
         found.append(errors.field_not_supported("resourceVersionMatch", match, (NOT_OLDER_THAN,)))
-    # A watch that begins with what there is implies the match that asks for it.
+    # A watch that starts with the current state implies resourceVersionMatch.
     implied = options.send_initial_events is None and options.resource_version in ("", "0")
     if (match or implied) and options.continue_token:
         found.append(

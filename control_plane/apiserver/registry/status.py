@@ -1,4 +1,4 @@
-"""``status`` of any resource, a subresource of its own.
+"""The generic status subresource.
 
 Source: kubernetes/kubernetes pkg/registry/*/*/strategy.go (the status strategies).
 """
@@ -15,7 +15,7 @@ from control_plane.apiserver.request import RequestContext
 
 
 class StatusRegistry(GenericRegistry):
-    """``<resource>/status``: only ``status`` (and some metadata) can be changed."""
+    """Updates only an object's status and some of its metadata."""
 
     def __init__(self, main: GenericRegistry, lifecycle: Lifecycle | None = None) -> None:
         super().__init__(main.resource, main.strategy, main.store, main.clock, lifecycle)
@@ -39,7 +39,7 @@ class StatusRegistry(GenericRegistry):
         return found + self.strategy.validate_status(new, old)
 
     def _warn(self, context: RequestContext, new: Object, old: Object | None) -> None:
-        """Controllers write status; warnings are for people."""
+        """Skips warnings, because status is written by controllers."""
 
     async def update(
         self,

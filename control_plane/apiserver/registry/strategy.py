@@ -1,4 +1,4 @@
-"""What differs between resources, as one frozen table entry each; the generic registry does the rest.
+"""Defines ``Strategy``, which holds the resource-specific rules for the generic registry.
 
 A strategy is made of small pure functions. ``default``, ``prepare_create`` and ``prepare_update`` change the
 new object in place (its top level and its ``metadata`` belong to the request; anything deeper is copied
@@ -30,9 +30,9 @@ Validate = Callable[[Object], list[FieldError]]
 ValidateUpdate = Callable[[Object, Object], list[FieldError]]
 CheckName = Callable[[str, bool], list[str]]
 Fields = Callable[[Object], dict[str, str]]
-#: The object and the grace period the client asks for (None: says nothing) → seconds to wait.
+#: Takes the object and the requested grace period, if any, and returns the seconds to wait.
 GracePeriod = Callable[[Object, int | None], int]
-#: (context, new, old or None): what depends on how the object is written, for instance in which group.
+#: Validation that depends on the request, such as its API group. Takes (context, new, old or None).
 ValidateRequest = Callable[[RequestContext, Object, Object | None], list[FieldError]]
 #: (new object, old object or None) → texts for ``Warning`` headers.
 Warnings = Callable[[Object, Object | None], list[str]]
@@ -52,17 +52,16 @@ def no_update_errors(obj: Object, old: Object) -> list[FieldError]:
 
 
 def any_path_segment(name: str, prefix: bool) -> list[str]:
-    """Names that only have to fit into a URL, as RBAC's have."""
+    """Accepts any name that is a valid URL path segment, as RBAC does."""
     return validation_names.is_path_segment_name(name)
 
 
 class Strategy(msgspec.Struct, frozen=True, kw_only=True):
-    """How one resource behaves.
+    """The defaulting, preparation and validation rules of one resource.
 
-    ``generation``: metadata.generation starts at 1 and counts changes of what ``generation_of`` returns.
-    ``fields``: values of the selectable fields besides metadata.name and metadata.namespace; ``field_names``
-    are those that may be asked for; ``field_error`` is what is said of others, with ``{}`` for the label.
-    ``grace_period`` makes deletion graceful.
+    With ``generation``, metadata.generation starts at 1 and counts changes of ``generation_of``. ``fields``
+    returns the selectable fields other than name and namespace, ``field_names`` lists them, and
+    ``field_error`` is the format string for unsupported ones. ``grace_period`` enables graceful deletion.
     """
 
     default: Default = leave_alone
@@ -72,9 +71,9 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True):
     validate_update: ValidateUpdate = no_update_errors
     validate_request: ValidateRequest | None = None
     check_name: CheckName = validation_names.name_is_dns_subdomain
-    #: In place of it where the rest of a new object says what its name must be.
+    #: Replaces ``check_name`` if the valid name depends on the object.
     check_name_of: Callable[[Object], CheckName] | None = None
-    #: Of an update, whose name is fixed: what is left to look at is ``generateName``.
+    #: The check on updates, where only ``generateName`` can change.
     check_name_again: CheckName | None = None
     generation: bool = False
     generation_of: Callable[[Object], object] = lambda obj: obj.get("spec")
@@ -102,8 +101,7 @@ NAME_FIELDS = frozenset(("metadata.name", "metadata.namespace"))
 
 
 def check_fields_known(strategy: Strategy, names: list[str]) -> str:
-    """Empty when all field labels may be selected on, else upstream's sentence about the first that may
-    not."""
+    """Returns upstream's error for the first unsupported field selector, or an empty string."""
     for name in names:
         if name in NAME_FIELDS or name in strategy.field_names:
             continue

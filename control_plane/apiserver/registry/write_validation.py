@@ -18,7 +18,7 @@ _INLINE_BYTES = 128 * 1024
 
 
 class CheckingRegistry(reading.ReadingRegistry):
-    """Knows by its strategy what is wrong with an object."""
+    """Runs the strategy's validation and collects its warnings."""
 
     async def _validated(
         self,
@@ -54,7 +54,7 @@ class CheckingRegistry(reading.ReadingRegistry):
     def _warn(self, context: RequestContext, new: Object, old: Object | None) -> None:
         if self.strategy.warnings is not None:
             found = self.strategy.warnings(new, old)
-            # A write that meets another one is tried again, and would say the same again.
+            # A write that is retried after a conflict would repeat its warnings.
             known = set(context.warnings)
             context.warnings += [text for text in found if text not in known]
 

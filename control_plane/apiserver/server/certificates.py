@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class NamedCertificate(msgspec.Struct, frozen=True):
-    """``names`` as given with the flag; none: those of the certificate."""
+    """An SNI certificate. Without explicit ``names``, those in the certificate are used."""
 
     certificate_file: str
     key_file: str
@@ -86,7 +86,10 @@ class ByName(Generic[T]):
 
 
 def self_signed(folder: str, address: str) -> tuple[str, str]:
-    """Paths of a certificate and key in ``folder``, made now unless they are there. Raises: UsageError."""
+    """Returns the paths of a self-signed certificate and key, and creates them if they are missing.
+
+    Raises: UsageError.
+    """
     certificate_file, key_file = Path(folder, "apiserver.crt"), Path(folder, "apiserver.key")
     if certificate_file.exists() and key_file.exists():
         return str(certificate_file), str(key_file)

@@ -1,16 +1,13 @@
-"""Lets a TLS handshake finish whatever client certificate is shown, so that a bad one is answered with 401.
+"""Lets the TLS handshake accept any client certificate, so that an invalid one gets a 401.
 
-Upstream asks for a certificate without checking it in the handshake (Go's ``RequestClientCert``) and leaves
-the judgement to the authenticators. Python's ``ssl`` knows no such mode: under ``CERT_OPTIONAL`` OpenSSL ends
-the handshake when its own verification fails. OpenSSL has the hook for it,
-``SSL_CTX_set_cert_verify_callback``, which is set here through ctypes on the ``SSL_CTX`` of a context.
+Upstream leaves verification to the authenticators (Go's ``RequestClientCert``). Python's ``ssl`` has no such
+mode, so ``SSL_CTX_set_cert_verify_callback`` is set through ctypes.
 
-What stays OpenSSL's: the proof that the client holds the certificate's private key. What moves: every
-question about the certificate itself, to ``authentication.certificates``, which trusts nothing it has not
-verified. So a handshake that finishes says nothing about who the client is.
+OpenSSL still verifies that the client holds the private key. Everything else is checked by
+``authentication.certificates``, so a completed handshake says nothing about the client's identity.
 
-A self-test makes a handshake in memory with an untrusted certificate. If that or the self-test of
-``tls_openssl`` fails, the context stays as it is, and an invalid certificate causes a TLS alert.
+A self-test runs an in-memory handshake with an untrusted certificate. If that or the self-test of
+``lib.tls.openssl`` fails, the context is left unchanged and an invalid certificate causes a TLS alert.
 
 Source: SSL_CTX_set_cert_verify_callback(3), Modules/_ssl.c (PySSLContext).
 """
@@ -45,15 +42,15 @@ def _accept(store: int | None, argument: int | None) -> int:
 
 @functools.cache
 def _accepting() -> Any:
-    """What OpenSSL calls. It keeps the address, so this lives as long as the process.
+    """Returns the callback, which must live as long as the process because OpenSSL keeps its address.
 
-    Raises: MemoryError where the process may not make executable memory and libffi knows no other way.
+    Raises: MemoryError if libffi cannot allocate executable memory.
     """
     return _CALLBACK(_accept)
 
 
 class Unavailable(Exception):
-    """This interpreter's TLS cannot be told to leave the verification to us; says why."""
+    """OpenSSL's verification cannot be replaced in this interpreter."""
 
 
 def allow_unverified(context: ssl.SSLContext) -> bool:
@@ -70,7 +67,7 @@ def allow_unverified(context: ssl.SSLContext) -> bool:
 
 @functools.cache
 def _problem() -> str:
-    """Why it cannot be done here; empty when the self-test passed. Asked once for each process."""
+    """Runs the self-test once, and returns its error or an empty string."""
     try:
         _self_test()
     except (Unavailable, OSError, MemoryError, AttributeError, ValueError) as error:
@@ -87,7 +84,10 @@ def _set(context: ssl.SSLContext) -> None:
 
 
 def _self_test() -> None:
-    """Raises: Unavailable, OSError, MemoryError, AttributeError."""
+    """Checks that an untrusted certificate is accepted with the callback and rejected without it.
+
+    Raises: Unavailable, OSError, MemoryError, AttributeError.
+    """
     certificate, key = _stranger()
     der = ssl.PEM_cert_to_DER_cert(certificate)
     if _shown(certificate, key, leave_to_us=False) is not None:

@@ -1,4 +1,4 @@
-"""The paths below ``/debug/``, for whoever may ``get`` (or ``put``) those non-resource URLs.
+"""The ``/debug/`` endpoints, which are authorized as non-resource URLs.
 
 Source: k8s.io/apiserver/pkg/server/routes/{profiling.go, flags.go}, net/http/pprof.
 """
@@ -19,7 +19,7 @@ _BODY_LIMIT = 1024
 
 
 class Debug:
-    """``profiling``: of ``--profiling``."""
+    """Routes ``/debug/`` requests. ``profiling`` is the value of ``--profiling``."""
 
     def __init__(self, guards: Guards, *, profiling: bool) -> None:
         self._guards = guards

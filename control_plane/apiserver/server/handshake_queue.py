@@ -1,8 +1,7 @@
-"""Whose TLS handshake is next, when thousands have come at once: the clients of a server that was lost.
+"""Orders pending TLS handshakes during a reconnect storm.
 
-A handshake costs as much as a dozen requests. A few are begun in each turn of the loop, so that those who are
-there already are served in between. The newest come first: who has waited long is about to give up, and what
-is begun for them is lost.
+A handshake costs as much as a dozen requests, so only a few start in each loop iteration. The newest go
+first, because clients that have waited long are about to time out.
 """
 
 from __future__ import annotations
@@ -10,13 +9,15 @@ from __future__ import annotations
 import asyncio
 
 _A_TURN = 8
-#: As a client's first message names HTTP/2 among the protocols that it offers (RFC 7301, section 3.1).
+#: The ALPN entry for HTTP/2 in a ClientHello (RFC 7301, section 3.1).
 _HTTP2 = b"\x02h2"
 
 
 class Turns:
-    """Clients without HTTP/2 go before the others: a load balancer's checks and the leases of our nodes,
-    which are taken for dead when they wait. Watches, which come over HTTP/2, only fall behind."""
+    """A handshake queue that prefers HTTP/1.1 clients.
+
+    Delayed health checks and node Leases cause failures, whereas delayed HTTP/2 watches only lag.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -25,7 +26,7 @@ class Turns:
         self._giving = False
 
     async def wait(self, hello: bytes) -> None:
-        """``hello``: what the client has sent."""
+        """Waits until the client that sent ``hello`` may start its handshake."""
         waiting = self._http2 if _HTTP2 in hello else self._plain
         turn = self._loop.create_future()
         waiting[turn] = None

@@ -1,7 +1,7 @@
-"""Sockets: bind, accept, tell TLS from plain HTTP, hand the connection to the loop.
+"""Binds the port, accepts connections and runs their TLS handshakes.
 
-A connection's first bytes are peeked at before TLS starts, so that a client that speaks plain HTTP gets
-upstream's answer in plain HTTP and not a broken handshake.
+The first bytes are peeked at, so that a plain HTTP client gets upstream's error response instead of a broken
+handshake.
 
 Source: net/http server.go (the answer to plain HTTP on a TLS port).
 """
@@ -23,13 +23,13 @@ from control_plane.lib import sockets
 
 log = logging.getLogger(__name__)
 
-#: As upstream's. A handshake that is cut off when it is nearly done is made again.
+#: The same as upstream. A shorter timeout would waste nearly finished handshakes.
 HANDSHAKE_TIMEOUT: float = limits.HANDSHAKE_SECONDS
 # How long a closed connection waits for the client's own close_notify before TCP is closed under it: a client
 # that sits on an idle pooled connection never sends one (Go's server does not wait at all).
 TLS_CLOSE_TIMEOUT = 1.0
 BACKLOG = 4096
-#: Connections that have not finished their handshake; above, the oldest is dropped for the newest.
+#: Above this many pending handshakes, the oldest is dropped.
 PENDING_LIMIT = limits.PENDING_HANDSHAKES
 _ACCEPTS_A_TURN = 128
 _HELLO_SIZE = 4096
@@ -122,8 +122,8 @@ class Acceptor:
         try:
             peer = "{}:{}".format(*connection.getpeername()[:2])
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            # A half-open connection is noticed after a minute and a half. There is no limit for data that
-            # is not taken: who pauses the log that he reads must not lose it.
+            # A half-open connection is detected after 90 seconds. Unread data has no timeout, so that a user
+            # can pause a log stream.
             sockets.keep_alive(connection, idle=30, interval=15, count=4)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 first = await self._first_bytes(connection)
@@ -162,7 +162,7 @@ class Acceptor:
                 return connection.recv(_HELLO_SIZE, socket.MSG_PEEK)
             except (BlockingIOError, InterruptedError):
                 await self._readable(connection)
-            except ConnectionResetError:  # a load balancer that only asks whether somebody accepts
+            except ConnectionResetError:  # A load balancer's TCP health check.
                 return b""
 
     async def _readable(self, connection: socket.socket) -> None:

@@ -1,4 +1,4 @@
-"""Typed settings made of the API server's flags.
+"""Validates the API server's flags and derives its settings.
 
 Source: kubernetes/cmd/kube-apiserver/app/options, k8s.io/apiserver/pkg/server/options.
 """
@@ -27,7 +27,7 @@ STORAGE_MEDIA_TYPES = ("application/json", "application/vnd.kubernetes.protobuf"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Checked flags that are not simply handed on."""
+    """The flag values and the settings that are derived from them."""
 
     values: Values
     advertise_address: str
@@ -38,7 +38,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check(values: Values) -> Settings:
-    """Raises ``UsageError`` with the first thing that is wrong."""
+    """Validates the flags and returns the settings.
+
+    Raises: UsageError for the first invalid flag.
+    """
     serving_options.check(values)
     if values.string("storage-media-type") not in STORAGE_MEDIA_TYPES:
         raise UsageError(
@@ -119,7 +122,7 @@ def _port_range(text: str) -> tuple[int, int]:
 
 
 def external_address(values: Values) -> str:
-    """``host:port`` under which others reach this server."""
+    """Returns this server's external ``host:port``."""
     host = (
         values.string("external-hostname")
         or values.string("advertise-address")
@@ -130,13 +133,13 @@ def external_address(values: Values) -> str:
 
 
 def jwks_uri(values: Values) -> str:
-    """Where the key set is."""
+    """Returns the URL of the service account key set."""
     said = values.string("service-account-jwks-uri")
     return said or f"https://{external_address(values)}/openid/v1/jwks"
 
 
 def loopback(values: Values) -> tuple[str, int]:
-    """Where this server reaches itself."""
+    """Returns the address and port at which this server can reach itself."""
     address = ipaddress.ip_address(values.string("bind-address"))
     if not address.is_unspecified:
         return str(address), values.integer("secure-port")

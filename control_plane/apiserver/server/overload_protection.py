@@ -1,4 +1,4 @@
-"""What protects the server from its clients, made of flags: priority and fairness, or plain in-flight limits.
+"""Builds the configurable filters: flow control or in-flight limits, audit, tracing and faults.
 
 Source: k8s.io/apiserver/pkg/server/config.go.
 """
@@ -33,7 +33,7 @@ Check = Callable[[], Awaitable[None]]
 
 
 class Guards:
-    """``limit`` is the stage that says who may run now; ``current`` counts what runs."""
+    """Owns the configurable filters. ``limit`` admits requests, and ``current`` counts running ones."""
 
     limit: Stage
     current: Mapping[str, int]
@@ -89,13 +89,13 @@ class Guards:
         REGISTRY.register(flow_metrics.FlowControlMetrics(self.flow_control))
 
     def start(self) -> None:
-        """When the store is loaded, before the first request."""
+        """Starts flow control, after the store has loaded and before the first request."""
         if self.flow_control is not None:
             self.flow_control.start()
 
     def checks(self) -> dict[str, Check]:
         async def started() -> None:
-            """Both are ready before the first request is taken."""
+            """Always succeeds, because flow control starts before the server accepts requests."""
 
         if self.flow_control is None:
             return {}
@@ -103,7 +103,7 @@ class Guards:
         return {f"poststarthook/{name}": started for name in names}
 
     def stages(self, authenticate: Stage, impersonate: Stage, authorize: Stage) -> tuple[Stage, ...]:
-        """The stages of a request: audit comes right after it is known who asks."""
+        """Returns the filters in the order in which they run."""
         stages: tuple[Stage | None, ...] = (
             authenticate,
             self.tracing,
@@ -116,17 +116,17 @@ class Guards:
         return tuple(stage for stage in stages if stage is not None)
 
     async def run(self) -> None:
-        """Upkeep, until cancelled."""
+        """Runs the filters' background tasks until cancelled."""
         async with asyncio.TaskGroup() as group:
             if self.flow_control is not None:
                 group.create_task(self.flow_control.run(self._write), name="priority-and-fairness")
             if self.auditor is not None:
                 group.create_task(self.auditor.run(), name="audit")
-            # Without either there is nothing to do, but its end would be taken for a failure.
+            # Returning would be treated as a failure.
             await asyncio.Event().wait()
 
     async def close(self) -> None:
-        """When no request runs any more."""
+        """Flushes traces after the last request."""
         if self.tracing is not None:
             await asyncio.to_thread(self.tracing.close)
 

@@ -1,4 +1,4 @@
-"""The running HTTP server: connections, deadlines, idle connections and the orderly way down.
+"""The HTTP server, which tracks connections, enforces timeouts and shuts down gracefully.
 
 One sweep a second looks at every connection, which is cheaper than a timer for each request.
 
@@ -28,21 +28,21 @@ log = logging.getLogger(__name__)
 IDLE_TIMEOUT: float = limits.IDLE_SECONDS
 #: How long the head of a request may take; upstream's ReadHeaderTimeout.
 HEADER_TIMEOUT: float = limits.HEADER_SECONDS
-#: With more connections and streams than this, the timeouts below hold: each connection costs some 27 KiB.
+#: Above this many connections and streams, shorter timeouts apply. Each connection takes about 27 KiB.
 CROWD = 8192
-#: Longer than between two renewals of a node's lease, or each would need a handshake.
+#: Longer than the node Lease renewal interval, so that renewals need no new handshake.
 CROWDED_IDLE_TIMEOUT = 15.0
 CROWDED_HEADER_TIMEOUT = 10.0
-#: How long what has been answered may stay unread before its connection is broken.
+#: A connection is aborted if its response stays unread for this long.
 UNREAD_TIMEOUT: float = limits.UNREAD_SECONDS
 SWEEP_INTERVAL = 1.0
 REFRESH_INTERVAL = 10.0
 #: Requests that a connection of HTTP/2 may have at once.
 STREAM_LIMIT = 100
-#: So many connections fewer, or so many seconds in which history ages, are worth a look for free memory.
+#: Free memory is returned after this many connections have closed, or after this many seconds.
 TRIM_AFTER = 1000
 TRIM_INTERVAL = 300.0
-#: Seconds that answers under way have when the streams have ended.
+#: The seconds left for remaining responses after the streams have ended.
 LAST_GRACE = 5.0
 _RETRY_AFTER = (("Retry-After", "5"), ("X-Content-Type-Options", "nosniff"))
 _ALWAYS_ANSWERED = ("/metrics", "/readyz", "/livez", "/healthz")
@@ -51,7 +51,7 @@ Handler = Callable[[http.Request], Awaitable[http.Response | None]]
 
 
 class HttpServer:
-    """Serves ``handler`` on ``sockets``. ``failed`` turns an unexpected exception into an answer."""
+    """Serves ``handler`` on ``sockets``. ``failed`` converts an unexpected exception to a response."""
 
     def __init__(
         self,
@@ -74,14 +74,17 @@ class HttpServer:
         self._sockets = sockets
         self._context = context
         self._acceptors: list[listener.Acceptor] = []
-        #: The most connections there were since memory was given back.
+        #: The peak connection count since memory was last returned.
         self._most = 0
 
     def certificate(self, ssl_object: ssl.SSLObject) -> PeerCertificate | None:
         return tls.presented_certificate(ssl_object)
 
     def connect(self, client: asyncio.Protocol, certificate: PeerCertificate) -> None:
-        """Serves a client of this process as if it had shown the certificate. Raises: OSError."""
+        """Connects an in-process client as if it had presented the certificate.
+
+        Raises: OSError.
+        """
         if self.draining or not self._acceptors:
             raise ConnectionRefusedError("the server is not serving")
         connection = self._protocol()
@@ -95,7 +98,7 @@ class HttpServer:
             self._acceptors.append(acceptor)
 
     def collect(self) -> Iterable[Metric]:
-        """For prometheus_client."""
+        """Yields the TLS handshake error metric."""
         yield CounterMetricFamily(
             "apiserver_tls_handshake_errors",
             "Number of requests dropped with 'TLS handshake error from' error",
@@ -151,12 +154,11 @@ class HttpServer:
                     connection.task.cancel()
 
     async def shutdown(self, grace: float, *, retry_after: bool = False, watch_grace: float = 0.0) -> None:
-        """Goes down in order.
+        """Shuts down gracefully, and gives requests ``grace`` seconds to finish.
 
-        Nobody is accepted any more; or, with ``retry_after``, everybody until the running requests have
-        ended, to be sent elsewhere with 429. Requests have ``grace`` seconds to end. Streams are ended at
-        once, or one after the other over ``watch_grace`` seconds when the requests are done, so that their
-        clients do not come to the other servers all in one moment.
+        With ``retry_after``, new requests get 429 until the running ones finish. Otherwise the listener
+        closes at once. Streams end immediately, or gradually over ``watch_grace`` seconds after the requests,
+        so that their clients do not all reconnect together.
         """
         deadline = self.clock() + grace
         self.draining = True
@@ -168,7 +170,7 @@ class HttpServer:
         for connection in list(self.connections):
             if connection.current is None:
                 connection.close()
-        await asyncio.sleep(0)  # what has just come begins, and tells whether it is a stream
+        await asyncio.sleep(0)  # Let new requests start, to learn whether they are streams.
         if watch_grace > 0:
             await self._until(lambda: not self._running(), deadline)
         await self._end_streams(watch_grace)
@@ -190,7 +192,7 @@ class HttpServer:
             await asyncio.sleep(0.02)
 
     async def _end_streams(self, period: float) -> None:
-        """A client that does not take the end of its stream loses nothing by it: it asks again elsewhere."""
+        """Ends the long-running requests over ``period`` seconds. Their clients reconnect elsewhere."""
         streams = [
             connection
             for connection in (*self.connections, *self.endless)
@@ -198,7 +200,7 @@ class HttpServer:
         ]
         for connection in streams:
             request = connection.current
-            # Watches end their stream in good order when cancelled.
+            # A cancelled watch ends its stream cleanly.
             if request is not None and not request.deadline and connection.task is not None:
                 connection.task.cancel()
             if period:

@@ -1,4 +1,4 @@
-"""What ``/metrics`` and ``/metrics/slis`` show of the server besides what its parts count themselves.
+"""Serves ``/metrics`` and ``/metrics/slis``, and collects the server-wide metrics.
 
 Source: k8s.io/apiserver/pkg/storage/etcd3/metrics, pkg/endpoints/metrics,
 k8s.io/component-base/metrics/{options.go, prometheus/slis}.
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class ServerMetrics:
-    """A prometheus_client collector: the build, the start, the stored objects."""
+    """Collects the build information, start time and stored object counts."""
 
     def __init__(
         self, store: Store, catalog: Catalog, gates: Mapping[str, bool], disabled: Sequence[str] = ()
@@ -105,7 +105,7 @@ class ServerMetrics:
 
 
 class HealthMetrics:
-    """A prometheus_client collector of ``/metrics/slis``."""
+    """Collects the health check results for ``/metrics/slis``."""
 
     def __init__(self, checks: HealthChecks) -> None:
         self._checks = checks
@@ -131,10 +131,13 @@ class HealthMetrics:
 
 
 class Documents:
-    """Renders both documents; ``disabled`` metrics are left out, label values that are not allowed hidden."""
+    """Renders both endpoints, applying ``--disabled-metrics`` and the label allowlists."""
 
     def __init__(self, values: Values, checks: HealthChecks, workers: Workers | None) -> None:
-        """Raises: UsageError for label lists that cannot be read."""
+        """Sets up the collectors.
+
+        Raises: UsageError for label lists that cannot be read.
+        """
         self._workers = workers
         self.own = {"metrics": metrics.Shown(values).collect, "slis": HealthMetrics(checks).collect}
 

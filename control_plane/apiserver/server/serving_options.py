@@ -1,4 +1,4 @@
-"""Which values of the flags about serving, limits and lifecycle cannot be.
+"""Validates the flags for serving, request limits and shutdown.
 
 Source: k8s.io/apiserver/pkg/server/options/{serving.go, server_run_options.go}.
 """
@@ -9,7 +9,10 @@ from control_plane.component_base.flags import UsageError, Values
 
 
 def check(values: Values) -> None:
-    """Raises: UsageError with the first thing that is wrong."""
+    """Checks the flags' ranges and combinations.
+
+    Raises: UsageError for the first invalid flag.
+    """
     chance = values.number("goaway-chance")
     if not 0 <= chance <= 0.02:
         raise UsageError(f"--goaway-chance {chance:g} can not be less than 0 or greater than 0.02")

@@ -72,7 +72,7 @@ def authorization_options(values: Values) -> authorization.AuthorizationOptions:
 
 
 def private_headers(asked: authentication.AuthenticationOptions) -> tuple[str, ...]:
-    """Beginnings of the headers by which a front proxy names users."""
+    """Returns the prefixes of the identity headers that a front proxy sets."""
     return (
         *asked.requestheader_username_headers,
         *asked.requestheader_uid_headers,

@@ -1,8 +1,8 @@
-"""TLS contexts made from flags and files, remade when a file changes; the certificates clients show.
+"""Builds and reloads the server's TLS contexts, and extracts client certificates.
 
-A client certificate is optional, and nothing is believed that one says: whether it chains to a CA of
-``--client-ca-file`` or ``--requestheader-client-ca-file`` the authenticators find out, so that a bad one is
-answered with a 401 (client_verification.py says how, and what happens where that cannot be done).
+Client certificates are optional and unverified here. The authenticators check them against
+``--client-ca-file`` or ``--requestheader-client-ca-file``, so that an invalid one gets a 401 (see
+client_verification.py).
 
 Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go, RFC 8446.
 """
@@ -35,6 +35,8 @@ _TLS13_SUITES = b"TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POL
 
 
 class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The server's certificates, client CAs and protocol settings."""
+
     certificate_file: str
     key_file: str
     client_ca_files: tuple[str, ...] = ()
@@ -50,7 +52,7 @@ class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Direct(ssl.SSLObject):
-    """Without the methods in Python that only hand each read and write on."""
+    """An SSLObject that bypasses the Python wrappers for read and write."""
 
     read = property(operator.attrgetter("_sslobj.read"))
     write = property(operator.attrgetter("_sslobj.write"))
@@ -147,7 +149,7 @@ def presented_certificate(ssl_object: ssl.SSLObject) -> PeerCertificate | None:
 
 
 def _sent_chain(ssl_object: ssl.SSLObject) -> list[bytes]:
-    """Public in Python 3.13; before, only the object beneath has it."""
+    """Returns the client's unverified chain, through a private attribute before Python 3.13."""
     public = getattr(ssl_object, "get_unverified_chain", None)
     if public is not None:
         return list(public() or ())

@@ -1,7 +1,7 @@
-"""What several worker processes count, as one document.
+"""Merges the metrics of all worker processes.
 
-Whoever asks for metrics meets one worker. That one asks the others over their Unix sockets, which lie in a
-folder for this user alone, and adds everything up; otherwise counters would jump from scrape to scrape.
+A scrape reaches one worker, which queries the others over Unix sockets in a private directory. Otherwise
+counters would jump between scrapes.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from control_plane.api import errors
 Collect = Callable[[], Iterable[Metric]]
 Join = Callable[[float, float], float]
 
-#: Seconds in which another worker must have answered: a document without it would be wrong.
+#: The timeout in seconds for other workers. A partial result would be wrong.
 _ANSWER = 5.0
-#: Of these each worker knows the whole, or all say the same.
+#: Metrics for which each worker reports the same, complete value.
 _WHOLE = (
     "aggregator_unavailable_apiservice",
     "apiserver_flowcontrol_seat_fair_frac",
@@ -42,7 +42,7 @@ _WHOLE = (
     "python_info",
 )
 _WHOLE_ENDINGS = ("_limit_seats", "_target_seats", "_timestamp_seconds", "_info")
-#: How values of two workers become one; all others are added. A check holds when it holds everywhere.
+#: Metrics that are not summed. A health check only passes if it passes in every worker.
 _JOIN: Mapping[str, Join] = {
     "kubernetes_healthcheck": min,
     **dict.fromkeys(_WHOLE, max),
@@ -71,7 +71,7 @@ def encode(metrics: Iterable[Metric]) -> bytes:
 
 
 def add_up(documents: Iterable[Iterable[Family]]) -> list[Metric]:
-    """One metric of each name, with one value for each sample."""
+    """Merges the workers' metrics into one value for each series."""
     metrics: dict[str, Metric] = {}
     values: dict[str, dict[tuple[str, tuple[tuple[str, str], ...]], float]] = {}
     for family in chain.from_iterable(documents):
@@ -90,7 +90,7 @@ def add_up(documents: Iterable[Iterable[Family]]) -> list[Metric]:
 
 
 class Workers:
-    """The worker ``number`` of ``count``, whose sockets lie in ``folder``."""
+    """Exchanges metrics between worker ``number`` and the others through sockets in ``folder``."""
 
     def __init__(self, folder: Path, number: int, count: int) -> None:
         self._folder = folder
@@ -98,7 +98,7 @@ class Workers:
         self._others = [other for other in range(count) if other != number]
 
     async def serve(self, documents: Mapping[str, Collect]) -> None:
-        """Tells the other workers what this one has counted; they ask for a document by its name."""
+        """Serves this worker's metrics to the others, by document name."""
 
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError):
@@ -110,10 +110,9 @@ class Workers:
             await server.serve_forever()
 
     async def collect(self, name: str, own: Collect) -> list[Metric]:
-        """A document of all workers.
+        """Returns a document's metrics, merged across all workers.
 
-        Raises:
-            StatusError: 503, when another worker does not answer.
+        Raises: StatusError 503, when another worker does not answer.
         """
         try:
             async with asyncio.timeout(_ANSWER):

@@ -1,1 +1,1 @@
-"""Bytes in etcd or SQLite, and the watch cache in front of them."""
+"""The etcd and SQLite storage backends, and the watch cache in front of them."""

@@ -1,11 +1,10 @@
-"""The cached objects of one resource, in key order, with the recent changes that watches resume from.
+"""The watch cache of one resource: its objects in key order and its recent changes.
 
-Objects lie in buckets, one for each namespace (one bucket "" for cluster-scoped resources), each with its
-names sorted, so that a list is a copy of ready lists. Order is that of the backend: by bytes of the whole
-key, ``a-b/x`` before ``a/x``.
+Objects are kept sorted in one bucket per namespace, so a list only copies existing lists. The order matches
+the backend's byte order of whole keys, with ``a-b/x`` before ``a/x``. Python's code point order equals
+UTF-8's.
 
-Invariants: every method is synchronous and leaves the cache consistent. ``floor`` is the revision from which
-on the history is complete. Text compares by code point, which is UTF-8's byte order.
+All methods are synchronous and leave the cache consistent. The history is complete from revision ``floor``.
 
 Source: k8s.io/apiserver/pkg/storage/cacher (watch_cache.go).
 """
@@ -29,7 +28,7 @@ NO_LABELS: Mapping[str, str] = {}
 HISTORY_PER_RESOURCE = 10_000
 HISTORY_TOTAL = 40_000
 HISTORY_BYTES = 48 << 20
-#: Changes of a resource that are kept however old they are: watches of what rarely changes resume from them.
+#: The latest changes are kept regardless of age, so that watches on quiet resources can resume.
 HISTORY_LATEST = 100
 HISTORY_LATEST_BYTES = 64 << 10
 #: Encodings of older changes are dropped: only watchers that lag behind would still use them.
@@ -79,7 +78,7 @@ class ResourceCache:
     ) -> None:
         self.prefix = prefix
         self.normalize = normalize
-        #: Values at rest (without encryption) that are seen otherwise, with their revision, by key.
+        #: The revisions and decrypted stored values of objects that readers see in a different form, by key.
         self.at_rest: dict[str, tuple[int, bytes]] = {}
         self.root = f"{ROOT}{prefix}/"
         self.namespaced = namespaced
@@ -92,7 +91,7 @@ class ResourceCache:
         self.unreadable: dict[str, str] = {}
         self._buckets: dict[str, Bucket] = {}
         self._order: list[str] | None = None
-        #: Entries that name a node: by that, then by key.
+        #: Entries by node name, then by key.
         self._by_node: dict[str, dict[str, Entry]] = {}
 
     # -- keys and entries
@@ -101,22 +100,21 @@ class ResourceCache:
         return f"{self.root}{namespace}/{name}" if self.namespaced else self.root + name
 
     def split(self, key: str) -> tuple[str, str] | None:
-        """Namespace and name in a key; ``None`` if it has not this resource's form."""
+        """Returns a key's namespace and name, or None if the key does not fit this resource."""
         namespace, slash, name = key[len(self.root) :].rpartition("/")
         if bool(slash) is not self.namespaced or not name or "/" in namespace:
             return None
         return namespace, name
 
     def attributes_of(self, obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
-        """Labels and fields that do not change when the caller goes on with ``obj``."""
+        """Returns the object's labels and fields, unaffected by later changes to ``obj``."""
         labels, fields = self.attributes(obj)
         return dict(labels) if labels else NO_LABELS, fields
 
     def read(self, key: str, stored: bytes, revision: int) -> Entry:
-        """Makes an entry of a value at rest.
+        """Builds a cache entry from a stored value.
 
-        Raises:
-            UnreadableValue: it cannot be one of this resource's objects.
+        Raises: UnreadableValue.
         """
         place = self.split(key)
         if place is None:
@@ -158,7 +156,7 @@ class ResourceCache:
         return value.at_rest(value.encode(entry.decode()))
 
     def put(self, entry: Entry) -> Entry | None:
-        """Returns what was there before."""
+        """Stores an entry and returns the previous one."""
         if self.at_rest:
             self._forget_at_rest(entry.key, entry.revision)
         bucket = self._buckets.get(entry.namespace)
@@ -309,12 +307,12 @@ class History:
             self._bytes -= len(resource.forget_oldest().entry.data)
         while len(self._order) > self._total or self._bytes > self._total_bytes:
             oldest, revision = self._order.popleft()
-            # What its resource has already dropped is no longer at the resource's head.
+            # The resource may already have dropped this change.
             if oldest.history and oldest.history[0].entry.revision == revision:
                 self._bytes -= len(oldest.forget_oldest().entry.data)
 
     def forget_until(self, revision: int) -> None:
-        """Changes up to ``revision`` go, but for the latest of each resource."""
+        """Drops the changes up to ``revision``, except each resource's latest ones."""
         for resource in {resource for resource, _ in self._order}:
             sizes = (len(event.entry.data) for event in islice(reversed(resource.history), HISTORY_LATEST))
             latest = sum(total <= HISTORY_LATEST_BYTES for total in accumulate(sizes))
@@ -323,10 +321,10 @@ class History:
         self._order = deque(item for item in self._order if item[1] > item[0].floor)
 
     def forget(self, resource: ResourceCache) -> None:
-        """Nothing of a resource's past is kept."""
+        """Drops a resource's entire history."""
         self._bytes -= sum(len(event.entry.data) for event in resource.history)
         resource.history.clear()
-        # A resource that goes away for good must not live on as long as its changes would have been kept.
+        # Do not keep a removed resource alive through this queue.
         self._order = deque(item for item in self._order if item[0] is not resource)
 
     def clear(self) -> None:

@@ -1,8 +1,7 @@
-"""Periodic compaction: every five minutes, up to where the store was five minutes ago.
+"""Periodically compacts the datastore's history up to the revision of one interval ago.
 
-API servers agree through one key, as upstream's do, so that ours and theirs can run on the same etcd: whoever
-wins the compare-and-swap of ``compact_rev_key`` compacts, the others only note the present revision for the
-next round.
+API servers coordinate through ``compact_rev_key``, compatibly with upstream. The winner of its
+compare-and-swap compacts, and the others record the current revision for the next round.
 
 Source: k8s.io/apiserver/pkg/storage/etcd3/compact.go.
 """
@@ -27,8 +26,7 @@ DEFAULT_INTERVAL = 300.0
 
 
 class Compactor:
-    """Run as a task of the server. ``interval`` in seconds (``--etcd-compaction-interval``); 0 never
-    compacts."""
+    """The compaction task. ``interval`` is in seconds, and 0 disables it."""
 
     def __init__(
         self, backend: Backend, *, interval: float = DEFAULT_INTERVAL, clock: clocks.Clock | None = None
@@ -50,8 +48,7 @@ class Compactor:
             await self._clock.sleep(self._interval)
 
     async def round(self) -> int:
-        """One turn; returns the revision that was compacted to (0: another server's turn, or the first
-        round)."""
+        """Runs one round and returns the compacted revision, or 0 if this server did not compact."""
         target = self._target
         try:
             if self._seen:

@@ -1,10 +1,9 @@
-"""The etcd v3 backend: one Txn for each write, one watch for the whole key space.
+"""The etcd v3 backend, with one transaction per write and one watch on the whole key space.
 
-A write whose answer was lost is sent again: compare-and-swap lets at most one of the copies take effect. When
-the repeated Txn finds its comparison false, history tells whether that is the first copy's doing: an update
-or deletion expecting revision R, if it happened, is the very first change of the key after R; a creation left
-its value at the key's create revision. So an acknowledged write is always there, and a write reported as lost
-to another is really lost.
+A write whose response was lost is retried, and compare-and-swap ensures that it applies at most once. If the
+retry's comparison fails, the history shows whether the first attempt caused that: an update or deletion that
+expected revision R would be the key's first change after R, and a creation would be its value at the create
+revision. Both successes and conflicts are therefore reported accurately.
 
 Source: etcd.io/docs/v3.5/learning/api, k8s.io/apiserver/pkg/storage/etcd3.
 """
@@ -42,16 +41,16 @@ _LIST_SECONDS = 30.0
 _COMPACTED = "required revision has been compacted"
 _NO_LEASE = "requested lease not found"
 _NO_ROOM = "mvcc: database space exceeded"
-#: Refusals that trying again does not mend: people read them as they are.
+#: Errors that a retry cannot fix, which are passed to the client unchanged.
 _FINAL = ("request is too large", "received message larger than max", _NO_ROOM)
 
 
 class LeaseGone(BackendUnavailable):
-    """The lease has expired or went with restored data."""
+    """The lease expired or was lost in a restore."""
 
 
 class EtcdBackend:
-    """``endpoints`` are URLs; the first is used as long as it answers (give the local member first)."""
+    """Implements ``Backend`` on etcd. The first endpoint is preferred, so list the local one first."""
 
     def __init__(
         self,
@@ -69,7 +68,7 @@ class EtcdBackend:
             raise ValueError("an etcd client certificate and its key must be set together")
         tls = client_context(_read(cafile), certfile, keyfile)
         self._members = Members([_url(endpoint) for endpoint in endpoints], tls)
-        #: The newest revision of an own write; the watch may not have come so far.
+        #: The revision of this server's latest write, which can be ahead of the watch.
         self._acknowledged = 0
         self._refused = False
         self._backoff = etcd_quota.Backoff(clock)
@@ -122,7 +121,10 @@ class EtcdBackend:
         return etcd_watch.watch(self._members, start, self._confirm)
 
     async def _confirm(self, start: int) -> None:
-        """Raises RevisionCompacted when etcd does not have the history any more that ``start`` belongs to."""
+        """Checks that etcd's data has not been replaced by an older copy.
+
+        Raises: RevisionCompacted.
+        """
         seen = max(start - 1, self._acknowledged)
         revision = await self.revision()
         if revision < seen:
@@ -228,10 +230,9 @@ class EtcdBackend:
         return await self._at(key, found.create_revision)
 
     async def _first_change(self, key: bytes, expected: int, newest: int) -> tuple[int, KeyValue | None]:
-        """The first change of ``key`` after revision ``expected``, by halving: (0, None) if it cannot be
-        told.
+        """Finds the first change of ``key`` after ``expected`` by bisection, or returns (0, None).
 
-        Compaction stays minutes behind, a write is in doubt for seconds: what is compacted happened before
+        Compaction lags by minutes and a write is only in doubt for seconds, so compacted revisions predate
         it.
         """
         low, high = expected, newest
@@ -282,7 +283,7 @@ def _unchanged(key: bytes, expected: int) -> Any:
 
 
 def _put(key: bytes, expected: int, value: bytes, lease: int) -> Any:
-    """Filled in place: a message that is given to another one is copied, and the value with it."""
+    """Builds a compare-and-swap in place, because nesting a finished message would copy the value."""
     request = pb.TxnRequest()
     compare, put = request.compare.add(), request.success.add().request_put
     compare.key, compare.target, compare.mod_revision = key, pb.Compare.MOD, expected

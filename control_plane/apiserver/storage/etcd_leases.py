@@ -1,7 +1,7 @@
-"""Leases for keys that expire, shared between keys of about the same lifetime.
+"""etcd leases for expiring keys.
 
-A lease lives a little longer than asked for (5 %, at most a minute), so that all keys written within that
-time can hang on it: ten thousand Events an hour need some sixty leases.
+A lease lasts slightly longer than requested (5%, at most a minute), so that keys written within that time can
+share it. Ten thousand Events an hour need about sixty leases.
 
 Source: k8s.io/apiserver/pkg/storage/etcd3/lease_manager.go.
 """
@@ -25,11 +25,13 @@ _KEYS_MOST = 1000
 
 class _Lease(msgspec.Struct):
     id: int
-    usable_until: float  # monotonic seconds: later, what is left is less than what was asked for
+    usable_until: float  # After this monotonic time, less than the requested TTL remains.
     keys: int = 0
 
 
 class Leases:
+    """Grants leases and reuses them for keys with the same TTL."""
+
     def __init__(
         self, members: Members, clock: clocks.Clock, *, reuse_seconds: float = REUSE_SECONDS
     ) -> None:
@@ -51,7 +53,7 @@ class Leases:
         return lease.id
 
     def drop(self, ttl: int) -> None:
-        """etcd does not know the lease any more."""
+        """Forgets a lease that etcd no longer has."""
         self._leases.pop(ttl, None)
 
     def _usable(self, ttl: int) -> _Lease | None:

@@ -1,15 +1,13 @@
-"""Which etcd member to talk to, and what to do when it stops answering.
+"""Failover between etcd members.
 
-All calls go to one member. A call that fails, or that has waited longer than a cluster in good health takes,
-makes the members compete: each gets a linearizable read, which only a member that reaches the quorum answers,
-and the first answer wins. The present member has a small head start when it is merely slow. Calls that the
-old member still holds are given up then and sent to the winner; their first outcome stays unknown
-(``Answer.doubtful``).
+All calls go to one member. A failed or slow call starts a race in which every member gets a linearizable
+read, and the first to respond wins. The current member has a head start if it was only slow. Its pending
+calls are resent to the winner, and their first outcome is unknown (``Answer.doubtful``).
 
-A member that dies without a word (power, network) is so left within 0.7 s, one whose connection breaks at
-once.
+Failover takes at most 0.7 s for a silent member and is immediate for a broken connection. Reads serve as
+probes because etcd rejects gRPC pings that are less than 5 s apart.
 
-Source: etcd.io client design; gRPC keepalive (etcd refuses pings oftener than every 5 s, hence the reads).
+Source: etcd.io client design; gRPC keepalive.
 """
 
 from __future__ import annotations
@@ -31,13 +29,12 @@ from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError
 
 log = logging.getLogger(__name__)
 
-#: Seconds. A call without an answer for SUSPECT_AFTER starts a competition; HEAD_START is the present
-#: member's.
+#: In seconds: how long a call can take before a race starts, and the current member's head start.
 SUSPECT_AFTER = 0.4
 HEAD_START = 0.2
-#: While the cluster is slow but alive, suspicion grows slower, up to this.
+#: The threshold grows up to this value while the cluster is slow but alive.
 SUSPECT_MOST = 4.0
-#: One call, and all tries of one operation.
+#: The timeouts for one call and for all attempts of an operation.
 CALL_TIMEOUT = 5.0
 BUDGET = 10.0
 #: A silent connection is probed this often, so that a dead member is noticed before somebody needs it.
@@ -62,8 +59,7 @@ _WATCH = "/etcdserverpb.Watch/Watch"
 _METADATA = (("hasleader", "true"),)
 #: A call under way.
 Call = asyncio.Future[bytes]
-#: A read that costs nothing but the proof that the member reaches the quorum; also how the revision is asked
-#: for.
+#: The cheapest read that proves quorum. It also returns the current revision.
 QUORUM_READ = pb.RangeRequest(key=b"\0", count_only=True)
 
 #: etcd answers UNKNOWN for raft's own errors while a member stops.
@@ -72,14 +68,14 @@ _OVERLOADED = "etcdserver: too many requests"
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """``doubtful``: an earlier try of the same call may have been carried out as well."""
+    """A response. ``doubtful`` means that an earlier attempt may also have been applied."""
 
     message: Any
     doubtful: bool
 
 
 class Rejected(Exception):
-    """etcd's refusal, not a failure to reach it."""
+    """etcd rejected the request."""
 
     def __init__(self, error: RpcError) -> None:
         super().__init__(error.details)
@@ -91,7 +87,10 @@ class Member:
     """A channel to one endpoint; it connects when first used."""
 
     def __init__(self, endpoint: str, tls: ssl.SSLContext) -> None:
-        """Raises ValueError: the endpoint is no URL of a server."""
+        """Creates the channel.
+
+        Raises: ValueError for an invalid URL.
+        """
         self.endpoint = endpoint
         try:
             self.channel = Channel(endpoint, tls)
@@ -99,7 +98,7 @@ class Member:
             raise ValueError(f"etcd server {error}") from None
         #: Calls under way, oldest first, and when they began.
         self.flight: dict[Call, float] = {}
-        #: Calls that may take long; they are given up only with the member.
+        #: Long-running calls, which are only abandoned on failover.
         self.patient: dict[Call, float] = {}
 
     def watch(self, request: Any) -> Stream:
@@ -121,6 +120,8 @@ class Member:
 
 
 class Members:
+    """Sends calls to the current member, and fails over when it stops responding."""
+
     def __init__(self, endpoints: Sequence[str], tls: ssl.SSLContext) -> None:
         self._endpoints = tuple(endpoints)
         self._tls = tls
@@ -132,7 +133,7 @@ class Members:
         self._suspect_after = SUSPECT_AFTER
         self._last_contest = 0.0
         self._heard = 0.0
-        #: Watch streams; taken out and cancelled when another member is used from now on.
+        #: The watch streams to cancel on failover.
         self.watches: set[Stream] = set()
 
     async def start(self) -> None:
@@ -153,11 +154,10 @@ class Members:
     async def call(
         self, method: str, request: Any, *, budget: float = BUDGET, patient: bool = False, max_size: int = 0
     ) -> Answer:
-        """Calls until there is an answer; ``patient`` calls may take long and raise no suspicion.
+        """Retries a call until it gets a response. A slow ``patient`` call does not trigger failover.
 
-        Raises:
-            Rejected: etcd refused. BackendUnavailable: no answer within ``budget`` seconds.
-            MessageTooLarge: the response exceeds ``max_size`` bytes.
+        Raises: Rejected, BackendUnavailable after ``budget`` seconds, or MessageTooLarge above ``max_size``
+        bytes.
         """
         path, decode = _METHODS[method]
         message = request.SerializeToString()
@@ -196,7 +196,7 @@ class Members:
             doubtful = True
 
     async def of_each(self, method: str, request: Any, timeout: float) -> list[Any]:
-        """What every member answers to the same question, one after the other; None for one that does not."""
+        """Calls each member in turn and returns the responses, with None for a failure."""
         path, decode = _METHODS[method]
         answers = []
         for member in self._members:
@@ -208,7 +208,7 @@ class Members:
         return answers
 
     def _judge(self, member: Member, error: RpcError) -> str:
-        """Why to try again; raises when there is no point in it."""
+        """Returns the reason for a retry, or raises if the error is permanent."""
         code, details = error.code, error.details
         if code in _RETRIED:
             if member is self.current:
@@ -237,8 +237,8 @@ class Members:
             winner = await self._first_to_prove(before, HEAD_START if suspicion else 0.0, reason)
             self._heard = self._loop.time()
             if winner is before:
-                # It was slow, or its leader changed: what it still holds may be lost, so send it once more,
-                # and be slower to suspect.
+                # The member was slow or its leader changed. Resend its pending calls, which may be lost, and
+                # raise the threshold.
                 if suspicion:
                     self._suspect_after = min(self._suspect_after * 2, SUSPECT_MOST)
             else:

@@ -1,8 +1,8 @@
-"""A full etcd recovers by itself once something can be deleted: history, free pages and the alarm go.
+"""Recovers etcd from a NOSPACE alarm.
 
-With the alarm NOSPACE etcd refuses all writes but deletions, also the key by which API servers agree on
-compaction. So history is compacted up to now, members give free pages back one after the other, and the alarm
-is cleared. A probe raises it again if there is still no room.
+During the alarm etcd only accepts deletions, which also blocks the compaction key. This module therefore
+compacts up to the current revision, defragments the members in turn and clears the alarm. A probe raises it
+again if etcd is still full.
 
 Source: etcd.io/docs/v3.5/op-guide/maintenance (space quota).
 """
@@ -22,9 +22,9 @@ log = logging.getLogger(__name__)
 PROBLEM: Final = "etcd is out of space; delete unneeded objects, or raise its quota (--quota-backend-bytes)"
 _DEFRAGMENT_SECONDS: Final = 120.0
 _STATUS_SECONDS: Final = 5.0
-#: The part of a member's file that must be free for it to be worth the pause in which it is written anew.
+#: The free fraction of a member's file that justifies the pause for defragmentation.
 _WORTH: Final = 0.1
-#: Seconds between attempts that may be in vain, at first and at most.
+#: The initial and maximum delay in seconds between speculative attempts.
 _FIRST_PAUSE: Final = 30.0
 _LONGEST_PAUSE: Final = 600.0
 #: A write of about the largest size that etcd accepts. The quota is checked before the comparison fails.
@@ -32,7 +32,7 @@ _PROBE_BYTES: Final = 1_400_000
 
 
 class Backoff:
-    """Paces the attempts whose use is not known beforehand, for as long as the alarm lasts."""
+    """Paces speculative recovery attempts while the alarm lasts."""
 
     def __init__(self, clock: clocks.Clock | None = None) -> None:
         self._clock = clock or clocks.RealClock()
@@ -43,7 +43,7 @@ class Backoff:
         self._next_probe = self._next_defragmentation = -math.inf
 
     def may_probe(self) -> bool:
-        """At a steady pace, so that a higher quota is noticed soon."""
+        """Allows probes at a fixed interval, so that a raised quota is noticed soon."""
         now = self._clock.monotonic()
         if now < self._next_probe:
             return False
@@ -51,7 +51,7 @@ class Backoff:
         return True
 
     def may_defragment(self, revision: int) -> bool:
-        """Less and less often, and only if something was deleted since the last time."""
+        """Allows defragmentation with exponential backoff, and only after a deletion."""
         now = self._clock.monotonic()
         if now < self._next_defragmentation or revision == self._revision:
             return False
@@ -61,7 +61,10 @@ class Backoff:
 
 
 async def relieve(members: Members, backoff: Backoff | None = None) -> str:
-    """Why there is no room for writes; empty where there is. Raises BackendUnavailable."""
+    """Tries to free space, and returns why etcd is still full, or an empty string.
+
+    Raises: BackendUnavailable.
+    """
     backoff = backoff or Backoff()
     alarms = await _alarms(members)
     if not alarms:

@@ -1,8 +1,7 @@
-"""The watch over etcd's whole key space, reconnected for as long as somebody iterates.
+"""Watches etcd's whole key space and reconnects automatically.
 
-Watching everything makes each revision an event of this watch, so that the reader always knows up to which
-revision it is complete. A new stream (after a lost connection, or when another member is used) starts after
-the last revision told.
+Every revision produces an event, so the reader always knows how far it has caught up. A new stream resumes
+after the last delivered revision.
 
 Source: etcd.io/docs/v3.5/learning/api (Watch API).
 """
@@ -32,13 +31,13 @@ _PAUSE_MOST = 1.0
 
 
 class _Broken(Exception):
-    """This stream has ended, another one may go on."""
+    """The stream ended, and the watch can resume on a new one."""
 
 
 async def watch(
     members: Members, start: int, confirm: Callable[[int], Awaitable[None]]
 ) -> AsyncIterator[Sequence[BackendEvent]]:
-    """Each stream is preceded by ``confirm``, which tells whether etcd still has the history of ``start``.
+    """Yields batches of changes. Before each stream, ``confirm`` checks that the history is intact.
 
     Raises:
         RevisionCompacted: changes from ``start`` on are gone, or never were (a restored backup).

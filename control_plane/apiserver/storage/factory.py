@@ -1,6 +1,6 @@
-"""Makes the backend that the flags ask for, and the store over it.
+"""Creates the storage backend and the store from the flags.
 
-A backend's module is imported when it is chosen: each brings its own libraries.
+Backends are imported on demand, because each has its own dependencies.
 """
 
 from __future__ import annotations
@@ -27,8 +27,7 @@ def make_backend(
     clock: clocks.Clock | None = None,
     lease_reuse_seconds: float = 60.0,
 ) -> Backend:
-    """``--datastore=sqlite:///path`` or ``--etcd-servers`` with ``--etcd-cafile``, ``--etcd-certfile``,
-    ``--etcd-keyfile``.
+    """Creates the SQLite backend for ``--datastore``, or the etcd backend for ``--etcd-servers``.
 
     Raises:
         ValueError: neither or both are given, or one is malformed. OSError: a file cannot be read.
@@ -53,7 +52,7 @@ def make_backend(
 
 
 def make_transformer(path: str, *, reload: bool) -> EncryptionTransformer | None:
-    """Of ``--encryption-provider-config``; ``None`` without: values are stored as they are.
+    """Creates the transformer for ``--encryption-provider-config``, or returns None if it is unset.
 
     Raises:
         ValueError: only the reload is asked for. UsageError: the file cannot be read or is invalid.
@@ -72,6 +71,5 @@ def make_transformer(path: str, *, reload: bool) -> EncryptionTransformer | None
 def make_store(
     backend: Backend, *, transformer: Transformer | None = None, media_type: str = "application/json"
 ) -> Store:
-    """``transformer`` is what values go through to and from the backend; ``None`` leaves them as they are.
-    ``media_type``: of ``--storage-media-type``."""
+    """Creates the store, with optional encryption and the given ``--storage-media-type``."""
     return CachedStore(backend, transformer=transformer, protobuf=media_type == protobuf.MEDIA_TYPE)

@@ -1,8 +1,8 @@
-"""How a read learns that the cache is new enough.
+"""Consistent reads from the watch cache.
 
-``RevisionGate`` lets tasks wait until the cache has reached a revision. ``Freshness`` asks the backend for
-its newest revision on behalf of all readers that wait: a question is only joined before it is sent, since one
-in flight may have been answered before the reader's own cause to read (a write through another server).
+``Freshness`` gets the backend's current revision, and ``RevisionGate`` waits for the cache to reach it. A
+reader can only share a query that has not been sent yet, because one in flight could miss a write that the
+reader saw.
 
 Source: KEP-2340 (consistent reads from cache), the Raft dissertation, section 6.4 (read index).
 """
@@ -16,12 +16,14 @@ from collections.abc import Awaitable, Callable
 
 from control_plane.apiserver.storage.interface import BackendUnavailable
 
-#: Turns of the loop that a question waits for readers whose requests have arrived already. On an idle server
-#: they take microseconds; on a busy one each is a batch of requests, and a question costs more than a read.
+#: The loop iterations that a query waits for more readers. They take microseconds on an idle server, and
+#: batch many reads on a busy one.
 _JOINING_TURNS = 4
 
 
 class RevisionGate:
+    """Lets tasks wait until the cache reaches a revision."""
+
     def __init__(self) -> None:
         self.revision = 0
         self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []
@@ -50,6 +52,8 @@ class RevisionGate:
 
 
 class Freshness:
+    """Batches concurrent queries for the backend's current revision."""
+
     def __init__(self, ask: Callable[[], Awaitable[int]]) -> None:
         self._ask = ask
         self._readers: list[asyncio.Future[int]] = []
@@ -57,11 +61,11 @@ class Freshness:
 
     @functools.cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
-        """In Python 3.11 asking for it is a system call."""
+        """The event loop, cached because looking it up is a system call in Python 3.11."""
         return asyncio.get_running_loop()
 
     def revision(self) -> asyncio.Future[int]:
-        """The backend's newest revision, from a question sent after this call."""
+        """Returns the backend's revision, from a query that is sent after this call."""
         loop = self._loop
         reader: asyncio.Future[int] = loop.create_future()
         self._readers.append(reader)
@@ -101,5 +105,5 @@ class Freshness:
 
 def _fail(readers: list[asyncio.Future[int]], error: Exception) -> None:
     for reader in readers:
-        if not reader.done():  # it may have gone meanwhile
+        if not reader.done():  # It may have been cancelled.
             reader.set_exception(error)

@@ -1,12 +1,10 @@
-"""The storage contract: ``Backend`` moves bytes, ``Store`` is what the rest of the API server sees.
+"""The storage interfaces: ``Backend`` stores bytes, and ``Store`` serves objects from a cache.
 
-A backend (etcd v3, SQLite) knows keys, values and revisions only. The store keeps one ordered cache of
-everything below ``/registry/``, fed by one watch of the backend, and answers every read from it: a fresh read
-first learns the backend's revision (coalesced between readers, but never joining a question already in
-flight), then waits until the cache has seen it.
+The store caches everything under ``/registry/`` from one backend watch. A consistent read first gets the
+backend's revision and waits for the cache to reach it (see ``freshness``).
 
-Invariants: values at rest hold no ``metadata.resourceVersion``; ``Entry.data`` does hold it, equal to
-``Entry.revision`` (the key's mod revision). Events are delivered in revision order, each exactly once.
+Stored values have no ``metadata.resourceVersion``. ``Entry.data`` has one, equal to the key's mod revision.
+Events are delivered exactly once, in revision order.
 
 Source: k8s.io/apiserver/pkg/storage (interfaces.go, cacher, etcd3), KEP-2340 (consistent reads from cache).
 """
@@ -35,7 +33,7 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False):
 
 
 class BackendEvent(msgspec.Struct, frozen=True, gc=False):
-    """One change, as the backend tells it; ``value`` is empty for a deletion."""
+    """One change in the backend. ``value`` is empty for a deletion."""
 
     key: str
     value: bytes
@@ -45,11 +43,11 @@ class BackendEvent(msgspec.Struct, frozen=True, gc=False):
 
 
 class KeyExists(Exception):
-    """A create met an existing key."""
+    """The key to create already exists."""
 
 
 class RevisionMismatch(Exception):
-    """A compare-and-swap met another revision; ``current`` is what is there now (``None``: nothing)."""
+    """A compare-and-swap failed. ``current`` is the key's present value, or None."""
 
     def __init__(self, current: KeyValue | None) -> None:
         super().__init__("revision mismatch")
@@ -122,8 +120,7 @@ class Backend(Protocol):
 
     @property
     def knows_revision(self) -> bool:
-        """Whether ``revision`` answers at once, without asking anybody: then nothing is gained by sharing
-        its answer between readers."""
+        """Whether ``revision`` returns without I/O, which makes batching its calls pointless."""
 
     async def revision(self) -> int:
         """The newest revision (linearizable)."""
@@ -138,10 +135,10 @@ class Backend(Protocol):
     async def compact(self, revision: int) -> None: ...
 
     async def relieve(self) -> str:
-        """Makes room in a database that is full, where it can; why there is none, or empty."""
+        """Tries to free space in a full database, and returns why it is still full, or an empty string."""
 
     def refused(self) -> bool:
-        """Whether a write has found no room since this was asked last."""
+        """Whether a write has failed for lack of space since the last call."""
 
     async def ping(self) -> None:
         """Health check with a short deadline; raises when the backend cannot serve."""
@@ -181,13 +178,13 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Index(Protocol):
-    """A way to sort changes; equal ones are equal and hash alike. ``interest.py`` has them."""
+    """Maps events to index values. Indexes are hashable and are defined in ``watch_index.py``."""
 
     def values(self, event: Event) -> Collection[str]: ...
 
 
 class Interest(msgspec.Struct, frozen=True):
-    """The changes for which ``index`` gives ``value``: at least those that a watch's selectors let pass."""
+    """Selects the events whose ``index`` yields ``value``, a superset of a watch's matches."""
 
     index: Index
     value: str = ""
@@ -214,7 +211,7 @@ Attributes = Callable[[Object], tuple[Mapping[str, str], Mapping[str, str]]]
 
 
 class PartialAttributes(msgspec.Struct, frozen=True):
-    """``Attributes`` that only need the metadata and the fields at the dotted paths in ``reads``.
+    """Extracts attributes from only the metadata and the fields at the dotted paths in ``reads``.
 
     Objects that are stored as ``api_version`` must not need to be normalized.
     """
@@ -227,12 +224,12 @@ class PartialAttributes(msgspec.Struct, frozen=True):
         return self.function(obj)
 
 
-#: An object as it is at rest (the callee owns it) → as it is to be seen; ``None``: just so.
+#: Converts a stored object, which it may modify, to what readers see. None means unchanged.
 Normalize = Callable[[Object], Object | None]
 
 
 class WatchEnded(Exception):
-    """A watch is over without an error: what it watched is not served any more, or not in this form."""
+    """A watch ended normally because its resource was removed or redefined."""
 
 
 class Watch(Protocol):
@@ -249,10 +246,10 @@ class Watch(Protocol):
 
     @property
     def revision(self) -> int:
-        """Everything up to here has been delivered: what a bookmark may say."""
+        """The revision up to which all events were delivered, for bookmarks."""
 
     def end(self, error: Exception) -> None:
-        """``next`` raises this StatusError or WatchEnded, in the place of events."""
+        """Makes ``next`` raise this StatusError or WatchEnded."""
 
     def close(self) -> None: ...
 
@@ -263,16 +260,15 @@ class Store(Protocol):
     def register(
         self, prefix: str, attributes: Attributes, *, namespaced: bool, normalize: Normalize | None = None
     ) -> None:
-        """Tells how labels and selectable fields are found in objects below ``/registry/<prefix>/``, and
-        what readers see of them (custom resources are pruned and get their defaults on the way).
+        """Registers how to index and normalize the objects under ``/registry/<prefix>/``.
 
-        Before ``start``. For custom resources also later: what is stored already is there when this returns.
-        Once more for a known prefix: objects are looked at anew, watches end. ``prefix`` has no slashes at
-        its ends.
+        Call it before ``start``, or later for custom resources, whose stored objects are then available on
+        return. Registering a prefix again reprocesses its objects and ends its watches. ``prefix`` has no
+        outer slashes.
         """
 
     def unregister(self, prefix: str) -> None:
-        """Ends the watches below ``prefix``; no object is touched. ``register`` takes them up again."""
+        """Stops serving ``prefix`` and ends its watches. Its objects remain stored."""
 
     def registered(self, prefix: str) -> bool: ...
 
@@ -298,7 +294,7 @@ class Store(Protocol):
         not."""
 
     def peek(self, prefix: str, namespace: str, name: str) -> Entry | None:
-        """From the cache as it is. Synchronous."""
+        """Returns an entry from the cache, which may be stale."""
 
     def scan(self, prefix: str, namespace: str = "", node: str = "") -> Sequence[Entry]:
         """All entries of the cache as it is, or those whose ``spec.nodeName`` is ``node``, in key order.
@@ -307,7 +303,7 @@ class Store(Protocol):
     def count(self, prefix: str) -> int: ...
 
     async def get(self, prefix: str, namespace: str, name: str) -> Entry | None:
-        """Fresh read."""
+        """Returns an entry with a consistent read."""
 
     async def list(
         self,
@@ -321,17 +317,19 @@ class Store(Protocol):
         revision: int = 0,
         exact: bool = False,
     ) -> Page:
-        """From the cache as it is (call ``fresh``/``wait_for`` first), or, with ``exact``, at just that
-        revision (answered from the backend when the cache has moved on). ``node``: the ``spec.nodeName`` that
-        ``matches`` asks for, by which entries are found sooner.
+        """Lists from the cache, or with ``exact`` at one revision, which may need the backend.
 
-        Raises:
-            StatusError: 410 when an exact revision is compacted.
+        Call ``fresh`` or ``wait_for`` first. ``node`` is the ``spec.nodeName`` that ``matches`` requires, for
+        the index.
+
+        Raises: StatusError 410 when an exact revision is compacted.
         """
 
     async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
-        """Raises ``KeyExists``. The object's resourceVersion is ignored. The cache has it when this
-        returns."""
+        """Stores a new object and waits until it is cached. Its resourceVersion is ignored.
+
+        Raises: KeyExists.
+        """
 
     async def update(
         self,
@@ -369,31 +367,38 @@ class Store(Protocol):
         """
 
     def subscribe(self, prefix: str, callback: Callable[[Event], None]) -> Callable[[], None]:
-        """In-process consumer: called synchronously for each cached object (as ADDED) now (or when the cache
-        is loaded) and for each change after. Returns what unsubscribes. After a rebuild of the cache it is
-        told the differences."""
+        """Calls ``callback`` synchronously for each cached object and each later change.
+
+        Existing objects arrive as ADDED, and a cache rebuild as its differences. Returns a function that
+        unsubscribes.
+        """
 
 
 class Transformer(Protocol):
-    """What values go through on their way to and from the backend: encryption at rest."""
+    """Encrypts and decrypts values on their way to and from the backend."""
 
     def to_storage(self, key: str, value: bytes) -> bytes: ...
 
     def from_storage(self, key: str, value: bytes) -> bytes:
-        """Raises ValueError when the value cannot be read."""
+        """Decrypts a stored value.
+
+        Raises: ValueError when the value cannot be read.
+        """
 
     def concerns(self, key: str) -> bool:
         """Whether values at ``key`` are changed at all."""
 
     def stale(self, key: str, value: bytes) -> bool:
-        """Whether a stored value would be sealed in another way now: then an update that changes nothing
-        writes it all the same. Raises ValueError."""
+        """Whether a value uses an outdated provider or key, so that even a no-op update rewrites it.
+
+        Raises: ValueError.
+        """
 
     async def prepare(self, values: Iterable[tuple[str, bytes]]) -> None:
         """Fetches what ``from_storage`` needs for these keys and values; called before it."""
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """``changed``: what could not be read before may be readable now."""
+        """Calls ``changed`` when previously unreadable values may have become readable."""
 
     async def start(self) -> None: ...
 

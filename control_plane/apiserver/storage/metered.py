@@ -1,7 +1,6 @@
-"""A backend whose calls are counted and timed, for the ``etcd_*`` metrics.
+"""Wraps a backend to record the ``etcd_*`` metrics.
 
-Reads are answered from the cache and do not come here; what a linearizable read asks (the revision) is handed
-through untouched.
+Cached reads never reach it, and their revision queries are not measured.
 
 Source: k8s.io/apiserver/pkg/storage/etcd3/metrics/metrics.go.
 """
@@ -83,7 +82,7 @@ class MeteredBackend:
         try:
             return await work
         except (KeyExists, RevisionMismatch):
-            # An answer like any other: the comparison was false.
+            # A failed comparison is not a backend error.
             raise
         except Exception:
             failed = True
@@ -100,7 +99,7 @@ class MeteredBackend:
                 found.errors += 1
 
     def forget_gone(self, served: Callable[[], Iterable[tuple[str, str]]]) -> None:
-        """To be called when other resources are served than before. ``served``: groups and their versions."""
+        """Removes the series of API groups that are no longer ``served``."""
         groups = {"", *(group for group, _ in served())}
         for name in [name for name in self._operations if _resource(name[1])[0] not in groups]:
             del self._operations[name]

@@ -1,7 +1,7 @@
-"""Copies the embedded store's data into an etcd: `python -m control_plane.apiserver.storage.migrate_to_etcd`.
+"""Copies the SQLite datastore into etcd: `python -m control_plane.apiserver.storage.migrate_to_etcd`.
 
-The API server is stopped meanwhile, and nobody else uses that etcd: what an earlier try has left there goes.
-Values stay as they are at rest, encrypted ones too, and what expires does so when it would have.
+The API server must be stopped and the etcd unused, because its existing data is deleted. Values are copied
+unchanged, even if encrypted, and keep their expiry times.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Looks after a store that has no room for writes, until it has."""
+"""Monitors the datastore's space quota and tries to recover when it is full."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from control_plane.lib import clock as clocks
 
 log = logging.getLogger(__name__)
 
-#: Seconds until another look as long as there is no room, nobody knows, or a write was refused.
+#: The check interval in seconds while the datastore is full or unreachable, or after a rejected write.
 _SOON: Final = 10.0
-#: As many of these are between two looks otherwise: each is an entry in etcd's log.
+#: Otherwise checks are this many intervals apart, because each adds an entry to etcd's log.
 _CALM: Final = 6
 
 
 class RoomKeeper:
-    """``problem`` is what /readyz tells."""
+    """Runs the space checks. ``problem`` is reported by /readyz."""
 
     def __init__(self, backend: Backend, clock: clocks.Clock | None = None) -> None:
         self._backend = backend
@@ -36,12 +36,15 @@ class RoomKeeper:
             if self.problem != before:
                 log.warning("%s", self.problem or "the datastore has free space again")
             for _ in range(1 if self.problem or not is_known else _CALM):
-                # Several API servers look after one etcd: not all in the same moment.
+                # Jitter keeps API servers that share an etcd from checking at the same time.
                 await self._clock.sleep(_SOON * random.uniform(0.8, 1.2))
                 if self._backend.refused():
                     break
 
     async def check(self) -> None:
-        """For /readyz. Raises RuntimeError."""
+        """Fails the readiness check while the datastore is full.
+
+        Raises: RuntimeError.
+        """
         if self.problem:
             raise RuntimeError(self.problem)

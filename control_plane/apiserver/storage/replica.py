@@ -1,15 +1,13 @@
-"""The cache as a replica of the backend: loaded once, then fed by one watch over the whole key space.
+"""Keeps the cache in sync with the backend through one initial load and one watch.
 
-Changes come from two sides. The watch tells all of them, in order. The answer to an own write tells the same
-change a little sooner and needs no decoding: it is applied at once if it is the very next revision, else it
-is held until its turn. The gate's revision says up to where changes are applied; whatever arrives from below
-it is known already.
+The watch delivers all changes in order. A local write's response arrives slightly earlier and needs no
+decoding, so it is applied at once if it is the next revision and held otherwise. Changes at or below the
+gate's revision are already applied.
 
-When the backend no longer has the changes that the watch needs (compaction during an outage, a restored
-backup) or skips some, the cache is reloaded: subscribers receive the differences, and watches end with 410.
+If the backend has lost or skipped changes, after compaction or a restore, the cache is reloaded. Subscribers
+receive the differences, and watches end with 410.
 
-Invariants: applying a change, telling subscribers and watches, and moving the gate happen in one synchronous
-step.
+Applying a change, notifying subscribers and watches, and advancing the gate form one synchronous step.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ Subscriber = Callable[[Event], None]
 
 _PAGE_RETRIES = 3
 _RETRY_SECONDS = 0.5
-#: Changes go after so many rounds of so many seconds: etcd forgets them after the same five minutes.
+#: History expires after five rounds of a minute, which matches etcd's compaction.
 _ROUND_SECONDS = 60.0
 _ROUNDS = 5
 #: How many path segments a resource's prefix may have ("pods", "services/specs", "example.com/widgets").
@@ -53,7 +51,7 @@ _PREFIX_DEPTH = 3
 
 
 class OwnChange(msgspec.Struct, frozen=True):
-    """What an acknowledged write of this server did; without ``entry`` it was a deletion."""
+    """An acknowledged local write. ``entry`` is None for a deletion."""
 
     resource: Resource
     namespace: str
@@ -63,7 +61,7 @@ class OwnChange(msgspec.Struct, frozen=True):
 
 
 class OwnWrite(msgspec.Struct, frozen=True, gc=False):
-    """A write of this server that is under way: what went to the backend, and what that is in plain."""
+    """A local write in progress, in encrypted and plain form."""
 
     sealed: bytes
     stored: bytes
@@ -71,7 +69,7 @@ class OwnWrite(msgspec.Struct, frozen=True, gc=False):
 
 
 class Resource(ResourceCache):
-    """A resource's cache with those who follow it."""
+    """A resource's cache and its watchers."""
 
     def __init__(
         self, prefix: str, attributes: Attributes, *, namespaced: bool, normalize: Normalize | None = None
@@ -81,6 +79,8 @@ class Resource(ResourceCache):
 
 
 class Replica:
+    """Loads the caches of all resources and applies the backend's changes to them."""
+
     def __init__(self, backend: Backend, transformer: Transformer | None = None) -> None:
         self._backend = backend
         self._transformer = transformer
@@ -93,7 +93,8 @@ class Replica:
         #: Values below /registry/ whose resource is not registered (yet), by key.
         self._unclaimed: dict[str, KeyValue] = {}
         self._held: dict[int, OwnChange] = {}
-        #: By key. The watch often tells of a write before its answer is read: then nothing is decoded again.
+        #: Writes in progress by key. The watch often reports one before its response, and can then skip
+        #: decoding.
         self.writing: dict[str, OwnWrite] = {}
         self._follower: asyncio.Task[None] | None = None
         self._forgetter: asyncio.Task[None] | None = None
@@ -123,7 +124,7 @@ class Replica:
             self._claim(resource, self._unclaimed.pop(key))
 
     def _claim(self, resource: Resource, item: KeyValue) -> None:
-        """Takes in what was stored before its resource was registered: no change, so not in the history."""
+        """Adopts a value that was stored before its resource was registered, without adding history."""
         try:
             entry = self.read(resource, item)
         except value.UnreadableValue as error:
@@ -133,7 +134,7 @@ class Replica:
         self._call_subscribers(resource, Event("ADDED", entry, None))
 
     def _take(self, resource: Resource, key: str, stored: bytes, revision: int) -> Entry | None:
-        """Puts an object into the cache that is no news to anybody."""
+        """Caches an object without emitting an event."""
         try:
             entry = resource.read(key, stored, revision)
         except value.UnreadableValue as error:
@@ -143,7 +144,7 @@ class Replica:
         return entry
 
     def _reread(self, resource: Resource, attributes: Attributes, normalize: Normalize | None) -> None:
-        """Objects are seen otherwise from now on. Where one is, the past is no longer told."""
+        """Reprocesses a resource's objects under new rules, and drops its history if any changes."""
         resource.fanout.end_quietly()
         values = [(entry, resource.stored_value(entry)) for entry in resource.scan()]
         resource.attributes, resource.normalize = attributes, normalize
@@ -162,7 +163,7 @@ class Replica:
             return
         resource.fanout.end_quietly()
         if not resource.count and not resource.unreadable:
-            # With objects left the cache stays: they are followed for the case that the resource comes back.
+            # A non-empty cache is kept up to date in case the resource returns.
             self._history.forget(resource)
             del self.resources[prefix]
 
@@ -195,7 +196,10 @@ class Replica:
     # -- life
 
     async def start(self) -> None:
-        """Raises BackendUnavailable when the backend cannot be read."""
+        """Starts the backend, loads the cache and begins to watch.
+
+        Raises: BackendUnavailable when the backend cannot be read.
+        """
         if self._transformer is not None and self._mender is None:
             await self._transformer.start()
             self._transformer.subscribe(self._mending.set)
@@ -233,7 +237,7 @@ class Replica:
             self.forget_old()
 
     def forget_old(self) -> None:
-        """Ends a round: what changed before the last few is history no longer."""
+        """Ends a round and drops the history from before the retained rounds."""
         if len(self._rounds) == _ROUNDS:
             self._history.forget_until(self._rounds[0])
         self._rounds.append(self.gate.revision)
@@ -314,7 +318,7 @@ class Replica:
         for resource in tuple(self.resources.values()):
             resource.restart_history(revision)
         self.problem = ""
-        # Where the data was replaced by older data, what was held belongs to a history that is gone.
+        # After a restore of older data, the held changes are obsolete.
         replaced = revision < self.gate.revision
         self._held = {} if replaced else {at: own for at, own in self._held.items() if at > revision}
         self.gate.advance(revision)
@@ -351,12 +355,12 @@ class Replica:
             self._drain()
 
     def wrote(self, key: str, own: OwnWrite) -> None:
-        """The write is answered, one way or the other."""
+        """Forgets a local write that has succeeded or failed."""
         if self.writing.get(key) is own:
             del self.writing[key]
 
     async def settle(self, own: OwnChange, timeout: float) -> None:
-        """Returns when the cache has this server's own write (or, after ``timeout``, without)."""
+        """Waits until the cache has a local write, for at most ``timeout`` seconds."""
         reached = self.gate.revision
         if own.revision <= reached:
             return
@@ -406,7 +410,7 @@ class Replica:
             await self._transformer.prepare((item.key, item.value) for item in items)
 
     async def _mend(self) -> None:
-        """Tries values again that could not be read, whenever the transformer says that it may help."""
+        """Retries unreadable values whenever the transformer reports a change."""
         while True:
             await self._mending.wait()
             self._mending.clear()
@@ -425,7 +429,7 @@ class Replica:
             return
         await self.prepare((item,))
         if item.revision > self.gate.revision or key not in resource.unreadable:
-            return  # its change is still to come, or has come
+            return  # The watch delivers the newer change.
         if self.resources.get(resource.prefix) is not resource:
             return
         try:
@@ -436,14 +440,17 @@ class Replica:
         del resource.unreadable[key]
         log.info("the value at %s can be read again", key)
         resource.put(entry)
-        # It is not one of the changes that watches resume from: they start anew.
+        # This change has no revision to resume from, so watches must restart.
         self._history.forget(resource)
         resource.restart_history(self.gate.revision)
         self._call_subscribers(resource, Event("ADDED", entry, None))
         resource.fanout.end_all()
 
     def read(self, resource: Resource, item: KeyValue) -> Entry:
-        """Raises UnreadableValue."""
+        """Decrypts and decodes a stored value.
+
+        Raises: UnreadableValue.
+        """
         stored = item.value
         if self._transformer is not None:
             try:
@@ -460,7 +467,7 @@ class Replica:
             return None
 
     def _refuse(self, resource: Resource, error: value.UnreadableValue) -> None:
-        """The object is not shown as deleted (controllers would act on that): reads of it fail instead."""
+        """Makes reads of an object fail. It is not reported as deleted, which controllers would act on."""
         log.error("%s; %s cannot be listed until it is removed or rewritten", error, resource.prefix)
         resource.unreadable[error.key] = error.reason
         place = resource.split(error.key)
@@ -471,7 +478,7 @@ class Replica:
     def _store(self, resource: Resource, entry: Entry) -> Event | None:
         previous = resource.get(entry.namespace, entry.name)
         if previous is not None and previous.data == entry.data:
-            return None  # met again while loading anew
+            return None  # Already seen before the reload.
         resource.put(entry)
         if resource.unreadable:
             resource.unreadable.pop(entry.key, None)

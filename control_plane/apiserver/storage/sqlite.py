@@ -1,10 +1,8 @@
-"""The embedded backend: SQLite in one file, for clusters of one machine and for tests.
+"""The embedded SQLite backend, for single-node clusters and tests.
 
-One thread owns the database. It takes whatever has queued up, applies it in order, commits once and
-acknowledges after the commit: concurrent writes share an fsync but have revisions of their own. Changes reach
-watchers in the same step as the acknowledgements. Where nothing waits for the disk (``synchronous`` OFF) the
-loop itself does that work, between two of its turns: a thread would cost more than it saves. A second
-process is refused by a lock on ``<file>.lock``.
+One thread applies all queued writes and commits them together, so they share an fsync but have separate
+revisions. Watchers get the changes along with the acknowledgements. With ``synchronous`` OFF, the event loop
+does this itself, which is cheaper than a thread. A lock on ``<file>.lock`` keeps out other processes.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ Past = list[BackendEvent]
 _MAX_GROUP = 256
 _HISTORY_PAGE = 1000
 _COMPACT_STEP = 2000
-#: By the parameters of a URL, in the words of kine's driver.
+#: The URL parameters, spelled as in kine's driver.
 _SYNCHRONOUS = {"": "FULL", "_synchronous=FULL": "FULL", "_synchronous=OFF": "OFF"}
 _ANSWERS = (KeyExists, RevisionMismatch, RevisionCompacted)
 
@@ -76,6 +74,8 @@ class _Feed:
 
 
 class SQLiteBackend:
+    """Implements ``Backend`` on one SQLite file with group commit."""
+
     def __init__(
         self, path: str | Path, *, clock: clocks.Clock | None = None, synchronous: str = "FULL"
     ) -> None:
@@ -87,7 +87,7 @@ class SQLiteBackend:
         self._revision = 0
         self._lock = -1
         self._thread: threading.Thread | None = None
-        #: The database, where the loop works on it; then ``_waiting`` are the jobs of this turn.
+        #: The table and the pending jobs, if the event loop does the work instead of a thread.
         self._own: sqlite_table.Table | None = None
         self._waiting: list[_Job] = []
         self._expirer: asyncio.Task[None] | None = None
@@ -95,7 +95,10 @@ class SQLiteBackend:
         self._due = 0.0
 
     async def start(self) -> None:
-        """Raises DatastoreLocked, or BackendUnavailable when the file cannot be opened."""
+        """Locks and opens the database.
+
+        Raises: DatastoreLocked, or BackendUnavailable when the file cannot be opened.
+        """
         self._acquire()
         self._loop = asyncio.get_running_loop()
         try:
@@ -106,7 +109,7 @@ class SQLiteBackend:
         self._expirer = self._loop.create_task(self._expire(), name="sqlite-expiry")
 
     async def _open(self) -> int:
-        """Raises sqlite3.Error."""
+        """Opens the table and returns its revision."""
         if self._synchronous == "OFF":
             self._own = sqlite_table.Table(self._path, self._synchronous)
             return self._own.revision
@@ -194,11 +197,11 @@ class SQLiteBackend:
                     job.error = answer
             return table.commit()
         except Exception as error:
-            # One transaction: what one job broke (disk full, I/O error) is undone for all of them.
+            # The jobs share a transaction, so an I/O error or a full disk fails all of them.
             table.rollback()
             log.error("SQLite write failed: %s", error)
             text = f"sqlite: {error}"
-            # Trying again does not make room: people read it as it is.
+            # A retry cannot fix a full disk, so that error goes to the client unchanged.
             full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
             for job in group:
                 job.error = StatusError(500, "", text) if full else BackendUnavailable(text)
@@ -260,7 +263,7 @@ class SQLiteBackend:
     knows_revision = True
 
     async def revision(self) -> int:
-        """What is committed and delivered: acknowledged writes are in it, as there is no other process."""
+        """Returns the last committed revision, which is current because no other process writes."""
         if self._thread is None and self._own is None:
             raise BackendUnavailable("the datastore is closed")
         return self._revision
@@ -291,7 +294,7 @@ class SQLiteBackend:
         return self._submit(lambda table: table.history(start, end, _HISTORY_PAGE))
 
     async def relieve(self) -> str:
-        """A full disk is others' business, and refuses nothing once it has room."""
+        """Does nothing, because SQLite recovers as soon as the disk has free space."""
         return ""
 
     def refused(self) -> bool:
@@ -346,13 +349,11 @@ class SQLiteBackend:
 
 
 def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBackend:
-    """``sqlite:///absolute/path`` or ``sqlite://relative/path``.
+    """Creates the backend for ``sqlite:///absolute/path`` or ``sqlite://relative/path``.
 
-    With ``?_synchronous=OFF`` behind it nothing waits for the disk, and a machine's crash may take the data:
-    for clusters that are thrown away.
+    ``?_synchronous=OFF`` skips fsync, for disposable clusters. A machine crash can then lose the data.
 
-    Raises:
-        ValueError: it is no such URL.
+    Raises: ValueError for an invalid URL.
     """
     scheme, separator, rest = url.partition("://")
     path, _, parameters = rest.partition("?")

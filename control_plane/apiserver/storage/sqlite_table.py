@@ -63,6 +63,8 @@ class Live(msgspec.Struct, frozen=True, gc=False):
 
 
 class Table:
+    """A revisioned key-value log in SQLite, with an in-memory index of the live keys."""
+
     def __init__(self, path: Path, synchronous: str = "FULL") -> None:
         self._db = sqlite3.connect(path, isolation_level=None, cached_statements=32)
         self.changes: list[BackendEvent] = []

@@ -1,4 +1,4 @@
-"""``Store``: what the rest of the API server reads and writes objects through.
+"""The cached object store that the rest of the API server uses.
 
 Reads come from the replica; writes go to the backend, one call each, and return when the replica has them.
 
@@ -43,7 +43,7 @@ from control_plane.apiserver.storage.watch_index import EVERYTHING
 log = logging.getLogger(__name__)
 
 LIST_TOO_OLD = "The resourceVersion for the provided list is too old."
-#: A committed write is never reported as failed because the watch lags; this long it is waited for.
+#: How long a write waits for the cache. A lagging watch never makes a committed write fail.
 _SETTLE_SECONDS = 5.0
 _FRESH_SECONDS = 3.0
 _BACKEND_PAGE = 64
@@ -51,17 +51,19 @@ _KEPT_SECONDS = 1.0
 
 
 class CachedStore:
+    """Implements ``Store`` with a backend and its in-memory replica."""
+
     def __init__(
         self, backend: Backend, *, transformer: Transformer | None = None, protobuf: bool = False
     ) -> None:
-        """``protobuf``: built-in kinds are written in that form; both are read in any case."""
+        """Creates the store. ``protobuf`` selects the write format for built-in kinds. Both are read."""
         self._protobuf = protobuf
         self._backend = backend
         self._transformer = transformer
         self._replica = Replica(backend, transformer)
         self._freshness = Freshness(backend.revision)
         self._knows_revision = backend.knows_revision
-        # A revision that the backend had, and until when that is believed of it and all later ones.
+        # A revision that was not compacted at the last check, and when that result expires.
         self._kept, self._kept_until = 0, 0.0
 
     # -- life
@@ -160,8 +162,10 @@ class CachedStore:
         return await self._list_from_backend(resource, namespace, matches, limit, start_key, revision)
 
     async def _check_kept(self, revision: int) -> None:
-        """What the backend forgot is gone on every server, whatever their caches remember: clients rely
-        on the end of old lists. Raises StatusError 410."""
+        """Rejects a compacted revision even if it is cached, so that all servers expire lists alike.
+
+        Raises: StatusError 410.
+        """
         now = asyncio.get_running_loop().time()
         if revision >= self._kept and now < self._kept_until:
             return
@@ -370,17 +374,17 @@ class CachedStore:
             raise errors.internal(str(error)) from error
 
     async def _stale(self, current: Entry) -> bool:
-        """Whether this object's value at rest is sealed in a way that is not used any more."""
+        """Whether the stored value uses an outdated encryption provider or key."""
         if self._transformer is None or not self._transformer.concerns(current.key):
             return False
         item, _ = await self._backend.get(current.key)
         if item is None or item.revision != current.revision:
-            return True  # the write will find out
+            return True  # The write will detect the conflict.
         await self._replica.prepare((item,))
         try:
             return self._transformer.stale(item.key, item.value)
         except ValueError:
-            # What cannot be opened any more is sealed anew: the cache still knows what it says.
+            # An undecryptable value is rewritten from the cache.
             return True
 
     async def _written(

@@ -1,16 +1,11 @@
-"""Values at rest: JSON with the type first and no resourceVersion; and the same JSON with a revision spliced
-in.
+"""Encodes objects for storage, and inserts the resourceVersion without decoding them.
 
-Objects are encoded as ``{"kind":…,"apiVersion":…,"metadata":{…}, …}``, so that ``metadata``'s opening brace
-is found by one anchored match and the resourceVersion goes in (or is exchanged) by joining bytes, without
-decoding. Values that other writers left mostly have that shape too; where they have not (upstream's API
-server stores built-in kinds as protobuf unless told otherwise), they are decoded and encoded once.
+Stored JSON starts with kind, apiVersion and metadata and has no resourceVersion, so one anchored match finds
+where to insert it. For a 2.4 KB pod that takes 1 µs instead of 15 µs. Other layouts, such as upstream's
+protobuf, are decoded and re-encoded once.
 
-Built-in objects are at rest as upstream's types write them. A line end tells so, which upstream's encoder
-leaves as well. Older releases of this server kept empty values as they were sent and ended no line: what they
-left is put right when it is read, so that it equals what says the same today.
-
-Measured on a 2.4 KB pod: splice 1 µs, decode and encode 15 µs.
+A trailing newline, which upstream also writes, marks a built-in object in canonical form. Earlier releases
+kept empty values and wrote no newline, so their objects are normalized when read.
 
 Source: k8s.io/apiserver/pkg/storage/etcd3 (PrepareObjectForStorage), pkg/storage/value (prefix transformers).
 """
@@ -30,7 +25,7 @@ _HEAD = re.compile(
     rb'\{"(?:kind|apiVersion)":"[^"\\]*","(?:kind|apiVersion)":"[^"\\]*","metadata":\{(?:"resourceVersion":"(\d*)",?)?'
 )
 _REFUSED = ((b"k8s:enc:", "is encrypted at rest; no encryption provider is configured"),)
-#: Set by the store or kept by upstream for history only; never at rest.
+#: Metadata fields that are never stored.
 _NOT_STORED = ("resourceVersion", "selfLink")
 
 _encode = msgspec.json.Encoder().encode
@@ -57,7 +52,7 @@ def encode(obj: Object) -> bytes:
         metadata = {name: item for name, item in metadata.items() if name not in _NOT_STORED}
     entries = metadata.get("managedFields")
     if entries and len(entries) == 1 and (fields := entries[0].get("fieldsV1")):
-        # Half of a new pod's text, and the same for all of one template.
+        # This is half of a new pod's JSON, and identical for all pods of a template.
         metadata = {**metadata, "managedFields": [{**entries[0], "fieldsV1": fieldset.prewritten(fields)}]}
     ordered = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": metadata, **obj}
     ordered["metadata"] = metadata
@@ -110,13 +105,12 @@ def decode_partly(value: bytes, paths: tuple[str, ...]) -> Object | None:
 
 
 def at_rest(value: bytes) -> bytes:
-    """What ``encode`` made, marked as written by today's types."""
+    """Appends the newline that marks an encoded value as canonical."""
     return value + b"\n"
 
 
 def renewed(value: bytes, obj: Object) -> Object:
-    """The object of a value at rest as today's types write it: the very same one where nothing is to be
-    done."""
+    """Normalizes an object from an earlier release or API version, or returns it unchanged."""
     if obj.get("apiVersion") in stored_versions.CONVERTED:
         return stored_versions.to_v1(obj)
     if value.endswith(b"\n") or value.startswith(protobuf.MAGIC):
@@ -132,7 +126,7 @@ def to_protobuf(value: bytes) -> bytes:
 
 
 def splice(value: bytes, revision: int) -> bytes:
-    """``value`` (as ``encode`` made it) with its resourceVersion."""
+    """Inserts the resourceVersion into a value from ``encode``."""
     head = _HEAD.match(value)
     if head is None:
         raise ValueError("the value does not begin with kind, apiVersion and metadata")
@@ -141,8 +135,7 @@ def splice(value: bytes, revision: int) -> bytes:
     return b'%b"resourceVersion":"%d"%b%b' % (value[: _cut(head)], revision, comma, value[end:])
 
 
-#: Exchanging the resourceVersion of ready JSON is the same operation: the match swallows the one that is
-#: there.
+#: ``splice`` also replaces an existing resourceVersion.
 with_revision = splice
 
 
@@ -153,12 +146,12 @@ def _cut(head: re.Match[bytes]) -> int:
 
 
 def ready(value: bytes, obj: Object, revision: int) -> bytes:
-    """Ready JSON of a value that ``decode`` has read as ``obj``, whoever wrote it."""
+    """Returns the JSON to serve for a stored value and its decoded ``obj``."""
     if obj["metadata"].keys().isdisjoint(_NOT_STORED) and _HEAD.match(value) is not None:
         return splice(value.rstrip(), revision)
     return splice(encode(obj), revision)
 
 
 def same(one: bytes, other: bytes) -> bool:
-    """Whether two ready JSON texts of the same encoder say the same, whatever the order of their keys."""
+    """Whether two JSON texts from the same encoder are equal, ignoring key order."""
     return one == other or (len(one) == len(other) and bool(_decode(one) == _decode(other)))

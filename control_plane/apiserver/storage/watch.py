@@ -1,7 +1,7 @@
-"""Running watches: a queue each, filled synchronously by the store, emptied by the watch's own task.
+"""Distributes cache events to per-watch queues.
 
-The store tells a whole batch of changes to a watch at once; a watch whose queue grows past its bound is cut
-off (410), so that one slow reader costs neither memory nor the others' time.
+The store adds a batch synchronously, and each watch's task drains its queue. A watch whose queue overflows
+ends with 410, so that a slow reader cannot hold memory or delay others.
 
 Source: k8s.io/apiserver/pkg/storage/cacher (cache_watcher.go).
 """
@@ -112,7 +112,7 @@ def _resolve(waiter: asyncio.Future[bool], happened: bool) -> None:
 
 
 class Fanout:
-    """The watches of one resource, found by what they are interested in, then by namespace ("": all)."""
+    """A resource's watches, indexed by interest and then by namespace, where "" means all."""
 
     def __init__(self) -> None:
         self._watches: dict[Index, dict[tuple[str, str], dict[CacheWatch, None]]] = {}
@@ -142,7 +142,7 @@ class Fanout:
                     del self._watches[index]
 
     def publish(self, events: list[Event]) -> None:
-        """``events`` are in order and all of this resource."""
+        """Delivers an ordered batch of this resource's events to the interested watches."""
         for index, places in list(self._watches.items()):
             told: dict[tuple[str, str], list[Event]] = {}
             for event in events:
@@ -162,7 +162,7 @@ class Fanout:
         self._watches.clear()
 
     def end_quietly(self) -> None:
-        """Without an error: clients look again what there is."""
+        """Ends all watches without an error, so that their clients reconnect."""
         for watch in self._all():
             watch.end(WatchEnded())
         self._watches.clear()

@@ -1,7 +1,7 @@
-"""What a watch cares for, in a form by which it can be looked up: a change wakes only those whom it concerns.
+"""Indexes watches so that a change only wakes those that it can match.
 
-Without this, each change of a pod would be offered to the watch of every kubelet. An interest may be wider
-than the watch's selectors, which have the last word, but never narrower.
+Otherwise every pod change would reach every kubelet's watch. An interest can be broader than the watch's
+selectors, which are still applied, but never narrower.
 
 Source: k8s.io/apiserver/pkg/storage/cacher (indexedWatchers).
 """
@@ -15,15 +15,15 @@ import msgspec
 
 from control_plane.apiserver.storage.interface import Entry, Event, Interest
 
-#: The field by which lists are looked up too: every node asks for what is its own.
+#: Lists are indexed by this field too, because every node lists its own objects.
 NODE_NAME = "spec.nodeName"
-#: No selector may name this field: a digest of the object without what changes by routine. Kinds that have
-#: no routine lack it.
+#: An internal field that selectors cannot use: a digest of the object without routine changes such as
+#: heartbeats. Only some kinds have it.
 SUBSTANCE = "substance"
 
 
 class Property(msgspec.Struct, frozen=True):
-    """Sorts changes by the object's name, or by its label or field ``key``."""
+    """Indexes events by the object's name, or by the label or field ``key``."""
 
     of: Literal["name", "label", "field"]
     key: str = ""
@@ -34,14 +34,14 @@ class Property(msgspec.Struct, frozen=True):
         return (entry.labels if self.of == "label" else entry.fields).get(self.key, "")
 
     def values(self, event: Event) -> Collection[str]:
-        """Whom a change concerns: also those for whom the object is gone by it."""
+        """Returns the new and the old value, so that watches also see objects that stop matching."""
         now = self.value(event.entry)
         before = now if event.previous is None else self.value(event.previous)
         return (now,) if now == before else (now, before)
 
 
 class Every(msgspec.Struct, frozen=True):
-    """Tells no objects apart. Without ``routine``, changes that leave ``SUBSTANCE`` concern nobody."""
+    """Matches all objects. Without ``routine``, it skips updates that leave ``SUBSTANCE`` unchanged."""
 
     routine: bool = True
 

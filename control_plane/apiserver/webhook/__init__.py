@@ -1,2 +1,1 @@
-"""Calls to servers that others run (admission, authentication, authorization, audit and image-policy
-webhooks), and where a Service is to be reached."""
+"""The client for all kinds of webhooks, and the resolution of their Services."""

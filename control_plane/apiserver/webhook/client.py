@@ -1,4 +1,4 @@
-"""A client of one webhook: TLS, kept connections, deadline, one JSON object each way.
+"""Posts JSON to a webhook over pooled TLS connections, with a deadline.
 
 Source: k8s.io/apiserver/pkg/util/webhook/client.go.
 """
@@ -22,16 +22,18 @@ from control_plane.apiserver.webhook import connection, credentials, failure
 from control_plane.apiserver.webhook.failure import CallFailed
 from control_plane.apiserver.webhook.resolver import ServiceResolver
 
-#: Bytes of an answer. An object is at most 3 MiB; a patch may hold it twice, in base64.
+#: The response size limit. A patch can hold a 3 MiB object twice, in base64.
 RESPONSE_LIMIT = limits.WEBHOOK_RESPONSE_BYTES
 DEFAULT_TIMEOUT = 30.0
-#: Times an answer with ``Retry-After`` is followed, as upstream's client does.
+#: How often ``Retry-After`` is followed, as in upstream's client.
 _MAX_RETRIES = 10
 _CACHE_SIZE = 200
 _USER_AGENT = f"kube-apiserver/{version.GIT_VERSION} (linux)"
 
 
 class ServiceReference(msgspec.Struct, frozen=True):
+    """The Service, port and path of an in-cluster webhook."""
+
     namespace: str
     name: str
     path: str = ""
@@ -43,7 +45,7 @@ class ServiceReference(msgspec.Struct, frozen=True):
 
 
 class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """``url`` or ``service``. ``ca_bundle`` is PEM; empty: the machine's authorities."""
+    """A webhook's URL or Service, and its PEM CA bundle. An empty bundle selects the system CAs."""
 
     url: str = ""
     service: ServiceReference | None = None
@@ -51,7 +53,7 @@ class ClientConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WebhookClient:
-    """``resolver`` is needed for services only. ``timeout`` in seconds, of a whole call with its retries.
+    """The client of one webhook. ``timeout`` covers all retries, and Services need a ``resolver``.
 
     Raises:
         ValueError: the address or the certificates cannot be used.
@@ -85,7 +87,7 @@ class WebhookClient:
             self._host, self._port = parts.hostname, parts.port or (443 if secure else 80)
             self._netloc = parts.netloc.rpartition("@")[2]
             path = parts.path
-        # Servers answer a path that is not clean with the clean one, and a redirected POST is a GET.
+        # Servers redirect unclean paths, which would turn the POST into a GET.
         self._path = "/" + posixpath.normpath("/" + path).lstrip("/")
         self._scheme = "https" if secure else "http"
         context = credentials.tls_context(config.ca_bundle, who, insecure=insecure) if secure else None
@@ -96,16 +98,15 @@ class WebhookClient:
         return f"{self._scheme}://{self._netloc}{self._path}"
 
     async def post(self, body: Object, timeout: float | None = None) -> Object:
-        """Sends ``body`` and returns the object it is answered with.
+        """Posts an object and returns the response object.
 
-        Raises:
-            CallFailed: no answer in time, an error, or no JSON object.
+        Raises: CallFailed for a timeout, an error status or a response that is not a JSON object.
         """
         data = await self.call(msgspec.json.encode(body), timeout)
         return decode_object(data)
 
     def unreachable(self, timeout: float) -> CallFailed:
-        """How a call fails when nobody listens there."""
+        """Returns the error of a refused connection, for fault injection."""
         url = f"{self.url}?timeout={quote(_go_duration(timeout))}"
         try:
             host, port = self._place()
@@ -121,7 +122,10 @@ class WebhookClient:
         query: str | None = None,
         content_type: str = "application/json",
     ) -> bytes:
-        """The same with bytes. ``query`` replaces the usual ``timeout=...``. Raises CallFailed."""
+        """Posts bytes and returns the response body. ``query`` replaces the default ``timeout=...``.
+
+        Raises: CallFailed.
+        """
         seconds = self._timeout if timeout is None else timeout
         if query is None:
             query = "timeout=" + quote(_go_duration(seconds))
@@ -171,7 +175,10 @@ class WebhookClient:
             raise failure.of_url("Post", url, error) from error
 
     def _place(self) -> tuple[str, int]:
-        """Raises StatusError, ValueError."""
+        """Returns the host and port to connect to.
+
+        Raises: StatusError, ValueError.
+        """
         if self._service is None:
             return self._host, self._port
         if self._resolver is None:
@@ -183,7 +190,10 @@ class WebhookClient:
 
 
 def decode_object(data: bytes) -> Object:
-    """Raises CallFailed for what is no JSON object."""
+    """Decodes a response that must be a JSON object.
+
+    Raises: CallFailed.
+    """
     try:
         found: Any = msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -206,7 +216,7 @@ def _go_duration(seconds: float) -> str:
 
 
 class ClientManager:
-    """Clients by what they are made of, so that a change of one webhook costs no other its connections."""
+    """Caches clients by configuration, so that changing one webhook keeps the others' connections."""
 
     def __init__(self, resolver: ServiceResolver, authenticator: credentials.Authenticator) -> None:
         self._resolver = resolver
@@ -214,7 +224,10 @@ class ClientManager:
         self._clients: OrderedDict[ClientConfig, WebhookClient] = OrderedDict()
 
     def client(self, config: ClientConfig) -> WebhookClient:
-        """Raises ValueError."""
+        """Returns the cached client for a configuration, or creates it.
+
+        Raises: ValueError.
+        """
         found = self._clients.get(config)
         if found is None:
             found = self._make(config)

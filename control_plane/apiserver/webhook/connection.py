@@ -1,7 +1,8 @@
-"""HTTP/1.1 exchanges over connections that are kept for the next one.
+"""The connection pool for webhooks, on top of ``lib.http.protocol``.
 
-Small on purpose: the bodies are a few kilobytes of JSON, and an API server without webhooks should not carry
-a client library. Source: RFC 9112; pooling as Go's http.Transport.
+Unlike the components' pool, it follows a Service's changing address and retries a POST on a stale connection.
+
+Source: RFC 9112; pooling as Go's http.Transport.
 """
 
 from __future__ import annotations
@@ -17,23 +18,25 @@ from control_plane.apiserver.webhook import failure
 from control_plane.lib import sockets
 from control_plane.lib.http import protocol
 
-#: Seconds a connection may wait for its next exchange, and how many may wait.
+#: The idle timeout in seconds, and the maximum number of idle connections.
 IDLE = 90.0
 MAX_IDLE = 25
 
 
 class Answer(msgspec.Struct, frozen=True):
+    """A fully read response, with lower-case header names."""
+
     status: int
     headers: dict[str, str]
     body: bytes
 
 
 class TooLarge(ConnectionError):
-    """The answer's body is longer than the caller takes."""
+    """The response body exceeds the caller's limit."""
 
 
 class Stale(ConnectionError):
-    """A kept connection was closed by the other side before it answered anything."""
+    """The server closed a reused connection before it responded."""
 
 
 class Connection(protocol.ClientProtocol):
@@ -69,7 +72,7 @@ class Connection(protocol.ClientProtocol):
 
 
 class Pool:
-    """Connections to one place. ``server_name`` is what the certificate must be for."""
+    """The connections to one webhook, whose certificate must be valid for ``server_name``."""
 
     def __init__(self, context: ssl.SSLContext | None, server_name: str) -> None:
         self._context = context
@@ -77,7 +80,10 @@ class Pool:
         self._idle: deque[tuple[tuple[str, int], Connection]] = deque()
 
     async def exchange(self, host: str, port: int, head: bytes, body: bytes, limit: int) -> Answer:
-        """Raises OSError and ssl.SSLError. The caller sets the deadline."""
+        """Sends a request and returns the response. The caller sets the deadline.
+
+        Raises: OSError, including ssl.SSLError.
+        """
         while True:
             connection = self._take((host, port)) or await self._connect(host, port)
             try:
@@ -94,7 +100,7 @@ class Pool:
             where, connection = self._idle.pop()
             if where == place and connection.finished and now - connection.idle_since < IDLE:
                 return connection
-            # Services move: what led elsewhere is not needed any more.
+            # It is closed or expired, or leads to the Service's former address.
             connection.abort()
         return None
 

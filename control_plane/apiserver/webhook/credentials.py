@@ -1,4 +1,4 @@
-"""What this server proves itself with towards a webhook: parts of a kubeconfig file.
+"""Reads the credentials that the API server presents to webhooks from a kubeconfig file.
 
 Source: k8s.io/apiserver/pkg/util/webhook/authentication.go, k8s.io/client-go/tools/clientcmd.
 """
@@ -29,7 +29,10 @@ class Credentials(msgspec.Struct, frozen=True):
     password: str = ""
 
     def headers(self) -> list[tuple[str, str]]:
-        """The token file is read anew each time: tokens are replaced in place. Raises OSError."""
+        """Returns the Authorization header. The token file is reread because tokens are rotated in place.
+
+        Raises: OSError.
+        """
         token = Path(self.token_file).read_text().strip() if self.token_file else self.token
         if token:
             return [("Authorization", f"Bearer {token}")]
@@ -45,7 +48,10 @@ NOBODY = Credentials()
 def tls_context(
     ca_bundle: bytes, credentials: Credentials = NOBODY, *, insecure: bool = False
 ) -> ssl.SSLContext:
-    """An empty bundle means the machine's own authorities. Raises ValueError."""
+    """Builds a TLS client context. An empty bundle selects the system CAs.
+
+    Raises: ValueError.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.hostname_checks_common_name = False
@@ -70,7 +76,10 @@ def tls_context(
 
 
 def _load_pair(context: ssl.SSLContext, credentials: Credentials) -> None:
-    """Raises ValueError."""
+    """Loads the client certificate and key.
+
+    Raises: ValueError.
+    """
     try:
         tls_chain.load(context, credentials.certificate + b"\n" + credentials.key)
     except ssl.SSLError as error:
@@ -105,7 +114,7 @@ class KubeConfig:
             raise ValueError(f"{self.path}: {key} must be a list of names and {item}s") from error
 
     def bytes_of(self, holder: Object, name: str) -> bytes:
-        """``<name>-data`` (base64) or the file ``<name>``."""
+        """Returns the decoded ``<name>-data`` field, or the contents of the file in ``<name>``."""
         data, file = holder.get(f"{name}-data"), holder.get(name)
         if data:
             try:
@@ -120,7 +129,10 @@ class KubeConfig:
             raise ValueError(f"{self.path}: unable to read {name} {file}: {error.strerror}") from error
 
     def credentials(self, user: str) -> Credentials:
-        """Raises ValueError: unknown user, or a way to authenticate that is not supported."""
+        """Returns a user's credentials.
+
+        Raises: ValueError for an unknown user or an unsupported authentication method.
+        """
         info = self.users.get(user)
         if info is None:
             raise ValueError(f'{self.path}: auth info "{user}" does not exist')
@@ -155,7 +167,10 @@ class Authenticator:
         self._config = config
 
     def credentials(self, host: str, port: int) -> Credentials:
-        """Raises ValueError."""
+        """Returns the credentials for a webhook's address.
+
+        Raises: ValueError.
+        """
         config = self._config
         if config is None:
             return NOBODY
@@ -176,7 +191,7 @@ class Authenticator:
 
 
 def _candidates(target: str, host: str, port: int) -> list[str]:
-    """From the most exact to ``*``; the port may be left out when it is 443."""
+    """Returns the user names to try, from the most specific to ``*``. Port 443 is optional."""
     names = [target]
     if port == 443:
         names.append(host)

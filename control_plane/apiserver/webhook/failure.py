@@ -1,7 +1,7 @@
-"""How a call to a webhook fails, in upstream's words.
+"""Words webhook call errors as upstream does, so that users can search for them.
 
 Source: k8s.io/client-go/rest/request.go (transformResponse), k8s.io/apimachinery/pkg/api/errors
-(NewGenericServerResponse), net/http, crypto/x509 of Go (what people search for).
+(NewGenericServerResponse), Go's net/http and crypto/x509.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _TEXT_LIMIT = 2048
 
 
 class CallFailed(Exception):
-    """The call gave no usable answer. ``str()`` is the reason as upstream's client tells it.
+    """A webhook call produced no usable response.
 
-    ``code`` is the HTTP status it stands for: the server's own where it answered, else 503. ``retry`` tells
-    whether another try may help, ``retry_after`` what the server asked for, in seconds.
+    ``code`` is the response's status, or 503 without one. ``retry`` says whether another attempt may help,
+    and ``retry_after`` is the delay in seconds that the server requested.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class CallFailed(Exception):
 
 
 def of_url(method: str, url: str, error: BaseException) -> CallFailed:
-    """What Go's http client says when there is no answer at all."""
+    """Converts a transport error to the message of Go's HTTP client."""
     if isinstance(error, CallFailed):
         return error
     reset = isinstance(error, (ConnectionResetError, BrokenPipeError))
@@ -66,7 +66,7 @@ def reason(error: BaseException) -> str:
 
 
 def of_dial(host: str, port: int, error: OSError) -> OSError:
-    """The same error, told as Go's dialer tells it. TLS and time-outs are told elsewhere."""
+    """Rewords a connection error like Go's dialer. TLS errors and timeouts are unchanged."""
     if isinstance(error, (ssl.SSLError, TimeoutError)):
         return error
     if isinstance(error, socket.gaierror):
@@ -120,9 +120,9 @@ _OWN_WORDS = {403: "Forbidden", 406: "NotAcceptable", 415: "UnsupportedMediaType
 
 
 def of_response(code: int, body: bytes, retry_after: str) -> CallFailed:
-    """An answer that is no success."""
+    """Converts an unsuccessful response to an error."""
     seconds = float(retry_after) if retry_after.isdigit() else None
-    # The client's own idea of which answers are worth another try.
+    # The responses that are worth a retry.
     retry = code in (429, 500, 504) or seconds is not None
     try:
         told = msgspec.json.decode(body)

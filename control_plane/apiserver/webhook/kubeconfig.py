@@ -16,7 +16,7 @@ from control_plane.apiserver.webhook.failure import CallFailed
 
 
 class Backoff(msgspec.Struct, frozen=True):
-    """``duration`` in seconds before the second try, ``steps`` tries in all."""
+    """Exponential backoff, with an initial ``duration`` in seconds and ``steps`` attempts in total."""
 
     duration: float = 0.5
     factor: float = 1.5
@@ -37,7 +37,7 @@ def always_retry(error: CallFailed) -> bool:
 
 
 class RetryingClient(client.WebhookClient):
-    """Tries again as long as it may help. The timeout is of each try."""
+    """A webhook client that retries transient errors. The timeout applies to each attempt."""
 
     backoff: Backoff = DEFAULT_BACKOFF
     should_retry: Callable[[CallFailed], bool] = staticmethod(default_should_retry)
@@ -69,7 +69,7 @@ def webhook_from_kubeconfig(
     backoff: Backoff = DEFAULT_BACKOFF,
     should_retry: Callable[[CallFailed], bool] = default_should_retry,
 ) -> RetryingClient:
-    """The webhook of the file's current context: ``cluster.server`` is where, ``user`` who asks.
+    """Creates a client for the server and user of the file's current context.
 
     Raises:
         ValueError: the file, or what it names, cannot be used.

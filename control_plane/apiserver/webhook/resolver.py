@@ -1,4 +1,4 @@
-"""Where a Service is: its cluster IP, or one of its ready endpoints.
+"""Resolves a Service to its cluster IP or to one of its ready endpoints.
 
 Source: k8s.io/kube-aggregator/pkg/apiserver/resolvers.go, k8s.io/apiserver/pkg/util/proxy/proxy.go.
 """
@@ -20,22 +20,24 @@ _ROUTABLE = ("ClusterIP", "LoadBalancer", "NodePort")
 
 
 class ServiceResolver(Protocol):
-    """Raises StatusError when there is nowhere to go: 404 no such service, 503 no port or endpoint of it,
-    500 a kind of service that leads nowhere."""
+    """Resolves a Service port to an address.
+
+    Raises: StatusError 404 for a missing Service, 503 for a missing port or endpoint, or 500 for an
+    unroutable type.
+    """
 
     def resolve(self, namespace: str, name: str, port: int) -> tuple[str, int]: ...
 
     def is_elsewhere(self, namespace: str, name: str) -> bool:
-        """Whether it leads out of the cluster, whatever the Service says."""
+        """Whether the Service's address is overridden by a route out of the cluster."""
 
 
 class StoreResolver:
-    """Looks Services up in the store's cache.
+    """Resolves Services from the watch cache.
 
-    ``endpoints``: straight to an endpoint (``--enable-aggregator-routing``), for machines where cluster IPs
-    lead nowhere; else to the cluster IP. ``loopback`` is where this server itself listens: the Service
-    ``kubernetes`` means it. ``routes``: Services, by namespace and name, that are elsewhere, whatever they
-    say; they need not exist.
+    ``endpoints`` (``--enable-aggregator-routing``) bypasses cluster IPs on hosts that cannot route them. The
+    ``kubernetes`` Service resolves to ``loopback``. ``routes`` overrides the addresses of Services, which
+    then need not exist.
     """
 
     def __init__(
@@ -94,7 +96,10 @@ def _unroutable(message: str) -> errors.StatusError:
 
 
 def service_port(spec: Object, name: str, port: int) -> Object:
-    """Raises StatusError 503."""
+    """Returns the Service's entry for a port number.
+
+    Raises: StatusError 503.
+    """
     for item in spec.get("ports") or ():
         if item.get("port") == port:
             return dict(item)

@@ -1,5 +1,5 @@
-"""HTTP/1.1 on httptools for components: a client with a connection pool, and a server for their small pages.
+"""A small HTTP/1.1 client and server on httptools.
 
-Own code because every component of a node carries it: an aiohttp client and server cost 11 MB of each
-process, this package hardly any. The API server's protocol has other demands and lives in ``apiserver.http``.
+Every node component loads them, and aiohttp would add 11 MB to each process. The API server uses the client
+protocol too, but has its own server in ``apiserver.http``.
 """

@@ -1,9 +1,8 @@
 """A pool of HTTP/1.1 connections to one server.
 
-A connection serves one exchange at a time. One that is given up (cancelled, not read to its end) is cut at
-once: waiting for a dead server to say goodbye on TLS would hold it for half a minute. Dead peers are noticed
-within seconds (TCP keep-alive and user timeout), since a component's fail-over time is the time it takes to
-notice.
+A connection with a cancelled or unread response is aborted, because a graceful TLS close with a dead server
+takes half a minute. TCP keep-alive and the user timeout detect dead peers within seconds, which determines a
+component's failover time.
 
 Source: RFC 9112.
 """
@@ -25,14 +24,14 @@ from control_plane.lib.http import protocol
 from control_plane.lib.http.protocol import ConnectionBroken as ConnectionBroken
 
 CONNECT_TIMEOUT = 5.0
-#: A handshake has as long, and after each that was not answered twice that, up to this. Who gives up on a
-#: server that thousands have come to at once begins again at the end of its queue, and so do all others.
+#: The handshake timeout starts at CONNECT_TIMEOUT and doubles up to this value. Otherwise clients in a
+#: reconnect storm would keep timing out and requeuing.
 LONGEST_HANDSHAKE = 30.0
 #: Idle connections are not used again after this time (seconds): shorter than servers keep them.
 KEEP_ALIVE = 60.0
 HEAD_LIMIT = 1 << 18
-#: TLS handshakes at the same time. A component opens dozens of connections when it starts: on a busy
-#: machine all of them together would miss the deadline that a few at a time keep.
+#: The limit on concurrent TLS handshakes. A starting component opens dozens of connections, which would all
+#: time out together on a busy machine.
 _HANDSHAKES = 4
 #: While that many connections are being opened, a request waits this many seconds for a free connection
 #: before it opens another. A handshake costs both sides as much as several requests.
@@ -41,13 +40,13 @@ _DEAD_PEER_MS = 15_000
 _IDEMPOTENT = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS"))
 
 Headers = CIMultiDict[str]
-#: Raises: OSError.
+#: Connects a protocol without the network. Raises OSError.
 Dial = Callable[[asyncio.Protocol], None]
 Made = TypeVar("Made", bound=sockets.Abortable)
 
 
 class _Stale(ConnectionBroken):
-    """A connection that had been idle turned out to be closed: nothing of an answer came."""
+    """The server closed a reused connection before it responded."""
 
 
 class Connection(protocol.ClientProtocol):
@@ -71,9 +70,10 @@ class Connection(protocol.ClientProtocol):
 
 
 class Pool:
-    """Connections to ``host``:``port``; ``tls`` None is plain HTTP. ``close`` cuts them all.
+    """The connections to one host and port, over TLS if ``tls`` is set.
 
-    ``dial`` connects a protocol in another way than over the network."""
+    ``dial`` replaces the network connection, and ``close`` aborts all connections.
+    """
 
     def __init__(
         self,
@@ -115,11 +115,11 @@ class Pool:
     async def exchange(
         self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes | None = None
     ) -> AsyncIterator[Connection]:
-        """Sends a request; the connection once the answer's head is there. ``target``: path and query,
-        encoded.
+        """Sends a request for an encoded path and query, and yields once the response headers arrive.
 
-        A request that may be repeated is, when an idle connection turns out to be closed. Raises OSError, of
-        which ``ConnectionBroken`` and ssl.SSLError are kinds.
+        An idempotent request is retried if its idle connection turns out to be closed.
+
+        Raises: OSError, including ``ConnectionBroken`` and ssl.SSLError.
         """
         head = self._head(method, target, headers, body)
         connection = await self._begin(method, head, body)

@@ -1,6 +1,7 @@
-"""A small HTTP/1.1 server: complete requests in, complete answers or streams out; for health, metrics, logs.
+"""A small HTTP/1.1 server for health checks, metrics and logs.
 
-Limits hold against whoever can reach the port: connections, size of heads and bodies, time for each request.
+It reads requests completely and can stream responses. Connections, sizes and durations are limited, because
+clients are untrusted.
 
 Source: RFC 9112.
 """
@@ -36,9 +37,9 @@ PIPELINE_LIMIT = 32
 #: Seconds for a request to arrive, and for an idle connection to be used again.
 REQUEST_TIMEOUT = 30.0
 HANDSHAKE_TIMEOUT = 10.0
-#: Seconds in which a client must take something of an answer that it is sent.
+#: The seconds after which a client that reads nothing of its response is dropped.
 STALL_TIMEOUT = 4 * 3600.0
-#: Seconds in which a refused client may read why, while what it still sends is thrown away.
+#: The seconds for a rejected client to read the error, while its input is discarded.
 _LINGER = 0.5
 #: What each header counts beside its name and value, as in HTTP/2.
 _HEADER_OVERHEAD = 32
@@ -49,7 +50,7 @@ Headers = CIMultiDict[str]
 
 
 class Request:
-    """``path`` is percent-decoded. ``peer`` is the TLS connection, None without TLS."""
+    """A complete request. ``path`` is percent-decoded, and ``peer`` is the TLS connection, if any."""
 
     __slots__ = ("body", "headers", "method", "path", "peer", "query")
 
@@ -66,7 +67,7 @@ class Request:
 
 
 class Response:
-    """``body`` is complete, or comes as a stream, which is closed at its end or when the client leaves."""
+    """A response with a complete or streamed body. A stream is also closed if the client disconnects."""
 
     __slots__ = ("body", "content_type", "headers", "status")
 
@@ -95,12 +96,12 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 
 def everywhere(host: str) -> str | None:
-    """For ``create_server``, which would take ``::`` for all addresses of IPv6 alone."""
+    """Returns the host for ``create_server``, which would treat ``::`` as IPv6 only."""
     return None if host == "::" else host
 
 
 class Server:
-    """Answers ``handler`` on one address."""
+    """Serves ``handler`` on one address."""
 
     def __init__(self, handler: Handler) -> None:
         self.handler = handler
@@ -110,9 +111,9 @@ class Server:
     async def start(
         self, host: str, port: int, context: ssl.SSLContext | None = None, *, shared: bool = False
     ) -> int:
-        """Listens; the port (useful with port 0). ``shared``: other processes may have it too.
+        """Starts listening and returns the port. With ``shared``, other processes can bind it too.
 
-        Raises OSError.
+        Raises: OSError.
         """
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(
@@ -129,11 +130,11 @@ class Server:
         return int(self._server.sockets[0].getsockname()[1])
 
     def protocol(self) -> Connection:
-        """For connections that somebody else has accepted."""
+        """Returns a protocol for a connection that was accepted elsewhere."""
         return Connection(self)
 
     async def stop(self) -> None:
-        """Stops listening and cuts what is open."""
+        """Stops listening and aborts the open connections."""
         if self._server is not None:
             self._server.close()
         for connection in list(self.connections):
@@ -311,7 +312,7 @@ class Connection(asyncio.Protocol):
         self, request: Request, response: Response, body: AsyncGenerator[bytes, None], keep_alive: bool
     ) -> None:
         assert self._transport is not None
-        # HTTP/1.0 knows no chunks: there the connection's end is the body's.
+        # HTTP/1.0 has no chunked encoding, so closing the connection ends the body.
         chunked = self._parser.get_http_version() != "1.0"
         framing = "Transfer-Encoding: chunked" if chunked else "Connection: close"
         self._transport.write(self._head(response, framing, keep_alive or not chunked))

@@ -1,1 +1,1 @@
-"""One module for each admission plug-in (or for a few small ones of one subject)."""
+"""The built-in admission plugins. Small related plugins share a module."""

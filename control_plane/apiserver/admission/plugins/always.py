@@ -1,5 +1,7 @@
-"""The plug-ins that need no look: AlwaysAdmit and AlwaysDeny. Source:
-kubernetes/plugin/pkg/admission/{admit,deny}."""
+"""The AlwaysAdmit and AlwaysDeny admission plugins.
+
+Source: kubernetes/plugin/pkg/admission/{admit,deny}.
+"""
 
 from __future__ import annotations
 
@@ -8,10 +10,14 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes, Ope
 
 
 class AlwaysAdmit(plugin.Plugin):
+    """Admits every request."""
+
     name = "AlwaysAdmit"
 
 
 class AlwaysDeny(plugin.Plugin):
+    """Rejects every request."""
+
     name = "AlwaysDeny"
 
     def is_validating(self, target: plugin.Target, operation: Operation) -> bool:

@@ -1,4 +1,4 @@
-"""Who may approve and sign certificate requests, and for whom none are made.
+"""Admission plugins that restrict certificate approval, signing, attestation and subjects.
 
 Source: kubernetes/plugin/pkg/admission/certificates/{approval,signing,ctbattest,subjectrestriction}.
 """
@@ -24,7 +24,7 @@ parse_request = certificate_names.parse_request
 async def may_use_signer(
     authorizer: interface.Authorizer, user: request.UserInfo, verb: str, signer: str
 ) -> bool:
-    """By the signer's name, or by its domain with ``/*``."""
+    """Whether the user is authorized for the signer, by its name or by ``<domain>/*``."""
     for name in (signer, signer.partition("/")[0] + "/*"):
         attributes = interface.AuthorizationAttributes(
             user=user,
@@ -45,6 +45,8 @@ def _spec(obj: Object | None) -> Object:
 
 
 class CertificateApproval(plugin.Plugin):
+    """Requires the ``approve`` permission on the signer to approve a CSR."""
+
     name = "CertificateApproval"
     validates = {plugin.Target(GROUP, _REQUESTS, "approval"): plugin.UPDATE}
 
@@ -60,6 +62,8 @@ class CertificateApproval(plugin.Plugin):
 
 
 class CertificateSigning(plugin.Plugin):
+    """Requires the ``sign`` permission on the signer to issue a certificate."""
+
     name = "CertificateSigning"
     validates = {
         plugin.Target(GROUP, _REQUESTS, "status"): plugin.UPDATE,
@@ -72,7 +76,7 @@ class CertificateSigning(plugin.Plugin):
     async def validate(self, attributes: AdmissionAttributes) -> None:
         before = (attributes.old_object or {}).get("status") or {}
         after = (attributes.object or {}).get("status") or {}
-        # A pod's request may be denied by others than its signer.
+        # Denying a PodCertificateRequest does not require the permission to sign.
         of_pod = attributes.resource == _POD_REQUESTS
         guarded = ("certificateChain",) if of_pod else ("certificate", "conditions")
         if all((before.get(field) or None) == (after.get(field) or None) for field in guarded):
@@ -85,6 +89,8 @@ class CertificateSigning(plugin.Plugin):
 
 
 class ClusterTrustBundleAttest(plugin.Plugin):
+    """Requires the ``attest`` permission on the signer of a ClusterTrustBundle."""
+
     name = "ClusterTrustBundleAttest"
     validates = {plugin.Target(GROUP, "clustertrustbundles"): plugin.WRITE}
 
@@ -100,6 +106,8 @@ class ClusterTrustBundleAttest(plugin.Plugin):
 
 
 class CertificateSubjectRestriction(plugin.Plugin):
+    """Rejects CSRs for client certificates in the group ``system:masters``."""
+
     name = "CertificateSubjectRestriction"
     validates = {plugin.Target(GROUP, _REQUESTS): plugin.CREATE}
 

@@ -1,4 +1,4 @@
-"""Events come in floods: token buckets for the whole server, for each namespace, user or source and object.
+"""Limits the rate of Events per server, namespace, user, or source and object.
 
 Source: kubernetes/plugin/pkg/admission/eventratelimit.
 """
@@ -24,8 +24,7 @@ DEFAULT_CACHE_SIZE: Final = 4096
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True):
-    """``qps``: how fast a bucket fills; ``burst``: how much it holds; ``cache_size``: how many buckets are
-    remembered, the least used one goes first."""
+    """The settings of one token bucket limit. ``cache_size`` bounds its LRU cache of buckets."""
 
     type: str = ""
     qps: int = 0
@@ -34,6 +33,8 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_un
 
 
 class Configuration(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The configuration of the EventRateLimit plugin."""
+
     limits: tuple[Limit, ...] = ()
 
 
@@ -55,7 +56,10 @@ _KEYS: Final[dict[str, Callable[[AdmissionAttributes], str]]] = {
 
 
 def read_configuration(document: Object | None) -> Configuration:
-    """Raises: UsageError, ValueError for a configuration that cannot be."""
+    """Decodes and validates the plugin's configuration.
+
+    Raises: UsageError, ValueError for an invalid configuration.
+    """
     if document is None:
         raise ValueError("EventRateLimit: limits: Invalid value: null: must not be empty")
     found = (document.get("apiVersion"), document.get("kind"))
@@ -126,6 +130,8 @@ class Enforcer:
 
 
 class EventRateLimit(plugin.Plugin):
+    """Rejects Events that exceed a configured rate limit."""
+
     name = "EventRateLimit"
     validates = {
         plugin.Target("", "events"): plugin.WRITE,
@@ -133,7 +139,10 @@ class EventRateLimit(plugin.Plugin):
     }
 
     def __init__(self, configuration: Object | None, clock: Clock) -> None:
-        """Raises: UsageError, ValueError."""
+        """Creates an enforcer for each configured limit.
+
+        Raises: UsageError, ValueError.
+        """
         self._enforcers = [Enforcer(limit, clock) for limit in read_configuration(configuration).limits]
 
     async def validate(self, attributes: AdmissionAttributes) -> None:

@@ -1,4 +1,4 @@
-"""A webhook decides which images may run; its answers are kept for a while.
+"""The ImagePolicyWebhook plugin, which lets an external service approve container images.
 
 Source: kubernetes/plugin/pkg/admission/imagepolicy (admission.go, config.go, doc.go).
 """
@@ -23,17 +23,21 @@ AUDIT_PREFIX: Final = "imagepolicywebhook.image-policy.k8s.io/"
 FAILED_OPEN: Final = "alpha.image-policy.k8s.io/failed-open"
 CACHE_SIZE: Final = 1024
 _EPHEMERAL: Final = plugin.Target("", "pods", "ephemeralcontainers")
-#: What one request to the webhook may take, its repetitions included.
+#: The timeout for one webhook call, including retries.
 TIMEOUT_SECONDS: Final = 30.0
 
 
 class Webhook(Protocol):
+    """The client that posts an ImageReview."""
+
     async def post(self, body: Object, timeout: float) -> Object: ...
 
 
 class Settings(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """As in the file: ``allowTTL``, ``denyTTL`` in seconds, ``retryBackoff`` in milliseconds; 0 stands for
-    the default, -1 for none."""
+    """The ``imagePolicy`` section of the configuration file.
+
+    The TTLs are in seconds and ``retryBackoff`` in milliseconds. 0 selects the default and -1 disables one.
+    """
 
     kube_config_file: str = ""
     allow_ttl: int = msgspec.field(default=0, name="allowTTL")
@@ -47,7 +51,7 @@ class _File(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=T
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """Seconds everywhere."""
+    """The validated settings, with all durations in seconds."""
 
     kubeconfig: str
     allow_ttl: float
@@ -72,7 +76,10 @@ def _seconds(name: str, value: int, unit: float, least: float, most: float, defa
 
 
 def read_configuration(document: Object | None) -> Policy:
-    """Raises: UsageError, ValueError for a configuration that cannot be."""
+    """Decodes and validates the plugin's configuration.
+
+    Raises: UsageError, ValueError for an invalid configuration.
+    """
     if document is None:
         raise ValueError("ImagePolicyWebhook: no configuration: a kubeConfigFile for the webhook is required")
     settings = configfile.decode(document, _File, "ImagePolicyWebhook").image_policy
@@ -88,6 +95,8 @@ def read_configuration(document: Object | None) -> Policy:
 
 
 class ImagePolicyWebhook(plugin.Plugin):
+    """Admits a pod if the webhook allows its images, and caches the decision."""
+
     name = "ImagePolicyWebhook"
     validates = {plugin.PODS: plugin.WRITE, _EPHEMERAL: plugin.UPDATE}
 
@@ -95,7 +104,7 @@ class ImagePolicyWebhook(plugin.Plugin):
         self._policy = policy
         self._webhook = webhook
         self._clock = clock
-        #: The review's spec as bytes → (the status, until when it holds), the latest asked for last.
+        #: An LRU cache from the encoded review spec to its status and expiry time.
         self._answers: OrderedDict[bytes, tuple[Object, float]] = OrderedDict()
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
@@ -124,7 +133,7 @@ class ImagePolicyWebhook(plugin.Plugin):
         raise plugin.forbidden(attributes, "one or more images rejected by webhook backend")
 
     async def _ask(self, attributes: AdmissionAttributes, asked: Object) -> Object | None:
-        """The webhook's answer; None if there is none and pods are let in without."""
+        """Returns the review's status, or None if the call failed and ``defaultAllow`` is set."""
         key = msgspec.json.encode(asked)
         known = self._answers.get(key)
         now = self._clock.monotonic()
@@ -164,7 +173,10 @@ class ImagePolicyWebhook(plugin.Plugin):
 
 
 def build(document: Object | None, clock: Clock) -> ImagePolicyWebhook:
-    """Raises: UsageError, ValueError for a configuration or a kubeconfig that cannot be used."""
+    """Builds the plugin and its webhook client.
+
+    Raises: UsageError, ValueError for a configuration or a kubeconfig that cannot be used.
+    """
     from control_plane.apiserver.webhook import kubeconfig  # only where a webhook is configured
 
     policy = read_configuration(document)

@@ -1,4 +1,4 @@
-"""Steps that are always in the chain and have no name among the flags.
+"""Admission steps that always run and cannot be disabled by a flag.
 
 Source: kubernetes/pkg/registry/rbac/*/policybased (escalation).
 """
@@ -11,7 +11,7 @@ from control_plane.apiserver.authorization import escalation
 
 
 class RBACEscalation(plugin.Plugin):
-    """Roles and bindings may not grant what their writer does not have."""
+    """Rejects roles and bindings that grant permissions which the requesting user lacks."""
 
     name = "RBACEscalation"
     validates = {

@@ -1,4 +1,4 @@
-"""Limit ranges: defaults for containers that state nothing, bounds for what pods and claims ask for.
+"""The LimitRanger plugin, which enforces a namespace's LimitRanges.
 
 Source: kubernetes/plugin/pkg/admission/limitranger.
 """
@@ -21,6 +21,8 @@ Resources = Mapping[str, str]
 
 
 class LimitRanger(plugin.Plugin):
+    """Sets default requests and limits, and checks pods and PVCs against the allowed ranges."""
+
     name = "LimitRanger"
     mutates = {plugin.PODS: plugin.CREATE, _RESIZE: plugin.UPDATE}
     validates = {plugin.PODS: plugin.CREATE, _RESIZE: plugin.UPDATE, _CLAIMS: plugin.WRITE}
@@ -82,7 +84,7 @@ def _is_terminating(attributes: AdmissionAttributes) -> bool:
 
 
 def _apply_defaults(container: Object, requests: Resources, limits: Resources, kind: str) -> list[str]:
-    """Sets what the container does not say; returns the notes for the annotation."""
+    """Fills in missing requests and limits, and returns the notes for the annotation."""
     notes = []
     for field, defaults, word in (("limits", limits, "limit"), ("requests", requests, "request")):
         resources = container.get("resources") or {}
@@ -96,7 +98,7 @@ def _apply_defaults(container: Object, requests: Resources, limits: Resources, k
 
 
 def pod_problems(pod: Object, limit: Object) -> list[str]:
-    """How a pod breaks one item of a limit range."""
+    """Returns the pod's violations of one LimitRange item."""
     spec = pod.get("spec") or {}
     kind = limit["type"]
     if kind == "Container":
@@ -175,7 +177,7 @@ def _resources(container: Mapping[str, Any]) -> dict[str, Resources]:
 
 
 def _pod_total(spec: Object, field: str) -> Resources:
-    """Sum over containers, or the largest init container; names that no container states stay out."""
+    """Returns the pod's effective requests or limits, for the resources that it sets."""
     total: dict[str, str] = {}
     for container in spec.get("containers") or ():
         for name, amount in _resources(container)[field].items():

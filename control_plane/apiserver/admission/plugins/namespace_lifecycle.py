@@ -1,4 +1,4 @@
-"""Nothing is created in a namespace that is not there or on its way out; the system's namespaces stay.
+"""Admission plugins that check the existence and phase of namespaces.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle,
 kubernetes/plugin/pkg/admission/namespace/{autoprovision,exists}.
@@ -20,6 +20,8 @@ _NAMESPACES = plugin.Target("", "namespaces")
 
 
 class NamespaceLifecycle(plugin.Plugin):
+    """Rejects new objects in missing or terminating namespaces, and protects system namespaces."""
+
     name = "NamespaceLifecycle"
 
     def __init__(self, cache: objects.Objects) -> None:
@@ -28,7 +30,7 @@ class NamespaceLifecycle(plugin.Plugin):
     def is_mutating(self, target: plugin.Target, operation: Operation) -> bool:
         if target == _NAMESPACES:
             return operation == "DELETE"
-        # A review is no content: it may be asked for any namespace.
+        # Access reviews are not stored, so they are allowed in any namespace.
         return operation in ("CREATE", "UPDATE") and target.resource != "localsubjectaccessreviews"
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
@@ -61,6 +63,8 @@ class NamespaceLifecycle(plugin.Plugin):
 
 
 class NamespaceExists(plugin.Plugin):
+    """Rejects requests in a namespace that does not exist."""
+
     name = "NamespaceExists"
 
     def __init__(self, cache: objects.Objects) -> None:
@@ -76,7 +80,7 @@ class NamespaceExists(plugin.Plugin):
 
 
 class NamespaceAutoProvision(plugin.Plugin):
-    """Makes the namespace that the first object asks for."""
+    """Creates a missing namespace when the first object is created in it."""
 
     name = "NamespaceAutoProvision"
 
@@ -103,5 +107,5 @@ class NamespaceAutoProvision(plugin.Plugin):
             "spec": {"finalizers": ["kubernetes"]},
             "status": {"phase": "Active"},
         }
-        with contextlib.suppress(KeyExists):  # Somebody else made it meanwhile.
+        with contextlib.suppress(KeyExists):  # A concurrent request created it.
             await self._objects.store.create("namespaces", "", name, namespace)

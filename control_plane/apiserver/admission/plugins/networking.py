@@ -1,4 +1,4 @@
-"""Ingresses get a class; external addresses of services can be forbidden.
+"""Admission plugins for Ingresses and Services.
 
 Source: kubernetes/plugin/pkg/admission/network/{defaultingressclass,denyserviceexternalips}.
 """
@@ -15,6 +15,8 @@ _SERVICES = plugin.Target("", "services")
 
 
 class DefaultIngressClass(plugin.Plugin):
+    """Assigns the default IngressClass to new Ingresses that have no class."""
+
     name = "DefaultIngressClass"
     mutates = {_INGRESSES: plugin.CREATE}
 
@@ -37,6 +39,8 @@ class DefaultIngressClass(plugin.Plugin):
 
 
 class DenyServiceExternalIPs(plugin.Plugin):
+    """Rejects additions to a Service's ``externalIPs``."""
+
     name = "DenyServiceExternalIPs"
     validates = {_SERVICES: plugin.WRITE}
 

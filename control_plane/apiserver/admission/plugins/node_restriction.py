@@ -1,4 +1,4 @@
-"""What a kubelet may write: its own node, its pods' status, mirror pods, tokens of its pods, its lease.
+"""The NodeRestriction plugin, which limits the objects that a kubelet can modify.
 
 Source: kubernetes/plugin/pkg/admission/noderestriction/admission.go,
 k8s.io/kubelet/pkg/apis/well_known_labels.go.
@@ -56,6 +56,8 @@ Check = Callable[[str, AdmissionAttributes], Awaitable[None]]
 
 
 class NodeRestriction(plugin.Plugin):
+    """Restricts a kubelet to its own Node and Lease, its pods and their credentials and volumes."""
+
     name = "NodeRestriction"
 
     def __init__(self, cache: objects.Objects, authorizer: authorization.Authorizer) -> None:
@@ -235,7 +237,7 @@ class NodeRestriction(plugin.Plugin):
             raise plugin.forbidden(attributes, "node requested token with a pod binding without a uid")
         pod = await self._objects.get("pods", attributes.namespace, bound["name"])
         if pod is not None and not (pod.get("spec") or {}).get("nodeName"):
-            # Another API server told the kubelet of the binding, this one's cache comes after.
+            # The kubelet may have seen the binding on another API server whose cache is ahead.
             await self._objects.store.fresh()
             pod = await self._objects.get("pods", attributes.namespace, bound["name"])
         if pod is None:
@@ -282,7 +284,7 @@ class NodeRestriction(plugin.Plugin):
         return (await self._authorizer.authorize(asked)).allowed
 
     def _audiences(self, pod: Object) -> Iterator[str]:
-        """Those that the pod's volumes ask tokens for, themselves or through a CSI driver."""
+        """Yields the token audiences that the pod's volumes or their CSI drivers request."""
         for volume in (pod.get("spec") or {}).get("volumes") or ():
             for source in (volume.get("projected") or {}).get("sources") or ():
                 if source.get("serviceAccountToken") is not None:
@@ -323,7 +325,7 @@ class NodeRestriction(plugin.Plugin):
             )
 
     async def _pod_certificate_request(self, name: str, attributes: AdmissionAttributes) -> None:
-        """Only for a pod that runs on the node, as the account that it runs as."""
+        """Allows a PodCertificateRequest only for a pod on this node and that pod's service account."""
         if attributes.operation != "CREATE" or attributes.subresource:
             return
         spec = (attributes.object or {}).get("spec") or {}
@@ -336,7 +338,7 @@ class NodeRestriction(plugin.Plugin):
         pod_name = str(spec.get("podName") or "")
         pod = await self._objects.get("pods", attributes.namespace, pod_name)
         if pod is not None and not (pod.get("spec") or {}).get("nodeName"):
-            # Another API server told the kubelet of the binding, this one's cache comes after.
+            # The kubelet may have seen the binding on another API server whose cache is ahead.
             await self._objects.store.fresh()
             pod = await self._objects.get("pods", attributes.namespace, pod_name)
         if pod is None:

@@ -1,4 +1,4 @@
-"""What nodes get when they join, and pods when they are bound to one.
+"""Admission plugins that taint new nodes and copy topology labels to pods.
 
 Source: kubernetes/plugin/pkg/admission/{nodetaint,podtopologylabels}.
 """
@@ -13,7 +13,7 @@ TOPOLOGY_LABELS = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region
 
 
 class TaintNodesByCondition(plugin.Plugin):
-    """Nothing runs on a new node before a controller has seen it ready."""
+    """Taints new nodes as not ready, so that nothing is scheduled before they report readiness."""
 
     name = "TaintNodesByCondition"
     mutates = {plugin.Target("", "nodes"): plugin.CREATE}
@@ -27,7 +27,7 @@ class TaintNodesByCondition(plugin.Plugin):
 
 
 class PodTopologyLabels(plugin.Plugin):
-    """A pod gets its node's zone and region as labels: with its binding, or at once if it has a node."""
+    """Copies the node's zone and region labels to a pod when it is bound or created with a node."""
 
     name = "PodTopologyLabels"
     mutates = {plugin.Target("", "pods", "binding"): plugin.CREATE, plugin.PODS: plugin.CREATE}

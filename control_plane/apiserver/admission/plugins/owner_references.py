@@ -1,5 +1,4 @@
-"""Who sets an object's owners must be allowed to delete it; who lets it block its owner's deletion must be
-allowed to hold up that owner.
+"""Enforces the permissions that are needed to change ``ownerReferences``.
 
 Source: kubernetes/plugin/pkg/admission/gc/gc_admission.go.
 """
@@ -21,6 +20,8 @@ _STATUS_OF_PODS = plugin.Target("", "pods", "status")
 
 
 class OwnerReferencesPermissionEnforcement(plugin.Plugin):
+    """Requires ``delete`` to change owners, and access to their finalizers to block their deletion."""
+
     name = "OwnerReferencesPermissionEnforcement"
 
     def __init__(self, authorizer: interface.Authorizer, find: FindKind = scheme.for_kind) -> None:
@@ -28,7 +29,7 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
         self._find = find
 
     def is_validating(self, target: plugin.Target, operation: Operation) -> bool:
-        # Kubelets write pods' status all the time and never their owners.
+        # Kubelets update pod status often, and that never changes the owners.
         return operation in ("CREATE", "UPDATE") and target != _STATUS_OF_PODS
 
     async def validate(self, attributes: AdmissionAttributes) -> None:

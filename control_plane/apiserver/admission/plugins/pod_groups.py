@@ -1,4 +1,4 @@
-"""PodGroups are of templates that exist, and stay while pods are in them.
+"""Admission plugins for PodGroups.
 
 Source: kubernetes/plugin/pkg/admission/podgroup, plugin/pkg/admission/scheduling/podgroupprotection.
 """
@@ -13,6 +13,8 @@ POD_GROUPS = plugin.Target("scheduling.k8s.io", "podgroups")
 
 
 class PodGroupProtection(plugin.Plugin):
+    """Adds a finalizer that keeps a PodGroup while it has pods."""
+
     name = "PodGroupProtection"
     mutates = {POD_GROUPS: plugin.CREATE}
 
@@ -25,6 +27,8 @@ class PodGroupProtection(plugin.Plugin):
 
 
 class PodGroupWorkloadExists(plugin.Plugin):
+    """Rejects a PodGroup that references a missing Workload or template."""
+
     name = "PodGroupWorkloadExists"
     validates = {POD_GROUPS: plugin.CREATE}
 

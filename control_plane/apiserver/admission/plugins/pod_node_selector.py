@@ -1,4 +1,4 @@
-"""Namespaces confine their pods to some nodes: by an annotation, or by the plug-in's configuration file.
+"""Restricts a namespace's pods to certain nodes, by annotation or by configuration file.
 
 Source: kubernetes/plugin/pkg/admission/podnodeselector/admission.go.
 """
@@ -20,7 +20,10 @@ _CONFLICT: Final = "pod node label selector conflicts with its namespace node la
 
 
 def read_configuration(document: Object | None) -> dict[str, str]:
-    """Selectors by namespace; ``clusterDefaultNodeSelector`` among them. Raises: ValueError."""
+    """Returns the selectors by namespace, including ``clusterDefaultNodeSelector``.
+
+    Raises: ValueError.
+    """
     if document is None:
         return {}
     unknown = sorted(set(document) - {SECTION})
@@ -38,7 +41,10 @@ def read_configuration(document: Object | None) -> dict[str, str]:
 
 
 def labels_of(selector: str) -> dict[str, str]:
-    """``a=b,c=d`` as a map. Raises: ValueError with upstream's text."""
+    """Parses ``a=b,c=d`` into a mapping.
+
+    Raises: ValueError with upstream's text.
+    """
     labels: dict[str, str] = {}
     if not selector:
         return labels
@@ -60,12 +66,17 @@ def _conflict(left: Mapping[str, str], right: Mapping[str, str]) -> bool:
 
 
 class PodNodeSelector(plugin.Plugin):
+    """Merges the namespace's node selector into new pods and rejects conflicts."""
+
     name = "PodNodeSelector"
     mutates = {plugin.PODS: plugin.CREATE}
     validates = {plugin.PODS: plugin.CREATE}
 
     def __init__(self, cache: objects.Objects, configuration: Object | None = None) -> None:
-        """Raises: ValueError."""
+        """Reads the configured selectors.
+
+        Raises: ValueError.
+        """
         self._objects = cache
         self._selectors = read_configuration(configuration)
 

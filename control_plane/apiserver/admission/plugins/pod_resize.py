@@ -1,4 +1,4 @@
-"""Changes of a running pod's resources that its node cannot honour are refused.
+"""Admission plugins that reject in-place pod resizes which the node cannot perform.
 
 Source: kubernetes/plugin/pkg/admission/{podresize,nodedeclaredfeatures},
 k8s.io/component-helpers/nodedeclaredfeatures/features/inplacepodresize.
@@ -20,7 +20,7 @@ INIT_CONTAINERS: Final = "InPlacePodVerticalScalingInitContainers"
 
 
 def _node_name(attributes: AdmissionAttributes) -> str:
-    """Empty when there is nothing to check: not bound, or the spec stays as it is."""
+    """Returns the pod's node, or an empty string if the pod is unbound or its spec is unchanged."""
     new, old = attributes.object or {}, attributes.old_object or {}
     if (new.get("spec") or {}) == (old.get("spec") or {}):
         return ""
@@ -35,6 +35,8 @@ def _node(cache: objects.Objects, attributes: AdmissionAttributes, name: str) ->
 
 
 class PodResizeValidator(plugin.Plugin):
+    """Rejects a resize that the pod's node cannot accommodate."""
+
     name = "PodResizeValidator"
     validates = {_RESIZE: plugin.UPDATE}
 
@@ -67,7 +69,7 @@ class PodResizeValidator(plugin.Plugin):
 
 
 class NodeDeclaredFeatureValidator(plugin.Plugin):
-    """Some changes need a feature of the kubelet, which nodes declare in ``status.declaredFeatures``."""
+    """Rejects pod updates that need a feature missing from the node's ``status.declaredFeatures``."""
 
     name = "NodeDeclaredFeatureValidator"
     validates = {plugin.PODS: plugin.UPDATE, _RESIZE: plugin.UPDATE}
@@ -92,7 +94,7 @@ class NodeDeclaredFeatureValidator(plugin.Plugin):
 
 
 def needed_features(old: Object, new: Object) -> list[str]:
-    """What an update of a bound pod asks of its node, in upstream's order."""
+    """Returns the node features that a pod update requires, in upstream's order."""
     before, after = old.get("spec") or {}, new.get("spec") or {}
     needed = []
     if (before.get("resources") or None) != (after.get("resources") or None):

@@ -1,6 +1,6 @@
-"""Pods must meet the level of the pod security standards that their namespace asks for.
+"""Pod Security Admission: enforces the Pod Security Standards level of each namespace.
 
-Workload objects are only warned about: their pods are judged when they come.
+Workload objects only get warnings. Their pods are checked when they are created.
 
 Source: k8s.io/pod-security-admission/admission/admission.go.
 """
@@ -16,7 +16,7 @@ from control_plane.apiserver.admission.pod_security import policy
 
 _NAMESPACES = plugin.Target("", "namespaces")
 _EPHEMERAL = plugin.Target("", "pods", "ephemeralcontainers")
-#: Where a workload's pod template is.
+#: The path of the pod template in each workload kind.
 _TEMPLATES: dict[plugin.Target, tuple[str, ...]] = {
     plugin.Target("", "podtemplates"): ("template",),
     plugin.Target("", "replicationcontrollers"): ("spec", "template"),
@@ -27,11 +27,13 @@ _TEMPLATES: dict[plugin.Target, tuple[str, ...]] = {
     plugin.Target("batch", "jobs"): ("spec", "template"),
     plugin.Target("batch", "cronjobs"): ("spec", "jobTemplate", "spec", "template"),
 }
-#: Existing pods are looked at when a namespace gets stricter: this many at most.
+#: The maximum number of existing pods to check when a namespace's level is raised.
 MAX_EXISTING = 3000
 
 
 class PodSecurity(plugin.Plugin):
+    """Checks pods, pod templates and namespace labels against the Pod Security Standards."""
+
     name = "PodSecurity"
     validates = {
         plugin.PODS: plugin.WRITE,
@@ -41,7 +43,10 @@ class PodSecurity(plugin.Plugin):
     }
 
     def __init__(self, cache: objects.Objects, configuration: Object | None = None) -> None:
-        """Raises: UsageError, ValueError for a configuration that cannot be."""
+        """Reads the configured defaults and exemptions.
+
+        Raises: UsageError, ValueError for an invalid configuration.
+        """
         self._objects = cache
         self._configuration = policy.read_configuration(configuration)
 
@@ -83,7 +88,7 @@ class PodSecurity(plugin.Plugin):
         await budget.run(self._judge, attributes, template, found, enforce=is_pod)
 
     def _exempt(self, attributes: AdmissionAttributes) -> str:
-        """Why the standards do not concern this request; empty when they do."""
+        """Returns the reason why the request is exempt, or an empty string."""
         exemptions = self._configuration.exemptions
         if attributes.namespace in exemptions.namespaces:
             return "namespace"
@@ -92,7 +97,7 @@ class PodSecurity(plugin.Plugin):
     def _judge(
         self, attributes: AdmissionAttributes, pod: Object, found: policy.Policy, *, enforce: bool
     ) -> None:
-        """Audit is told in any case, the client is warned only about what is let in."""
+        """Evaluates a pod. Violations are always audited, but only admitted pods cause warnings."""
         annotations = attributes.context.audit_annotations
         refused = ""
         if enforce:
@@ -148,7 +153,7 @@ class PodSecurity(plugin.Plugin):
                 )
 
     def _existing(self, namespace: str, enforce: policy.LevelVersion) -> list[str]:
-        """What would not come back if it went: one line for all pods with the same violations."""
+        """Returns warnings for existing pods that violate the level, grouped by violation."""
         by_violations: dict[str, list[str]] = {}
         entries = self._objects.store.scan("pods", namespace)
         exempt = self._configuration.exemptions.runtime_classes
@@ -179,8 +184,7 @@ class PodSecurity(plugin.Plugin):
 
 
 def _matters(old: Object, new: Object) -> bool:
-    """Whether an update touches what the standards are about: of a running pod only images, added containers
-    and seccomp annotations can change."""
+    """Whether an update changes images, containers or seccomp annotations, and so needs a new check."""
     annotations, old_annotations = meta.annotations_of(new), meta.annotations_of(old)
     prefix = "seccomp.security.alpha.kubernetes.io/pod"
     if annotations.get(prefix) != old_annotations.get(prefix):

@@ -1,4 +1,4 @@
-"""Namespaces give their pods tolerations and say which ones pods may have at all.
+"""Applies per-namespace default tolerations and toleration allowlists.
 
 Source: kubernetes/plugin/pkg/admission/podtolerationrestriction/admission.go, pkg/util/tolerations.
 """
@@ -30,6 +30,8 @@ _EFFECTS: Final = ("NoExecute", "NoSchedule", "PreferNoSchedule")
 
 
 class Toleration(msgspec.Struct, rename="camel", forbid_unknown_fields=True, omit_defaults=True):
+    """A toleration in the plugin's configuration."""
+
     key: str = ""
     operator: str = ""
     value: str = ""
@@ -38,14 +40,17 @@ class Toleration(msgspec.Struct, rename="camel", forbid_unknown_fields=True, omi
 
 
 class Configuration(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """Of namespaces that have no annotations of their own."""
+    """The cluster-wide settings, for namespaces without toleration annotations."""
 
     default: tuple[Toleration, ...] = ()
     whitelist: tuple[Toleration, ...] = ()
 
 
 def read_configuration(document: Object | None) -> Configuration:
-    """Raises: UsageError, ValueError for a configuration that cannot be."""
+    """Decodes and validates the plugin's configuration.
+
+    Raises: UsageError, ValueError for an invalid configuration.
+    """
     if document is None:
         return Configuration()
     found = (document.get("apiVersion"), document.get("kind"))
@@ -99,7 +104,7 @@ def is_superset(wide: Object, narrow: Object) -> bool:
 
 
 def merge(first: Sequence[Object], second: Sequence[Object]) -> list[Object]:
-    """Both lists in order, without what another toleration covers."""
+    """Concatenates two lists and drops the tolerations that another one covers."""
     every = [*first, *second]
     merged: list[Object] = []
     for index, toleration in enumerate(every):
@@ -113,12 +118,17 @@ def merge(first: Sequence[Object], second: Sequence[Object]) -> list[Object]:
 
 
 class PodTolerationRestriction(plugin.Plugin):
+    """Adds the namespace's default tolerations to pods and rejects those outside its allowlist."""
+
     name = "PodTolerationRestriction"
     mutates = {plugin.PODS: plugin.WRITE}
     validates = {plugin.PODS: plugin.WRITE}
 
     def __init__(self, cache: objects.Objects, configuration: Object | None = None) -> None:
-        """Raises: UsageError, ValueError."""
+        """Reads the cluster-wide defaults and allowlist.
+
+        Raises: UsageError, ValueError.
+        """
         self._objects = cache
         found = read_configuration(configuration)
         self._default: list[Object] = [msgspec.to_builtins(item) for item in found.default]
@@ -152,7 +162,7 @@ class PodTolerationRestriction(plugin.Plugin):
             )
 
     async def _of_namespace(self, attributes: AdmissionAttributes, annotation: str) -> list[Object] | None:
-        """None if the namespace says nothing; an empty list is an answer."""
+        """Returns the tolerations in a namespace annotation, or None if the annotation is absent."""
         namespace = await self._objects.get("namespaces", "", attributes.namespace)
         if namespace is None:
             raise errors.not_found("namespaces", attributes.namespace)

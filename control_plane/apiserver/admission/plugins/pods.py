@@ -1,4 +1,4 @@
-"""Small plug-ins on pods that are off unless asked for.
+"""Small admission plugins for pods that are disabled by default.
 
 Source: kubernetes/plugin/pkg/admission/{alwayspullimages,antiaffinity}.
 """
@@ -12,7 +12,7 @@ from control_plane.apiserver.authorization import node_graph
 
 
 class AlwaysPullImages(plugin.Plugin):
-    """Who runs an image must be able to pull it, also where a node has it already."""
+    """Forces ``imagePullPolicy: Always``, so that a cached image cannot be used without credentials."""
 
     name = "AlwaysPullImages"
     mutates = {plugin.PODS: plugin.WRITE, plugin.Target("", "pods", "ephemeralcontainers"): plugin.UPDATE}
@@ -55,7 +55,7 @@ class AlwaysPullImages(plugin.Plugin):
 
 
 def _brings_no_image(attributes: AdmissionAttributes) -> bool:
-    """Running pods keep the policy they came with."""
+    """Whether this is an update without a new image, which keeps the existing pull policies."""
     if attributes.operation != "UPDATE":
         return False
     old, new = (
@@ -66,6 +66,8 @@ def _brings_no_image(attributes: AdmissionAttributes) -> bool:
 
 
 class LimitPodHardAntiAffinityTopology(plugin.Plugin):
+    """Rejects required pod anti-affinity with a topology key other than the hostname."""
+
     name = "LimitPodHardAntiAffinityTopology"
     validates = {plugin.PODS: plugin.WRITE}
 

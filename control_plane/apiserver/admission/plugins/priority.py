@@ -1,4 +1,4 @@
-"""The priority of a pod, or of a group of them, comes from its class alone.
+"""The Priority plugin, which resolves PriorityClasses.
 
 Source: kubernetes/plugin/pkg/admission/priority.
 """
@@ -18,13 +18,15 @@ _CLASSES = plugin.Target("scheduling.k8s.io", "priorityclasses")
 
 
 class Priority(plugin.Plugin):
+    """Sets the priority of pods and PodGroups from their class, and allows one default class."""
+
     name = "Priority"
     mutates = {plugin.PODS: plugin.WRITE, pod_groups.POD_GROUPS: plugin.CREATE}
     validates = {_CLASSES: plugin.WRITE}
 
     def __init__(self, cache: objects.Objects) -> None:
         self._objects = cache
-        #: The classes that were looked through last, and the default one of them.
+        #: The most recently scanned classes and their default.
         self._known: tuple[Sequence[Entry], Object | None] = ((), None)
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
@@ -81,7 +83,7 @@ class Priority(plugin.Plugin):
         )
 
     def _default(self) -> Object | None:
-        """Two API servers may have let two defaults in: the smaller one counts."""
+        """Returns the default class. If concurrent writes created several, the lowest value wins."""
         entries = self._objects.store.scan("priorityclasses")
         if entries != self._known[0]:
             defaults = [c for c in self._objects.list("priorityclasses") if c.get("globalDefault")]

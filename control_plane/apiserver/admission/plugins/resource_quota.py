@@ -1,7 +1,6 @@
-"""Resource quotas: what does not fit is refused; what fits is reserved in the quota's status before it is
-stored.
+"""The ResourceQuota plugin, which reserves usage in a quota's status before an object is stored.
 
-Last in the chain, so that nothing is reserved for an object that another plug-in refuses.
+It runs last, so that nothing is reserved for an object that another plugin rejects.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/resourcequota (controller.go),
 kubernetes/pkg/quota/v1/evaluator/core.
@@ -23,7 +22,7 @@ from control_plane.apiserver.admission.quota import status, usage
 from control_plane.apiserver.storage.interface import Store
 from control_plane.component_base import configfile
 
-#: Kinds whose use of a quota may change without a new object.
+#: Resources whose usage can change in an update.
 _UPDATED = frozenset(("pods", "services", "persistentvolumeclaims"))
 _MUST_SPECIFY = frozenset(
     f"{prefix}{name}" for prefix in ("", "requests.", "limits.") for name in ("cpu", "memory")
@@ -36,6 +35,8 @@ API_VERSIONS: Final = (
 
 
 class ScopeRequirement(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """A scope selector requirement in the plugin's configuration."""
+
     scope_name: str
     operator: str
     values: tuple[str, ...] = ()
@@ -45,13 +46,16 @@ class ScopeRequirement(msgspec.Struct, frozen=True, rename="camel", forbid_unkno
         return {"scopeName": self.scope_name, "operator": self.operator, "values": self.values}
 
     def __str__(self) -> str:
-        """As Go prints it."""
+        """Formats the requirement as Go does."""
         return f"{{{self.scope_name} {self.operator} [{' '.join(self.values)}]}}"
 
 
 class LimitedResource(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """What may only be used where a quota covers it. ``match_contains``: parts of the names that a quota
-    limits, for instance ``.storageclass.storage.k8s.io/requests.storage``."""
+    """A resource that can only be used where a quota covers it.
+
+    ``match_contains`` holds substrings of quota names, such as
+    ``.storageclass.storage.k8s.io/requests.storage``.
+    """
 
     resource: str
     api_group: str = ""
@@ -64,7 +68,10 @@ class _File(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=T
 
 
 def read_configuration(document: Object | None) -> tuple[LimitedResource, ...]:
-    """Raises: UsageError, ValueError for a configuration that cannot be."""
+    """Decodes and validates the plugin's configuration.
+
+    Raises: UsageError, ValueError for an invalid configuration.
+    """
     if document is None:
         return ()
     kinds = ("ResourceQuotaConfiguration", "Configuration")
@@ -80,10 +87,15 @@ def read_configuration(document: Object | None) -> tuple[LimitedResource, ...]:
 
 
 class ResourceQuota(plugin.Plugin):
+    """Rejects requests that would exceed a quota, and records the usage of the others."""
+
     name = "ResourceQuota"
 
     def __init__(self, cache: objects.Objects, configuration: Object | None = None) -> None:
-        """Raises: UsageError, ValueError for a configuration that cannot be."""
+        """Reads the configured limited resources.
+
+        Raises: UsageError, ValueError for an invalid configuration.
+        """
         self._objects = cache
         self._limited = read_configuration(configuration)
 
@@ -140,7 +152,7 @@ class ResourceQuota(plugin.Plugin):
     def _must_be_covered(
         self, attributes: AdmissionAttributes, obj: Object
     ) -> tuple[set[str], list[ScopeRequirement]]:
-        """Names and scopes that the configuration limits and this object uses: a quota has to have them."""
+        """Returns the limited resource names and scopes that the object uses, which need a quota."""
         group, resource = attributes.group, attributes.resource
         if not self._limited:
             return set(), []
@@ -163,7 +175,7 @@ class ResourceQuota(plugin.Plugin):
         return names, scopes
 
     def _counted_before(self, attributes: AdmissionAttributes, quota: Object) -> Object | None:
-        """The object as this quota has counted it; None if it is new, or comes from under other quotas."""
+        """Returns the old object if this quota already counts it, otherwise None."""
         old = attributes.old_object if attributes.operation == "UPDATE" else None
         if old is None or not usage.matches_scopes(quota, attributes.group, attributes.resource, old):
             return None
@@ -195,12 +207,12 @@ class ResourceQuota(plugin.Plugin):
         try:
             await store.update(status.PREFIX, namespace, name, transform)
         except KeyError:
-            # The quota was deleted in the meantime: it limits nothing any more.
+            # The quota was deleted concurrently.
             return
 
 
 def _growth(group: str, resource: str, obj: Object, old: Object | None, store: Store) -> usage.Usage:
-    """What more an object uses than before; empty when nothing grows."""
+    """Returns the usage that increases compared with the old object."""
     asked = usage.of_object(group, resource, obj, store=store)
     if old is not None:
         asked = usage.subtract(asked, usage.of_object(group, resource, old, store=store))
@@ -212,7 +224,7 @@ def _shown(amounts: Mapping[str, str], names: set[str]) -> str:
 
 
 def _unspecified(pod: Object, names: set[str]) -> str:
-    """Every container must state what the quota limits, else it would use it uncounted."""
+    """Describes the containers that omit a resource which the quota limits."""
     spec = pod.get("spec") or {}
     overall = spec.get("resources") or {}
     missing: dict[str, list[str]] = {}

@@ -1,4 +1,4 @@
-"""What a runtime class adds to its pods: overhead, and where they can run.
+"""The RuntimeClass admission plugin.
 
 Source: kubernetes/plugin/pkg/admission/runtimeclass.
 """
@@ -12,6 +12,8 @@ from control_plane.apiserver.admission.interface import AdmissionAttributes
 
 
 class RuntimeClass(plugin.Plugin):
+    """Applies the overhead and scheduling constraints of a RuntimeClass to new pods."""
+
     name = "RuntimeClass"
     mutates = {plugin.PODS: plugin.CREATE}
     validates = {plugin.PODS: plugin.CREATE}

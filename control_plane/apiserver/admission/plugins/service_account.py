@@ -1,5 +1,4 @@
-"""Every pod runs as a service account and finds a token of it, the cluster's CA and its namespace in a
-volume.
+"""The ServiceAccount admission plugin.
 
 Source: kubernetes/plugin/pkg/admission/serviceaccount/admission.go.
 """
@@ -22,13 +21,15 @@ MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 VOLUME_PREFIX = "kube-api-access-"
 TOKEN_SECONDS = 3607
 ENFORCE_MOUNTABLE = "kubernetes.io/enforce-mountable-secrets"
-#: What names are made of: no vowels (no words), no 0, 1 and 3 (mistaken for letters).
+#: Generated names omit vowels to avoid words, and 0, 1 and 3 because they look like letters.
 _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
-#: A namespace's default account comes a moment after the namespace: pauses between looks for it, in seconds.
+#: Retry delays in seconds. The default service account is created shortly after its namespace.
 DEFAULT_PAUSES = (0.005, 0.01, 0.02, 0.05, *(0.1,) * 8)
 
 
 class ServiceAccount(plugin.Plugin):
+    """Assigns a service account to each pod and mounts its token, the cluster CA and the namespace."""
+
     name = "ServiceAccount"
     mutates = {plugin.PODS: plugin.CREATE}
     validates = {

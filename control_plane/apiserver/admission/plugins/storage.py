@@ -1,4 +1,4 @@
-"""Claims get a class, claims and volumes a finalizer, and only some claims may grow.
+"""Admission plugins for PVCs and PersistentVolumes.
 
 Source: kubernetes/plugin/pkg/admission/storage/{storageclass/setdefault,storageobjectinuseprotection,
 persistentvolume/resize}.
@@ -28,13 +28,15 @@ _FINALIZERS = {
 
 
 def newest(candidates: Iterable[Object]) -> Object | None:
-    """The one created last; of several at once the first by name."""
+    """Returns the most recently created object. Ties are broken by name."""
     ordered = sorted(candidates, key=meta.name_of)
     ordered.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)
     return ordered[0] if ordered else None
 
 
 class DefaultStorageClass(plugin.Plugin):
+    """Assigns the default StorageClass to new PVCs that do not name one."""
+
     name = "DefaultStorageClass"
     mutates = {_CLAIMS: plugin.CREATE}
 
@@ -45,7 +47,7 @@ class DefaultStorageClass(plugin.Plugin):
         assert attributes.object is not None
         claim = attributes.object
         spec = claim.setdefault("spec", {})
-        # An empty name is a choice too: no class.
+        # An empty name explicitly selects no class.
         if spec.get("storageClassName") is not None or CLASS_ANNOTATION in meta.annotations_of(claim):
             return
         default = newest(c for c in self._objects.list("storageclasses") if _is_default(c))
@@ -59,6 +61,8 @@ def _is_default(storage_class: Object) -> bool:
 
 
 class StorageObjectInUseProtection(plugin.Plugin):
+    """Adds the finalizers that prevent the deletion of storage objects in use."""
+
     name = "StorageObjectInUseProtection"
     mutates = {target: plugin.CREATE for target in _FINALIZERS}
 
@@ -72,6 +76,8 @@ class StorageObjectInUseProtection(plugin.Plugin):
 
 
 class PersistentVolumeClaimResize(plugin.Plugin):
+    """Allows a PVC to grow only if its StorageClass permits volume expansion."""
+
     name = "PersistentVolumeClaimResize"
     validates = {_CLAIMS: plugin.UPDATE}
 

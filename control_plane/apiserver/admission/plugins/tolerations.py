@@ -1,4 +1,4 @@
-"""Tolerations that pods get: of dead nodes for a while, of nodes with the devices that they ask for.
+"""Admission plugins that add tolerations to pods.
 
 Source: kubernetes/plugin/pkg/admission/{defaulttolerationseconds,extendedresourcetoleration}.
 """
@@ -16,6 +16,8 @@ UNREACHABLE = "node.kubernetes.io/unreachable"
 
 
 class DefaultTolerationSeconds(plugin.Plugin):
+    """Makes pods tolerate not-ready and unreachable nodes for a limited time."""
+
     name = "DefaultTolerationSeconds"
     mutates = {plugin.PODS: plugin.WRITE}
 
@@ -40,6 +42,8 @@ def _tolerates(toleration: Object, key: str) -> bool:
 
 
 class ExtendedResourceToleration(plugin.Plugin):
+    """Adds a toleration for each extended resource that a pod requests."""
+
     name = "ExtendedResourceToleration"
     mutates = {plugin.PODS: plugin.WRITE}
 

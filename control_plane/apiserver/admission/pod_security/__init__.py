@@ -1,1 +1,1 @@
-"""The pod security standards: what the levels baseline and restricted forbid."""
+"""The baseline and restricted levels of the Pod Security Standards."""

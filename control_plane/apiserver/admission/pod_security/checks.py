@@ -1,7 +1,6 @@
-"""Each rule of the pod security standards as a pure function: a pod's spec → what is wrong with it, or
-nothing.
+"""The checks of the Pod Security Standards, as pure functions.
 
-Two tables give their order. A rule of ``restricted`` may take the place of one of ``baseline``.
+Two tables define their order. A restricted check can replace a baseline check.
 
 Source: k8s.io/pod-security-admission/policy (check_*.go, registry.go).
 """
@@ -18,6 +17,8 @@ from control_plane.api.meta import Object
 
 
 class Violation(msgspec.Struct, frozen=True):
+    """A failed check and the fields that caused it."""
+
     reason: str
     detail: str = ""
 
@@ -25,12 +26,12 @@ class Violation(msgspec.Struct, frozen=True):
         return f"{self.reason} ({self.detail})" if self.detail else self.reason
 
 
-#: A pod (or template) and the minor version of the standards → what is wrong.
+#: Takes a pod or template and the minor version of the standards.
 Check = Callable[[Object, int], Violation | None]
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """``since``: the minor version that brought it. ``replaces``: rules of ``baseline`` that it contains."""
+    """A check, the minor version that introduced it and the baseline checks that it replaces."""
 
     name: str
     check: Check
@@ -79,7 +80,7 @@ _SELINUX_TYPES: Final = {
     "container_kvm_t": 0,
     "container_engine_t": 31,
 }
-#: Since when windows pods are spared what only linux knows, and since when a user namespace relaxes things.
+#: The minor versions that exempt Windows pods from Linux-only checks and relax checks for user namespaces.
 _WINDOWS_SPARED: Final = 25
 _USER_NAMESPACES: Final = 35
 _VOLUMES: Final = frozenset(
@@ -129,7 +130,7 @@ def _plural(word: str, count: int) -> str:
 
 
 def _named(kind: str, names: list[str]) -> str:
-    """``container "a"``, ``containers "a", "b"``."""
+    """Formats names as ``container "a"`` or ``containers "a", "b"``."""
     return f"{_plural(kind, len(names))} {quoted(names)}"
 
 
@@ -306,7 +307,7 @@ def _seccomp(owner: Object) -> str:
 
 _SECCOMP_POD: Final = "seccomp.security.alpha.kubernetes.io/pod"
 _SECCOMP_CONTAINER: Final = "container.seccomp.security.alpha.kubernetes.io/"
-#: Since when the profiles are fields of their own.
+#: The minor version in which seccomp fields replaced the annotations.
 _SECCOMP_FIELDS: Final = 19
 
 
@@ -414,7 +415,7 @@ def run_as_non_root(pod: Object, minor: int) -> Violation | None:
         return None
     pod_value = _pod_context(pod).get("runAsNonRoot")
     explicit = _names(pod, lambda c: _context(c).get("runAsNonRoot") is False)
-    # What a container does not say, its pod says for it: a pod's "false" matters only to such containers.
+    # Containers that do not set the field inherit the pod's value.
     implicit = _names(pod, lambda c: _context(c).get("runAsNonRoot") is None)
     if pod_value is False or explicit:
         setters = _setters(pod_value is False, explicit)
@@ -476,7 +477,7 @@ RESTRICTED: Final[tuple[Rule, ...]] = (
 
 
 def evaluate(level: str, minor: int, pod: Object) -> list[Violation]:
-    """Everything that a pod breaks at a level, in upstream's order; empty when it may run.
+    """Returns the pod's violations of a level, in upstream's order.
 
     ``minor`` is the version of the standards (1.<minor>).
     """

@@ -1,4 +1,4 @@
-"""Which level a namespace asks for, read from its labels.
+"""Reads the Pod Security levels from namespace labels and the plugin's configuration.
 
 Source: k8s.io/pod-security-admission/api/helpers.go.
 """
@@ -25,7 +25,7 @@ _VERSION = re.compile(r"v1\.([0-9]|[1-9][0-9]*)")
 
 
 class LevelVersion(msgspec.Struct, frozen=True):
-    """``version`` as written: ``latest`` or ``v1.<minor>``."""
+    """A level and its version, which is ``latest`` or ``v1.<minor>``."""
 
     level: str = "privileged"
     version: str = "latest"
@@ -42,11 +42,13 @@ class LevelVersion(msgspec.Struct, frozen=True):
         return ", ".join(map(str, checks.evaluate(self.level, self.minor, pod)))
 
     def reasons(self, pod: dict[str, object]) -> str:
-        """The violations without what exactly is wrong."""
+        """Lists the violations without their details."""
         return ", ".join(found.reason for found in checks.evaluate(self.level, self.minor, pod))
 
 
 class Policy(msgspec.Struct, frozen=True):
+    """A namespace's levels for the enforce, audit and warn modes."""
+
     enforce: LevelVersion = LevelVersion()
     audit: LevelVersion = LevelVersion()
     warn: LevelVersion = LevelVersion()
@@ -62,7 +64,7 @@ PRIVILEGED: Final = Policy()
 def of_labels(
     labels: Mapping[str, str], defaults: Policy = PRIVILEGED
 ) -> tuple[Policy, list[errors.FieldError]]:
-    """The policy and what is wrong with the labels; an unreadable ``enforce`` counts as ``restricted``."""
+    """Returns the policy and any label errors. An invalid ``enforce`` level means ``restricted``."""
     if not any(key.startswith(PREFIX) for key in labels):
         return defaults, []
     problems: list[errors.FieldError] = []
@@ -98,6 +100,8 @@ class _Defaults(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
 
 
 class Exemptions(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The users, namespaces and RuntimeClasses that Pod Security Admission skips."""
+
     usernames: frozenset[str] = frozenset()
     namespaces: frozenset[str] = frozenset()
     runtime_classes: frozenset[str] = frozenset()
@@ -109,15 +113,16 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """What namespaces without labels get, and whom the standards do not concern."""
+    """The default policy for unlabeled namespaces, and the exemptions."""
 
     defaults: Policy = Policy()
     exemptions: Exemptions = Exemptions()
 
 
 def read_configuration(document: Object | None) -> Configuration:
-    """Raises: UsageError, ValueError for a configuration that cannot be.
+    """Decodes and validates a PodSecurityConfiguration.
 
+    Raises: UsageError, ValueError for an invalid configuration.
     Source: k8s.io/pod-security-admission/admission/api (load, v1, validation).
     """
     if document is None:

@@ -1,8 +1,7 @@
-"""Admission policies: expressions that validate or change objects, kept as objects of the cluster.
+"""Validating and mutating admission policies, which are written in CEL.
 
-`definition` is what policies and bindings say, `source` those that there are now, `selection` which of them a
-request is for and with which parameters, `evaluation` runs their expressions (and alone imports the engine),
-and `validating` and `mutating` are the two plug-ins.
+`definition` parses policies and bindings, `source` tracks them, `selection` matches them to a request, and
+`evaluation` runs their expressions. `validating` and `mutating` are the two plugins.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy.
 """

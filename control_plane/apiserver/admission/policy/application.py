@@ -1,4 +1,4 @@
-"""Makes the changes that mutations want.
+"""Applies the patches that mutating admission policies produce.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch/{json_patch,smd}.go.
 """
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class NotApplicable(Exception):
-    """A patch that does not fit the object."""
+    """The patch cannot be applied to the object."""
 
 
 async def apply(
@@ -47,7 +47,7 @@ async def apply(
 
 
 def _json_patched(obj: Object, operations: list[Any]) -> Object | None:
-    """None when a test fails: then nothing is to be changed."""
+    """Applies a JSON patch. Returns None if a ``test`` operation fails, which means no change."""
     try:
         patched = patch.json_patch(obj, operations)
     except errors.StatusError as error:
@@ -90,7 +90,7 @@ def _merged(inputs: evaluation.Inputs, configuration: Object, kinds: Kinds) -> O
 
 
 def _atomics(type_: structured.Type, value: Any, path: str) -> list[str]:
-    """Paths of what could only be replaced as a whole, which would lose what is there."""
+    """Returns the paths of atomic values, whose existing content a merge would overwrite."""
     found: list[str] = []
     if isinstance(type_, structured.AtomicMap):
         if isinstance(value, dict):

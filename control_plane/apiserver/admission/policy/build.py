@@ -1,4 +1,4 @@
-"""The two plug-ins, from the parts of the admission chain."""
+"""Builds the admission policy plugins."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ class PolicyConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 
 def _add_files(source: Source, plugin: str, document: Object | None, folders: manifests.Folders) -> None:
-    """Raises: UsageError."""
+    """Adds the configured static manifest directory to the source.
+
+    Raises: UsageError.
+    """
     if document is None:
         return
     body = configfile.versioned(document, plugin, _API_VERSIONS, f"{plugin}Configuration")

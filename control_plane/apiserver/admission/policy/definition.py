@@ -1,4 +1,4 @@
-"""Policies and bindings as the plug-ins use them, made when they change.
+"""Parses admission policies and bindings whenever they change.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/{generic,validating,mutating}/accessor.go.
 """
@@ -17,11 +17,15 @@ _OBJECTS_NAMED: Final = ("metadata", "spec", "status")
 
 
 class Condition(msgspec.Struct, frozen=True):
+    """A named CEL expression: a match condition or a variable."""
+
     name: str
     expression: str
 
 
 class Validation(msgspec.Struct, frozen=True):
+    """A validation expression with the message and reason for a failure."""
+
     expression: str
     message: str
     message_expression: str
@@ -29,28 +33,32 @@ class Validation(msgspec.Struct, frozen=True):
 
 
 class Annotation(msgspec.Struct, frozen=True):
+    """An audit annotation whose value comes from an expression."""
+
     key: str
     expression: str
 
 
 class Mutation(msgspec.Struct, frozen=True):
-    """``patch_type``: JSONPatch or ApplyConfiguration."""
+    """A mutation expression. ``patch_type`` is JSONPatch or ApplyConfiguration."""
 
     patch_type: str
     expression: str
 
 
 class ParamKind(msgspec.Struct, frozen=True):
+    """The kind of a policy's parameter objects."""
+
     api_version: str
     kind: str
 
     def __str__(self) -> str:
-        """As Go prints it in messages."""
+        """Formats the kind as upstream's messages do."""
         return f"&ParamKind{{APIVersion:{self.api_version},Kind:{self.kind},}}"
 
 
 class ParamRef(msgspec.Struct, frozen=True):
-    """``selector``: None when objects are chosen by name. ``deny``: no parameters are an error."""
+    """Selects parameter objects by name or selector. With ``deny``, finding none is an error."""
 
     name: str
     namespace: str
@@ -59,7 +67,7 @@ class ParamRef(msgspec.Struct, frozen=True):
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """``problem``: why its constraints cannot be used."""
+    """A parsed policy. ``problem`` is set if its match constraints are invalid."""
 
     name: str
     criteria: matching.Criteria
@@ -75,6 +83,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 class Binding(msgspec.Struct, frozen=True, kw_only=True, eq=False):
+    """A parsed binding, which applies a policy to resources and supplies its parameters."""
+
     name: str
     policy: str
     criteria: matching.Criteria
@@ -158,7 +168,7 @@ def binding(obj: Object) -> Binding:
 
 
 def namespace_object(namespace: Object | None) -> Object | None:
-    """What expressions see of a Namespace: not its kind, and of its metadata nothing that clients keep."""
+    """Returns ``namespaceObject``: the Namespace without its kind, managed fields and owners."""
     if namespace is None:
         return None
     seen: Object = {name: namespace[name] for name in _OBJECTS_NAMED if name in namespace}

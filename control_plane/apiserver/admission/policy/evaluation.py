@@ -1,8 +1,8 @@
-"""Runs a policy's expressions for one request. The only module here that imports the engine; loaded with the
-first policy that matches something.
+"""Evaluates a policy's CEL expressions for one request.
 
-Nothing waits: what an expression asks the authorizer is answered between two runs (`authz.answering`), so
-`run` functions may be called more than once and keep no state.
+Only this module of the package imports the CEL engine, and it is loaded when a policy first matches.
+Evaluation is synchronous: authorization checks are resolved between runs (`authz.answering`), so `run`
+functions can be called repeatedly and must be stateless.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/validator.go, policy/mutating/patch,
 pkg/admission/plugin/cel (condition.go, composition.go).
@@ -34,11 +34,11 @@ Compiled = Program | errors.CompileError
 
 
 class Failed(Exception):
-    """An expression that gave no value."""
+    """An expression could not be evaluated."""
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """What one validation says. ``error``: it could not be evaluated, and the failure policy has decided."""
+    """The result of one validation. ``error`` means that the failure policy decided it."""
 
     deny: bool
     message: str = ""
@@ -52,7 +52,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Noted(msgspec.Struct, frozen=True):
-    """What one audit annotation says; ``error`` denies the request."""
+    """The result of one audit annotation. An ``error`` denies the request."""
 
     key: str
     value: str = ""
@@ -60,8 +60,11 @@ class Noted(msgspec.Struct, frozen=True):
 
 
 class Matching(msgspec.Struct, frozen=True):
-    """Whether the match conditions are fulfilled, how many of them had errors, and what these amount to for a
-    policy that fails closed. ``excluded``: one was false."""
+    """The result of a policy's match conditions.
+
+    ``failure`` describes the errors for a policy that fails closed. ``excluded`` means that a condition was
+    false.
+    """
 
     fulfilled: bool
     errors: int = 0
@@ -70,20 +73,22 @@ class Matching(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
+    """The complete result of a validating policy."""
+
     decisions: tuple[Decision, ...] = ()
     annotations: tuple[Noted, ...] = ()
     matching: Matching = Matching(True)
 
 
 class Patch(msgspec.Struct, frozen=True):
-    """What a mutation wants: JSON patch operations, or a configuration to apply."""
+    """The result of a mutation: JSON patch operations or an apply configuration."""
 
     operations: list[Any] | None = None
     configuration: Object | None = None
 
 
 class Inputs(msgspec.Struct, frozen=True):
-    """What expressions see of a request. ``request`` is the AdmissionRequest without the objects."""
+    """The variables for a policy's expressions. ``request`` omits the objects."""
 
     obj: Object | None
     old: Object | None
@@ -95,7 +100,7 @@ class Inputs(msgspec.Struct, frozen=True):
 
 
 def error_type(message: str) -> str:
-    """What metrics call it."""
+    """Returns the metric label for an error message."""
     if message.startswith("compilation error"):
         return "compile_error"
     if message.startswith("validation failed due to running out of cost budget"):
@@ -169,7 +174,7 @@ class Evaluator:
         return Matching(False, len(problems), failure)
 
     def validate(self, inputs: Inputs, answers: authz.Answers) -> Result:
-        """Everything that a policy that validates says about a request."""
+        """Evaluates the match conditions, validations and audit annotations."""
         fail_closed = not self.policy.fail_open
         matching = self.matches(inputs, answers)
         if matching.failure:
@@ -215,7 +220,7 @@ class Evaluator:
             try:
                 text = _message(message.evaluate(bindings, budget.now))
             except errors.EvaluationError:
-                # The plain message, or the expression, says what is wrong.
+                # Fall back to the static message or the expression text.
                 text = ""
             except errors.BudgetExceeded as error:
                 failed = f"failed messageExpression: {error}"
@@ -246,7 +251,10 @@ class Evaluator:
         return (Noted(annotation.key, error=text),)
 
     def mutate(self, index: int, inputs: Inputs, answers: authz.Answers) -> Patch:
-        """What one mutation wants. Raises Failed."""
+        """Evaluates one mutation and returns its patch.
+
+        Raises: Failed.
+        """
         mutation, program = self.mutations[index]
         budget = _Shared(limits.RUNTIME_CEL_COST_BUDGET)
         bindings = self._bindings(inputs, answers, budget)
@@ -303,7 +311,7 @@ _RESULTS: Final = {
 
 
 class _Shared:
-    """The budget that variables are reckoned with: that of who asks for them first."""
+    """The current cost budget. A variable is charged to the first expression that reads it."""
 
     __slots__ = ("now",)
 
@@ -319,7 +327,10 @@ def _compiled(compile_: Callable[[], Program]) -> Compiled:
 
 
 def _evaluate(expression: str, program: Compiled, bindings: dict[str, Any], budget: Budget) -> Any:
-    """Raises: Failed, BudgetExceeded."""
+    """Evaluates one expression within the cost budget.
+
+    Raises: Failed, BudgetExceeded.
+    """
     if isinstance(program, errors.CompileError):
         raise Failed(f"compilation error: {program}")
     try:
@@ -343,7 +354,7 @@ def _variable(name: str, program: Compiled, bindings: dict[str, Any], budget: _S
 
 
 def _message(value: Any) -> str:
-    """A message that fits into one line of reasonable length, or none."""
+    """Returns the message, or an empty string if it is too long or has several lines."""
     text = value.strip() if isinstance(value, str) else ""
     if len(text.encode("utf-8", "replace")) > limits.MAX_EVALUATED_MESSAGE_EXPRESSION_SIZE_BYTES:
         return ""
@@ -369,7 +380,10 @@ def _operation(item: dict[str, Any]) -> Object:
 
 
 def _json(value: Any) -> Any:
-    """Raises Failed for what JSON does not have."""
+    """Converts a CEL value to JSON.
+
+    Raises: Failed for a type that JSON cannot represent.
+    """
     unfit = _unfit(value)
     if unfit:
         raise Failed(f"JSONPath valueExpression evaluated to a type that could not marshal to JSON: {unfit}")
@@ -386,7 +400,7 @@ def _unfit(value: Any) -> str:
 
 
 def authorize_with(authorizer: Authorizer, user: UserInfo) -> Callable[[authz.Check], Any]:
-    """Answers what expressions ask, for the user of the request or for a service account."""
+    """Returns a function that resolves CEL authorization checks for the user or a service account."""
 
     async def authorize(check: authz.Check) -> authz.Answer:
         who = user

@@ -1,4 +1,4 @@
-"""A request as a policy's expressions are told it, and the answers of the authorizer that they share.
+"""Builds the inputs of policy expressions and shares authorization results within a request.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/cel/condition.go (CreateAdmissionRequest).
 """
@@ -26,7 +26,7 @@ _NOT_SEEN = ("uid", "object", "oldObject")
 
 
 def evaluator(hook: Hook) -> evaluation.Evaluator:
-    """Compiled when the first request needs it."""
+    """Returns the policy's evaluator, which is compiled on first use."""
     if hook.evaluator is None:
         from control_plane.apiserver.admission.policy import evaluation
 
@@ -36,7 +36,7 @@ def evaluator(hook: Hook) -> evaluation.Evaluator:
 
 
 def count(matching_: evaluation.Matching, policy: str, phase: str, operation: str) -> None:
-    """Of the match conditions, for the metrics."""
+    """Records the match condition metrics."""
     for _ in range(matching_.errors):
         METRICS.condition_error(policy, phase, operation, "policy")
     if matching_.excluded:
@@ -44,7 +44,7 @@ def count(matching_: evaluation.Matching, policy: str, phase: str, operation: st
 
 
 class Invocations:
-    """What one request's evaluations share."""
+    """The state that all policy evaluations of one request share."""
 
     def __init__(
         self,
@@ -63,7 +63,10 @@ class Invocations:
         self._authorize = evaluation.authorize_with(authorizer, attributes.context.user)
 
     async def inputs(self, chosen: Chosen) -> evaluation.Inputs:
-        """Raises StatusError: the object cannot be converted to the version that matched."""
+        """Builds the expression inputs in the version that matched.
+
+        Raises: StatusError if the object cannot be converted.
+        """
         from control_plane.apiserver.admission.policy import evaluation
 
         attributes, matched = self._attributes, chosen.matched
@@ -86,7 +89,7 @@ class Invocations:
         )
 
     async def run(self, evaluate: Callable[[authz.Answers], T]) -> T:
-        """Evaluates, and gets from the authorizer what expressions ask it."""
+        """Runs an evaluation and resolves its authorization checks."""
         user = self._attributes.context.user.name
         return await expressions.evaluate(
             user, lambda: evaluate(self._answers), self._answers, self._authorize

@@ -1,4 +1,4 @@
-"""What policies decide and how long that takes.
+"""Metrics for admission policy decisions and their latency.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/{validating,mutating}/metrics/metrics.go.
 """

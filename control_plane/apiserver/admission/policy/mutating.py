@@ -1,7 +1,6 @@
-"""MutatingAdmissionPolicy: expressions that change objects, by JSON patches or by configurations to apply.
+"""The MutatingAdmissionPolicy plugin.
 
-A changed object goes through the other plug-ins once more, and then to the policies before it that want to
-see changes (`reinvocationPolicy: IfNeeded`).
+After a change, the other plugins run again, as do earlier policies with `reinvocationPolicy: IfNeeded`.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/mutating (dispatcher.go, reinvocationcontext.go).
 """
@@ -29,7 +28,7 @@ _Key = tuple[str, str, str, str]
 
 
 class _Seen:
-    """What has to be evaluated again in the second round, and what the first one left behind."""
+    """The output of the first round and the policies to reinvoke in the second."""
 
     def __init__(self) -> None:
         self.output: Object | None = None
@@ -42,6 +41,8 @@ class _Seen:
 
 
 class MutatingAdmissionPolicy(plugin.Plugin):
+    """Mutates objects with the JSON patches or apply configurations of matching policies."""
+
     name = NAME
 
     def __init__(self, source: Source, selector: selection.Selector, authorizer: Authorizer) -> None:
@@ -50,7 +51,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         self._authorizer = authorizer
 
     def is_mutating(self, target: plugin.Target, operation: Operation) -> bool:
-        # A deletion has nothing to mutate: policies that match it are not asked.
+        # A deletion has no object to mutate.
         return operation != "DELETE" and (target.group, target.resource) not in matching.VIRTUAL
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
@@ -74,7 +75,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         if problems:
             refusal = plugin.forbidden(attributes, "admission request denied by policy")
             causes = [{"message": problem} for problem in problems]
-            # The code stays that of Forbidden, as upstream leaves it.
+            # Upstream keeps the 403 code despite the reason.
             raise errors.StatusError(403, "Invalid", problems[0], {**refusal.details, "causes": causes})
 
     async def _mutate(
@@ -83,7 +84,10 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         attributes: AdmissionAttributes,
         reinvocation: Reinvocation,
     ) -> list[str]:
-        """What is wrong with policies that fail closed. Raises StatusError."""
+        """Runs the policies and returns the errors of those that fail closed.
+
+        Raises: StatusError.
+        """
         seen: _Seen = reinvocation.values.setdefault(NAME, _Seen())
         if reinvocation.again and attributes.object != seen.output:
             seen.require_again()
@@ -153,7 +157,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
 
 
 class _Failed(Exception):
-    """A mutation that could not be made."""
+    """A mutation could not be applied."""
 
 
 def _denied(policy: Policy, binding: Binding | None, message: str) -> str:

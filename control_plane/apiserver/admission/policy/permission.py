@@ -1,4 +1,4 @@
-"""Who writes a policy with parameters must be allowed to read these parameters.
+"""Prevents the use of admission policies to read parameter objects without permission.
 
 Source: kubernetes/pkg/registry/admissionregistration/{validating,mutating}admissionpolicy*/authz.go.
 """
@@ -22,6 +22,8 @@ _BINDINGS = {
 
 
 class PolicyParameters(plugin.Plugin):
+    """Requires read access to the parameters that a policy or binding references."""
+
     name = "PolicyParameters"
     validates = {plugin.Target(_GROUP, resource): plugin.WRITE for resource in (*_POLICIES, *_BINDINGS)}
 
@@ -61,7 +63,7 @@ class PolicyParameters(plugin.Plugin):
         policy = await self._objects.get(policies, "", spec.get("policyName") or "")
         kind = ((policy or {}).get("spec") or {}).get("paramKind")
         if kind is None:
-            # Nobody can tell yet what the reference means: all must be readable.
+            # The parameter kind is not known yet, so the user must be able to read every kind.
             kind = {"apiVersion": "*/*", "kind": "*"}
         name, namespace = ref.get("name") or "*", ref.get("namespace") or "*"
         if not await self._may_read(attributes, kind, name, namespace):

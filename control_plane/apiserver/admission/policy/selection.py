@@ -1,4 +1,4 @@
-"""Which policies a request is for, and with which parameters.
+"""Selects the policies, bindings and parameters that apply to a request.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/generic/policy_dispatcher.go.
 """
@@ -22,19 +22,19 @@ from control_plane.apiserver.admission.policy.source import Hook
 
 
 class Kinds(matching.Versions, Protocol):
-    """What is served right now, custom resources included."""
+    """Looks up the currently served kinds, including custom resources."""
 
     def of_kind(self, group: str, version: str, kind: str) -> scheme.Resource | None: ...
 
     async def presented(self, obj: Object, resource: scheme.Resource) -> Object:
-        """A stored object in the version of a resource."""
+        """Converts a stored object to the resource's version."""
 
     def field_type(self, matched: Matched) -> structured.Type | None:
-        """How the fields of such objects are merged."""
+        """Returns the server-side apply type that controls merging."""
 
 
 class Problem(Exception):
-    """A policy or a binding that cannot be used; its failure policy decides what that means."""
+    """A policy or binding is misconfigured. The failure policy decides the outcome."""
 
     def __init__(self, message: str, binding: Binding | None = None) -> None:
         where = "policy" if binding is None else "binding"
@@ -43,7 +43,7 @@ class Problem(Exception):
 
 
 class Chosen(msgspec.Struct, frozen=True):
-    """One policy with one binding and one parameter object (None: without)."""
+    """A policy, a binding and an optional parameter object to evaluate together."""
 
     hook: Hook
     binding: Binding
@@ -52,6 +52,8 @@ class Chosen(msgspec.Struct, frozen=True):
 
 
 class Selector:
+    """Matches a policy and its bindings against a request and resolves their parameters."""
+
     def __init__(self, objects: Objects, kinds: Kinds) -> None:
         self._objects = objects
         self._matcher = matching.Matcher(objects, kinds)
@@ -60,7 +62,7 @@ class Selector:
     async def select(
         self, hook: Hook, attributes: AdmissionAttributes
     ) -> AsyncIterator[tuple[Binding, list[Chosen]] | Problem]:
-        """For each binding that matches what to evaluate, or why it cannot be."""
+        """Yields the evaluations for each matching binding, or its configuration error."""
         policy = hook.policy
         try:
             matched = await self._matcher.match(policy.criteria, attributes)
@@ -103,7 +105,10 @@ class Selector:
         resource: scheme.Resource | None,
         attributes: AdmissionAttributes,
     ) -> list[Object | None] | None:
-        """The parameters of a binding; None if it is not for this request. Raises Problem."""
+        """Returns the binding's parameters, or None if it does not match the request.
+
+        Raises: Problem.
+        """
         try:
             matched = await self._matcher.match(binding.criteria, attributes)
         except errors.StatusError as error:
@@ -151,7 +156,10 @@ class Selector:
         return [await self.kinds.presented(obj, resource) for obj in found]
 
     async def namespace_of(self, attributes: AdmissionAttributes) -> Object | None:
-        """Raises StatusError: the namespace is gone."""
+        """Returns the request's Namespace, or None for a cluster-scoped request.
+
+        Raises: StatusError: the namespace is gone.
+        """
         if (attributes.kind.kind == "Namespace" and not attributes.kind.group) or not attributes.namespace:
             return None
         found = await self._objects.get(matching.NAMESPACES, "", attributes.namespace)

@@ -1,4 +1,4 @@
-"""The policies that there are now, with their bindings; up to date with the store's cache.
+"""Tracks the current admission policies and bindings from the watch cache.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/generic/policy_source.go.
 """
@@ -18,7 +18,7 @@ from control_plane.apiserver.storage.interface import Event, Store
 
 
 class Hook:
-    """A policy that is bound to something. ``evaluator`` is made when a request first needs it."""
+    """A policy with its bindings. ``evaluator`` is created on first use."""
 
     __slots__ = ("bindings", "evaluator", "policy")
 
@@ -31,7 +31,7 @@ class Hook:
 def _bound(
     policies: Mapping[str, Policy], bindings: Mapping[str, Binding], known: Mapping[Policy, Hook]
 ) -> tuple[Hook, ...]:
-    """Sorted by the policies' names, bindings by theirs."""
+    """Pairs policies with their bindings, both sorted by name."""
     bound: dict[str, list[Binding]] = {}
     for _, binding in sorted(bindings.items()):
         bound.setdefault(binding.policy, []).append(binding)
@@ -41,14 +41,14 @@ def _bound(
             hook = Hook(policy, tuple(bound[name]))
             before = known.get(policy)
             if before is not None:
-                # The policy itself has not changed: what was compiled stays.
+                # The policy is unchanged, so its compiled expressions are reused.
                 hook.evaluator = before.evaluator
             hooks.append(hook)
     return tuple(hooks)
 
 
 class Source:
-    """Policies out of files come first."""
+    """The active policies. Those from static manifests come first."""
 
     def __init__(self, store: Store, policies: str, bindings: str) -> None:
         self._policies: dict[str, Policy] = {}
@@ -62,7 +62,7 @@ class Source:
         )
 
     def hooks(self, attributes: AdmissionAttributes) -> tuple[Hook, ...]:
-        """Those that may concern a request."""
+        """Returns the policies that can apply to the request."""
         if not self._all:
             return ()
         return self._of_files if matching.is_exempt(attributes) else self._all

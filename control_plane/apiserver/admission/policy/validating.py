@@ -1,4 +1,4 @@
-"""ValidatingAdmissionPolicy: expressions that may only refuse, warn or leave a note in the audit log.
+"""The ValidatingAdmissionPolicy plugin.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/dispatcher.go.
 """
@@ -37,6 +37,8 @@ class _Denied(msgspec.Struct, frozen=True):
 
 
 class ValidatingAdmissionPolicy(plugin.Plugin):
+    """Evaluates matching policies and denies, warns or audits as their bindings specify."""
+
     name = NAME
 
     def __init__(self, source: Source, selector: selection.Selector, authorizer: Authorizer) -> None:
@@ -119,7 +121,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
 
 
 def _refusal(attributes: AdmissionAttributes, denied: _Denied) -> errors.StatusError:
-    """With the validation's own reason, and the code that goes with it."""
+    """Builds the error with the validation's reason and the corresponding status code."""
     forbidden = plugin.forbidden(attributes, str(denied))
     reason = denied.reason or "Invalid"
     details = {**forbidden.details, "causes": [{"message": str(denied)}]}

@@ -1,1 +1,1 @@
-"""Resource quotas: what objects use, which quotas count them, and keeping a quota's status true."""
+"""Computes ResourceQuota usage and keeps quota status up to date."""

@@ -1,4 +1,4 @@
-"""What a resource claim uses of quotas: devices by class, and the extended resources that a class stands for.
+"""Computes the quota usage of ResourceClaims, by DeviceClass and extended resource.
 
 Source: kubernetes/pkg/quota/v1/evaluator/core/resource_claims.go.
 """
@@ -13,12 +13,15 @@ from control_plane.api.meta import Object, annotations_of, controller_of, namesp
 from control_plane.apiserver.storage.interface import Store
 
 SUFFIX: Final = ".deviceclass.resource.k8s.io/devices"
-#: All matching devices of one node: no claim gets more than this.
+#: The maximum number of devices in a claim, which is charged for allocation mode All.
 _ALL: Final = 32
 
 
 def usage(claim: Object, store: Store | None) -> dict[str, str]:
-    """``store`` None: nobody asks for extended resources. Of alternatives each is counted at its most."""
+    """Returns a claim's usage, counting the maximum over alternative requests.
+
+    Extended resources are only counted if ``store`` is given.
+    """
     total: Counter[str] = Counter()
     pod = _pod_of(claim, store) if store is not None else None
     for request in (((claim.get("spec") or {}).get("devices") or {}).get("requests")) or ():
@@ -38,14 +41,14 @@ def usage(claim: Object, store: Store | None) -> dict[str, str]:
 
 
 def _resources(device_class: str, store: Store) -> set[str]:
-    """All names under which pods may ask for devices of a class."""
+    """Returns the resource names under which pods can request a DeviceClass."""
     entry = store.peek("deviceclasses", "", device_class) if store.registered("deviceclasses") else None
     extended = (entry.decode().get("spec") or {}).get("extendedResourceName") if entry is not None else None
     return {resource_claims.CLASS_PREFIX + device_class, *([extended] if extended else [])}
 
 
 def _pod_of(claim: Object, store: Store) -> Object | None:
-    """The pod for whose extended resources the scheduler made the claim."""
+    """Returns the pod for whose extended resources the scheduler created the claim."""
     owner = controller_of(claim)
     if resource_claims.EXTENDED_ANNOTATION not in annotations_of(claim) or owner is None:
         return None
@@ -57,9 +60,9 @@ def _pod_of(claim: Object, store: Store) -> Object | None:
 
 
 def _counted_with_pod(pod: Object, request: str) -> str:
-    """The resource that a request stands for: its name has the places of the container and of the resource.
+    """Returns the pod's resource that a request represents, or an empty string.
 
-    Empty for another name, which somebody else has given.
+    The scheduler encodes the container and resource indexes in the request's name.
     """
     parts = request.split("-")
     spec = pod.get("spec") or {}

@@ -1,10 +1,10 @@
-"""A quota's status from what is in the store, and keeping it so when objects go away.
+"""Recalculates the status of ResourceQuotas from the stored objects.
 
-Admission adds to ``status.used`` before an object is stored; this recount takes away what is no longer there,
-or never came. It waits until a quota has been still for a moment, as a reservation may be ahead of its
-object; and whatever has changed, a recount has the last word.
+Admission adds to ``status.used`` before an object is stored. A recount releases the usage of objects that
+were deleted or never stored. It waits until the quota has been idle briefly, because a reservation precedes
+its object. Every change is eventually followed by a recount.
 
-Source: kubernetes/pkg/controller/resourcequota (the recount has its place there upstream).
+Source: kubernetes/pkg/controller/resourcequota.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from control_plane.lib.clock import Clock
 log = logging.getLogger(__name__)
 
 PREFIX = "resourcequotas"
-#: Seconds: how often to look, how long a quota must be still, how long a recount waits for that at most.
+#: In seconds: the polling interval, the required idle time of a quota and the longest wait for it.
 INTERVAL = 1.0
 SETTLE = 2.0
 PATIENCE = 10.0
-#: Seconds: how often pods are looked at that should have ended.
+#: The interval in seconds for rechecking pods that are stuck terminating.
 RESYNC = 300.0
-#: Kinds whose use of a quota may shrink with any change; they change rarely.
+#: Resources whose usage can shrink in any update. They change rarely.
 _SHRINKING = frozenset(("persistentvolumeclaims", "services/specs"))
 
 
@@ -41,7 +41,7 @@ def count(
     names: Iterable[str] | None = None,
     now: datetime | None = None,
 ) -> usage.Usage:
-    """``status.used`` of a quota for ``names`` (all in ``spec.hard``), from the cache as it is."""
+    """Computes ``status.used`` from the cache for ``names``, by default all of ``spec.hard``."""
     wanted = set((quota.get("spec") or {}).get("hard") or ()) if names is None else set(names)
     used: usage.Usage = dict.fromkeys(sorted(wanted), "0")
     for group, resource in usage.counted_resources(wanted):
@@ -65,8 +65,7 @@ def count(
 
 
 def complete(quota: Object, store: Store) -> usage.Usage:
-    """``status.used`` with its new lines counted; the others stay, as reservations may be ahead of their
-    objects."""
+    """Counts only the new entries of ``status.used``, because the others may hold reservations."""
     hard = (quota.get("spec") or {}).get("hard") or {}
     known = (quota.get("status") or {}).get("used") or {}
     used = {name: amount for name, amount in known.items() if name in hard}
@@ -75,25 +74,25 @@ def complete(quota: Object, store: Store) -> usage.Usage:
 
 
 class Recount:
-    """Follows the quotas and what they count; ``run`` writes what changed."""
+    """Watches quotas and the objects that they count, and updates their status."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
         self._clock = clock
         self._quotas: dict[str, set[str]] = {}
         self._changed: dict[tuple[str, str], float] = {}
-        #: Quotas with lines that nobody has counted yet
+        #: Quotas with entries that have not been counted yet.
         self._new: set[tuple[str, str]] = set()
         self._has_new = asyncio.Event()
-        #: namespace → since when a recount is wanted
+        #: The time since which each namespace has needed a recount.
         self._dirty: dict[str, float] = {}
-        #: Namespaces that are counted once their quotas are still, however long that takes
+        #: Namespaces to recount once their quotas are idle, however long that takes.
         self._unchecked: set[str] = set()
         self._followed: dict[str, Callable[[], None]] = {}
-        #: Terminating pods by namespace, and when they were last counted anew
+        #: Terminating pods by namespace, and the time of their last recount.
         self._ending: dict[str, set[str]] = {}
         self._resynced = clock.monotonic()
-        #: (group, resource) of what is counted and not followed yet
+        #: The (group, resource) pairs that are counted but not watched yet.
         self._wanted: set[tuple[str, str]] = set()
         store.subscribe(PREFIX, self._on_quota)
 
@@ -117,13 +116,13 @@ class Recount:
         if hard != ((quota.get("status") or {}).get("hard") or {}):
             self._new.add((namespace, name))
             self._has_new.set()
-            # What was admitted before the quota was there may be stored after this.
+            # An object that was admitted before the quota existed may be stored later.
             self._dirty.setdefault(namespace, now)
         self._wanted |= usage.counted_resources(hard)
         self._follow()
 
     def _follow(self) -> None:
-        """Kinds that quotas count and that are served by now; a custom one may come later than its quota."""
+        """Watches the counted resources that are now served. A CRD can be created after its quota."""
         for kind in list(self._wanted):
             prefix = usage.storage_prefix(self._store, *kind)
             if prefix is None:
@@ -164,7 +163,7 @@ class Recount:
                 await self.recount()
 
     async def _count_at_once(self) -> None:
-        """Who has made a quota looks at it next."""
+        """Counts new quotas immediately, because clients usually read them right after creation."""
         while True:
             await self._has_new.wait()
             self._has_new.clear()
@@ -177,7 +176,7 @@ class Recount:
                 self._new.add((namespace, name))
 
     async def recount(self) -> None:
-        """One round over the namespaces that wait."""
+        """Recounts the pending namespaces once."""
         if self._wanted:
             self._follow()
         now = self._clock.monotonic()
@@ -200,7 +199,7 @@ class Recount:
                     self._dirty.setdefault(namespace, now)
 
     def _count_all(self, still: Object | None, quota: Object, store: Store) -> usage.Usage:
-        """``still``: the quota when it was found so. What has been reserved since then is not stored yet."""
+        """Recounts a quota unless it has new reservations since the idle snapshot ``still``."""
         namespace = quota["metadata"]["namespace"]
         if still is not None and still.get("status") != quota.get("status"):
             self._dirty.setdefault(namespace, self._clock.monotonic())
@@ -208,7 +207,7 @@ class Recount:
         return count(quota, store, namespace, now=self._clock.now())
 
     async def _try(self, namespace: str, name: str, used: Callable[[Object, Store], usage.Usage]) -> bool:
-        """False: the data cannot be reached for the moment."""
+        """Updates a quota's status. Returns False if the datastore is unavailable."""
 
         async def transform(quota: Object | None, revision: int) -> Object:
             assert quota is not None
@@ -226,7 +225,7 @@ class Recount:
 
 
 def _may_release(prefix: str, event: Event) -> bool:
-    """A change after which an object may use less, or fall under other quotas."""
+    """Whether an update can reduce an object's usage or change its quota scopes."""
     if prefix != "pods":
         return prefix in _SHRINKING
     if event.entry.fields.get("status.phase") in ("Succeeded", "Failed"):

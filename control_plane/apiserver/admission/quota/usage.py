@@ -1,4 +1,4 @@
-"""How much of each quota resource one object uses. Pure.
+"""Computes the quota usage of a single object.
 
 A usage maps quota names (``pods``, ``requests.cpu``, ``count/deployments.apps``) to quantities in text.
 
@@ -33,8 +33,10 @@ def count_name(group: str, resource: str) -> str:
 def of_object(
     group: str, resource: str, obj: Object, now: datetime | None = None, store: Store | None = None
 ) -> Usage:
-    """What an object uses, all names that any quota may limit. ``now``: see ``is_finished``; ``store``: what
-    devices are called elsewhere."""
+    """Returns an object's usage under every name that a quota can limit.
+
+    ``now`` is passed to ``is_finished``, and ``store`` resolves the extended resource names of devices.
+    """
     result: Usage = {count_name(group, resource): "1"}
     if group:
         if (group, resource) == ("resource.k8s.io", "resourceclaims"):
@@ -53,8 +55,12 @@ def of_object(
 
 
 def is_finished(pod: Object, now: datetime | None = None) -> bool:
-    """The pod has ended or, given the time, should have: one that hangs on a lost node would keep what is to
-    replace it from being made. Source: QuotaV1Pod."""
+    """Whether the pod has terminated or, if ``now`` is given, has exceeded its grace period.
+
+    A pod stuck on a lost node must not block its replacement.
+
+    Source: QuotaV1Pod.
+    """
     if (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed"):
         return True
     meta = pod.get("metadata") or {}
@@ -80,8 +86,7 @@ def _pod(pod: Object) -> Usage:
 
 
 def pod_resources(spec: Object, field: str, overhead: Mapping[str, str]) -> Usage:
-    """Containers and sidecars together, or the largest init container with the sidecars before it;
-    overhead."""
+    """Returns a pod's effective requests or limits, including sidecars, init containers and overhead."""
     stated = (spec.get("resources") or {}).get(field)
     total: Usage = {}
     for container in spec.get("containers") or ():
@@ -100,7 +105,7 @@ def pod_resources(spec: Object, field: str, overhead: Mapping[str, str]) -> Usag
     if stated:
         total = {**total, **stated}
     if field == "limits":
-        # Overhead alone makes no limit.
+        # Overhead is only added to limits that are set.
         overhead = {name: amount for name, amount in overhead.items() if name in total}
     return add(total, overhead)
 
@@ -156,7 +161,7 @@ def _max(left: Mapping[str, str], right: Mapping[str, str]) -> Usage:
 
 
 def counted_resources(names: Iterable[str]) -> set[tuple[str, str]]:
-    """(group, resource) of the objects that a quota with these names counts."""
+    """Returns the (group, resource) pairs that these quota names count."""
     found: set[tuple[str, str]] = set()
     for name in names:
         if name.startswith("count/"):
@@ -178,7 +183,7 @@ def counted_resources(names: Iterable[str]) -> set[tuple[str, str]]:
 
 
 def storage_prefix(store: Store, group: str, resource: str) -> str | None:
-    """Where such objects are stored; ``None`` if this server has no such resource (yet)."""
+    """Returns the resource's storage prefix, or None if it is not served."""
     for candidate in scheme.RESOURCES:
         if (candidate.group, candidate.resource) == (group, resource) and candidate.storage_prefix:
             return candidate.storage_prefix
@@ -213,7 +218,7 @@ def scope_matches(selector: Mapping[str, Any], group: str, resource: str, obj: O
 
 
 def _attributes_classes(claim: Object) -> set[str]:
-    """All classes a claim may be using: the wanted one, the current one, and the one on its way."""
+    """Returns a PVC's desired, current and pending VolumeAttributesClasses."""
     status = claim.get("status") or {}
     found = {
         (claim.get("spec") or {}).get("volumeAttributesClassName") or "",

@@ -1,3 +1,5 @@
-"""Admission webhooks: what configurations say (``configuration``), which of them a request is for
-(``invocation``), how they are asked and what their answers mean (``call``, ``review``), and the two plug-ins.
+"""Mutating and validating admission webhooks.
+
+``configuration`` parses the configurations, ``invocation`` matches them to a request, and ``call`` and
+``review`` exchange the AdmissionReview.
 """

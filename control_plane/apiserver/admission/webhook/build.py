@@ -1,4 +1,4 @@
-"""The two plug-ins, from the parts of the admission chain.
+"""Builds the admission webhook plugins.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/config (kubeconfig.go, apis).
 """
@@ -26,12 +26,17 @@ _KINDS = (
 
 
 class WebhookAdmissionConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A webhook plugin's kubeconfig file and static manifest directory."""
+
     kubeconfig: str = msgspec.field(name="kubeConfigFile", default="")
     folder: str = msgspec.field(name=manifests.FIELD, default="")
 
 
 def read_configuration(document: Object | None, plugin: str) -> WebhookAdmissionConfiguration:
-    """Raises: UsageError."""
+    """Decodes and validates the plugin's configuration.
+
+    Raises: UsageError.
+    """
     if document is None:
         return WebhookAdmissionConfiguration()
     stated = (document.get("apiVersion"), document.get("kind"))
@@ -47,14 +52,17 @@ def read_configuration(document: Object | None, plugin: str) -> WebhookAdmission
 
 
 def _authenticator(found: WebhookAdmissionConfiguration) -> credentials.Authenticator:
-    """Who the plug-in is towards its webhooks. Raises UsageError, ValueError."""
+    """Loads the credentials that the plugin presents to webhooks.
+
+    Raises: UsageError, ValueError.
+    """
     if not found.kubeconfig:
         return credentials.Authenticator()
     return credentials.Authenticator(credentials.KubeConfig(found.kubeconfig))
 
 
 class LazyConditions:
-    """Conditions are rare, and expressions take memory: loaded for the first webhook that has any."""
+    """Loads the CEL engine only when a webhook has match conditions, to save memory."""
 
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer

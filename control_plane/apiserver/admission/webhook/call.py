@@ -1,4 +1,4 @@
-"""One call of one webhook for one request, and how it ends.
+"""Calls one admission webhook and records the outcome.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/{mutating,validating}/dispatcher.go.
 """
@@ -27,7 +27,7 @@ _DRY_RUN_SAFE = ("None", "NoneOnDryRun")
 
 
 class CallingFailed(Exception):
-    """The webhook could not be asked or gave no proper answer: its failure policy decides."""
+    """The webhook was unreachable or sent an invalid response, so its failure policy applies."""
 
     def __init__(self, name: str, reason: str, code: int) -> None:
         super().__init__(f'failed calling webhook "{name}": {reason}')
@@ -35,7 +35,7 @@ class CallingFailed(Exception):
 
 
 class Rejected(Exception):
-    """The webhook said no."""
+    """The webhook denied the request."""
 
     def __init__(self, status: StatusError) -> None:
         super().__init__(status.message)
@@ -43,7 +43,7 @@ class Rejected(Exception):
 
 
 class Invocation(msgspec.Struct, frozen=True):
-    """A webhook that is to be asked, in which form of the request. ``index`` is its place among all."""
+    """A webhook to call, its position among all webhooks and the resource version that matched."""
 
     webhook: Webhook
     index: int
@@ -51,7 +51,7 @@ class Invocation(msgspec.Struct, frozen=True):
 
 
 def ready(obj: Object | None) -> Any:
-    """An object encoded once for all that are told it."""
+    """Encodes an object once for all webhooks that receive it."""
     return None if obj is None else msgspec.Raw(msgspec.json.encode(obj))
 
 
@@ -62,11 +62,9 @@ async def ask(
     obj: Any,
     old: Any,
 ) -> review.Verdict:
-    """The webhook's verdict, an allowing one; its warnings and audit annotations are noted.
+    """Calls the webhook, records its warnings and audit annotations, and returns its approval.
 
-    Raises:
-        CallingFailed, Rejected
-        StatusError: this server may not ask (dry run).
+    Raises: CallingFailed, Rejected, or StatusError if the webhook does not support dry runs.
     """
     webhook = invocation.webhook
     if attributes.dry_run and webhook.side_effects not in _DRY_RUN_SAFE:
@@ -101,14 +99,14 @@ async def ask(
 
 
 def annotate(attributes: AdmissionAttributes, key: str, value: str) -> None:
-    """The first to say something about a key is believed."""
+    """Sets an audit annotation unless it already has a value."""
     present = attributes.context.audit_annotations.setdefault(key, value)
     if present != value:
         log.warning("failed to set audit annotation %s: it is already set to another value", key)
 
 
 class Outcome:
-    """Measures a call, and counts how it ended."""
+    """Records the latency and result of a webhook call."""
 
     def __init__(self, webhook: Webhook, operation: str) -> None:
         self._webhook = webhook
@@ -119,7 +117,7 @@ class Outcome:
         self._observe(rejected=False, code=200)
 
     def failed(self, error: CallingFailed) -> None:
-        """Of a webhook that fails open, nothing is rejected."""
+        """Records a failed call, which counts as a rejection only if the webhook fails closed."""
         if not self._webhook.fail_open:
             self._reject(CALLING_ERROR, error.code)
         self._observe(rejected=not self._webhook.fail_open, code=error.code)

@@ -1,6 +1,6 @@
-"""``matchConditions``: CEL expressions that must all be true for a webhook to be asked.
+"""Evaluates the ``matchConditions`` of admission webhooks.
 
-Only imported when the first webhook with conditions is met.
+This module is imported when a webhook first needs it.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/matchconditions/matcher.go, pkg/admission/plugin/cel.
 """
@@ -66,12 +66,12 @@ class Conditions:
         if not problems or not fulfilled:
             return fulfilled
         if webhook.fail_open:
-            # Nobody knows whether it should have been asked: it is not.
+            # The conditions failed and the webhook fails open, so it is skipped.
             return False
         raise ConditionsFailed(problems[0] if len(problems) == 1 else "[" + ", ".join(problems) + "]")
 
     def _run(self, webhook: Webhook, bindings: dict[str, Any]) -> tuple[bool, list[str]]:
-        """Whether no condition says no, and what went wrong with those that say nothing."""
+        """Returns whether no condition is false, and the evaluation errors."""
         budget = Budget(limits.RUNTIME_CEL_COST_BUDGET_MATCH_CONDITIONS)
         problems: list[str] = []
         for condition in webhook.conditions:
@@ -109,7 +109,7 @@ class Conditions:
 
 
 class _Problem(Exception):
-    """An expression that gave no value."""
+    """An expression could not be evaluated."""
 
 
 def _resource(attributes: AdmissionAttributes) -> authz.Check:
@@ -124,7 +124,7 @@ def _resource(attributes: AdmissionAttributes) -> authz.Check:
 
 
 async def ask(authorizer: Authorizer, user: UserInfo, check: authz.Check) -> authz.Answer:
-    """What the API server's authorizer says to a question of an expression."""
+    """Resolves a CEL authorization check with the API server's authorizer."""
     if check.service_account is not None:
         namespace, name = check.service_account
         user = UserInfo(

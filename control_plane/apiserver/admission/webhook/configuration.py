@@ -1,4 +1,4 @@
-"""Webhook configurations as the plug-ins use them: compiled when they change, in the order they are called.
+"""Compiles webhook configurations when they change and keeps them in call order.
 
 Source: k8s.io/apiserver/pkg/admission/configuration, pkg/admission/plugin/webhook/accessors.go.
 """
@@ -21,7 +21,7 @@ from control_plane.apiserver.webhook import client
 
 log = logging.getLogger(__name__)
 
-#: What metrics call the two phases.
+#: The metric labels of the two phases.
 Phase = Literal["admit", "validating"]
 PREFIXES: dict[Phase, str] = {
     "admit": "mutatingwebhookconfigurations",
@@ -31,12 +31,14 @@ DEFAULT_TIMEOUT = 10
 
 
 class Condition(msgspec.Struct, frozen=True):
+    """A webhook's named match condition."""
+
     name: str
     expression: str
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
-    """One entry of a configuration. ``key`` tells it from all others. ``problem``: why it cannot be asked."""
+    """A compiled webhook with a unique ``key``. ``problem`` is set if its configuration is invalid."""
 
     key: str
     configuration: str
@@ -69,7 +71,7 @@ def _compile(configuration: str, key: str, entry: Object, phase: Phase) -> Webho
     try:
         criteria = matching.webhook_criteria(entry)
     except ValueError as error:
-        # It is asked about what its rules say, and the request learns what is wrong with the selector.
+        # Requests that match the rules fail with the selector's error.
         problem = str(error)
         criteria = matching.Criteria(rules=matching.parse_rules(entry.get("rules")))
     config = client.ClientConfig()
@@ -98,7 +100,10 @@ def _compile(configuration: str, key: str, entry: Object, phase: Phase) -> Webho
 
 
 def client_config(config: Object) -> client.ClientConfig:
-    """A ``clientConfig`` of the wire. Raises ValueError: ``caBundle`` is no base64."""
+    """Parses a ``clientConfig`` field.
+
+    Raises: ValueError if ``caBundle`` is not base64.
+    """
     service: Any = config.get("service")
     bundle = base64.b64decode(config.get("caBundle") or "")
     if service is None:
@@ -115,8 +120,7 @@ def client_config(config: Object) -> client.ClientConfig:
 
 
 class Source:
-    """All webhooks of one phase, sorted by their configuration's name; up to date with the store's cache.
-    Those out of files come first."""
+    """The current webhooks of one phase: static manifests first, then by configuration name."""
 
     def __init__(self, store: Store, phase: Phase) -> None:
         self._phase = phase
@@ -127,7 +131,7 @@ class Source:
         store.subscribe(PREFIXES[phase], self._changed)
 
     def webhooks(self, attributes: AdmissionAttributes) -> tuple[Webhook, ...]:
-        """Those that may be asked about a request."""
+        """Returns the webhooks that can apply to the request."""
         if not self._all:
             return ()
         return self._of_files if matching.is_exempt(attributes) else self._all

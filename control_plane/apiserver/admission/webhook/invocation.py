@@ -1,4 +1,4 @@
-"""Whether a webhook is asked about a request, and in which version of it.
+"""Decides whether to call a webhook for a request, and with which API version.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/generic/webhook.go (ShouldCallHook).
 """
@@ -27,14 +27,19 @@ class Conditions(Protocol):
         obj: Object | None,
         old: Object | None,
     ) -> bool:
-        """Raises ``ConditionsFailed`` when they cannot be evaluated and the webhook fails closed."""
+        """Whether all of the webhook's conditions are true.
+
+        Raises: ``ConditionsFailed`` when they cannot be evaluated and the webhook fails closed.
+        """
 
 
 class ConditionsFailed(Exception):
-    """What went wrong in the expressions."""
+    """The match conditions could not be evaluated."""
 
 
 class Chooser:
+    """Applies a webhook's rules, selectors and match conditions to a request."""
+
     def __init__(
         self, matcher: matching.Matcher, versions: matching.Versions, conditions: Conditions
     ) -> None:
@@ -45,7 +50,10 @@ class Chooser:
     async def choose(
         self, webhook: Webhook, index: int, attributes: AdmissionAttributes
     ) -> call.Invocation | None:
-        """Raises StatusError: the namespace is gone, a selector cannot be, conditions cannot be evaluated."""
+        """Returns the invocation, or None if the webhook does not match.
+
+        Raises: StatusError for a missing namespace, an invalid selector or failing conditions.
+        """
         matched = await self._matcher.match(webhook.criteria, attributes)
         if matched is None:
             return None

@@ -1,4 +1,4 @@
-"""What webhooks cost and how they end.
+"""Metrics for the latency and results of admission webhooks.
 
 Source: k8s.io/apiserver/pkg/admission/metrics/metrics.go.
 """
@@ -24,7 +24,7 @@ NO_ERROR = "no_error"
 
 
 class WebhookMetrics:
-    """A prometheus_client collector."""
+    """Collects webhook latencies, rejections and match condition results for Prometheus."""
 
     def __init__(self) -> None:
         self._durations: dict[tuple[str, str, str, str], list[float]] = {}

@@ -1,7 +1,6 @@
-"""MutatingAdmissionWebhook: webhooks that may change an object, asked one after the other.
+"""The MutatingAdmissionWebhook plugin.
 
-An object that a webhook has changed goes through the other plug-ins once more, and then to the webhooks
-before it that want to see changes (``reinvocationPolicy: IfNeeded``).
+After a change, the other plugins run again, as do earlier webhooks with ``reinvocationPolicy: IfNeeded``.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/mutating (dispatcher.go, reinvocationcontext.go).
 """
@@ -33,7 +32,7 @@ _WITH_OBJECTS = frozenset(("Request", "RequestResponse"))
 
 
 class _Seen:
-    """What has to be asked again in the second round, and what the first one left behind."""
+    """The output of the first round and the webhooks to reinvoke in the second."""
 
     def __init__(self) -> None:
         self.output: Object | None = None
@@ -46,6 +45,8 @@ class _Seen:
 
 
 class MutatingAdmissionWebhook(plugin.Plugin):
+    """Calls the matching mutating webhooks in sequence and applies their patches."""
+
     name = NAME
 
     def __init__(self, source: Source, chooser: invocation.Chooser, clients: client.ClientManager) -> None:
@@ -84,7 +85,10 @@ class MutatingAdmissionWebhook(plugin.Plugin):
     async def _round(
         self, chosen: call.Invocation, attributes: AdmissionAttributes, reinvocation: Reinvocation
     ) -> bool:
-        """Asks one webhook; whether it changed the object. Raises StatusError."""
+        """Calls one webhook and returns whether it changed the object.
+
+        Raises: StatusError.
+        """
         webhook = chosen.webhook
         place = f"round_{int(reinvocation.again)}_index_{chosen.index}"
         outcome = call.Outcome(webhook, attributes.operation)
@@ -139,7 +143,7 @@ class MutatingAdmissionWebhook(plugin.Plugin):
             raise errors.internal(error.message) from error
         changed = result != new
         if attributes.context.audit_level in _WITH_OBJECTS:
-            # A patch may hold anything: it is only told where objects are told.
+            # A patch can contain secrets, so it is only logged at audit levels that log objects.
             told = _patch_annotation(chosen.webhook, operations, verdict.patch_type)
             call.annotate(attributes, PATCH_PREFIX + place, told)
         await budget.run(versions.default, result, matched)
@@ -167,7 +171,7 @@ def _applied(obj: Object, operations: list[Any]) -> Object:
     try:
         patched = patch.json_patch(obj, operations)
     except errors.StatusError as error:
-        # Here the operation that failed is told.
+        # The cause names the operation that failed.
         raise errors.internal(str(error.__cause__ or error.message)) from error
     if not isinstance(patched, dict):
         raise errors.internal("json: cannot unmarshal array into Go value of type map[string]interface {}")

@@ -1,4 +1,4 @@
-"""AdmissionReview: what a webhook is told and what its answer means. Pure.
+"""Builds AdmissionReview requests and verifies their responses.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/request/admissionreview.go, webhook/errors.
 """
@@ -23,11 +23,11 @@ JSON_PATCH = "JSONPatch"
 
 
 class Invalid(Exception):
-    """An answer that breaks the protocol."""
+    """The response violates the AdmissionReview protocol."""
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """An answer that keeps to the protocol. ``patch`` is JSON, empty for none."""
+    """A verified webhook response. ``patch`` is JSON, or empty."""
 
     allowed: bool
     status: Object | None = None
@@ -38,7 +38,10 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def version_of(versions: tuple[str, ...]) -> str:
-    """The first version of the webhook's list that this server speaks. Raises Invalid."""
+    """Returns the first of the webhook's AdmissionReview versions that this server supports.
+
+    Raises: Invalid.
+    """
     for version in versions:
         if version in VERSIONS:
             return version
@@ -54,8 +57,7 @@ def new_uid() -> str:
 
 
 def request(uid: str, attributes: AdmissionAttributes, matched: Matched, obj: Any, old: Any) -> Object:
-    """``obj`` and ``old`` are in ``matched``'s version: objects, their ready JSON (``msgspec.Raw``) or
-    None."""
+    """Builds an AdmissionRequest. ``obj`` and ``old`` are in the matched version, and may be encoded."""
     user = attributes.context.user
     info: Object = {}
     if user.name:
@@ -104,7 +106,10 @@ def _resource(group: str, version: str, resource: str) -> Object:
 
 
 def verify(answer: Object, version: str, uid: str, *, mutating: bool) -> Verdict:
-    """Raises Invalid, with upstream's words."""
+    """Validates a webhook's response and returns its decision.
+
+    Raises: Invalid, with upstream's message.
+    """
     response = answer.get("response")
     if response is None:
         raise Invalid("webhook response was absent")
@@ -137,7 +142,7 @@ def verify(answer: Object, version: str, uid: str, *, mutating: bool) -> Verdict
             if given_type is not None:
                 raise Invalid("validating webhook may not return response.patchType")
     elif patch and mutating:
-        # The first version did not look at the type.
+        # v1beta1 ignores the patch type.
         patch_type = JSON_PATCH
     return Verdict(
         allowed=found.allowed,
@@ -165,7 +170,7 @@ class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Status(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What of a Status reaches the client; typed, since parts of it go into headers."""
+    """The Status fields that reach the client. They are typed because some go into headers."""
 
     message: str | None = None
     reason: str | None = None
@@ -198,7 +203,7 @@ def _patch(text: str | None) -> bytes:
 
 
 def denial(name: str, status: Object | None) -> errors.StatusError:
-    """What the client is told when a webhook says no."""
+    """Builds the client's error for a webhook denial."""
     given: Object = status or {}
     denied = f'admission webhook "{name}" denied the request'
     code = given.get("code") or 0

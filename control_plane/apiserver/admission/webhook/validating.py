@@ -1,4 +1,4 @@
-"""ValidatingAdmissionWebhook: webhooks that may only refuse, asked all at once.
+"""The ValidatingAdmissionWebhook plugin.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/webhook/validating/dispatcher.go.
 """
@@ -27,6 +27,8 @@ Forms = dict[GroupVersionKind, tuple[Any, Any]]
 
 
 class ValidatingAdmissionWebhook(plugin.Plugin):
+    """Calls the matching validating webhooks in parallel."""
+
     name = "ValidatingAdmissionWebhook"
 
     def __init__(self, source: Source, chooser: invocation.Chooser, clients: client.ClientManager) -> None:
@@ -63,7 +65,7 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
         async with asyncio.TaskGroup() as group:
             for each in chosen:
                 group.create_task(one(each), name=f"webhook {each.webhook.name}")
-        # The client is told what came first; the others' words would be lost.
+        # The client only gets the first error, so the others are logged.
         for refusal in refusals[1:]:
             log.error("%s", refusal.message)
         if refusals:

@@ -28,7 +28,7 @@ _TOKEN_REVIEW: Final = rule("create", "authentication.k8s.io", "tokenreviews")
 _ACCESS_REVIEW: Final = rule("create", "authorization.k8s.io", "subjectaccessreviews")
 _HEALTH: Final = "/healthz /livez /readyz"
 
-#: What every kubelet may do; the node authorizer subdivides it.
+#: The rules for all kubelets. The Node authorizer narrows them for each node.
 NODE_RULES: Final[tuple[Object, ...]] = (
     _TOKEN_REVIEW,
     rule("create", "authorization.k8s.io", "localsubjectaccessreviews subjectaccessreviews"),
@@ -295,8 +295,8 @@ CLUSTER_ROLES: Final[tuple[Object, ...]] = (
             rule("list watch", "discovery.k8s.io", "endpointslices"),
         ),
     ),
-    # Not upstream's: the pod network's service on each node. It is among these, so that a restored backup of
-    # any age has it from the API server's first moment.
+    # A KubeForge addition for the pod network agent. As a bootstrap role, it exists at startup even after an
+    # old backup is restored.
     cluster_role(
         "system:kube-network",
         (
@@ -306,7 +306,7 @@ CLUSTER_ROLES: Final[tuple[Object, ...]] = (
             rule(READ, "networking.k8s.io", "networkpolicies"),
         ),
     ),
-    # Not upstream's either. The Secrets that it may read too are named by Roles of the gateway controller.
+    # A KubeForge addition. The gateway controller's Roles grant access to individual Secrets.
     cluster_role(
         "system:gateway",
         (
@@ -322,7 +322,7 @@ CLUSTER_ROLES: Final[tuple[Object, ...]] = (
             ),
         ),
     ),
-    # Not upstream's. Of pods it keeps their labels alone.
+    # A KubeForge addition. The log shipper only keeps the pods' labels.
     cluster_role("system:log-shipper", (rule("list watch", "core", "pods"),)),
     cluster_role("system:kube-scheduler", _KUBE_SCHEDULER),
     cluster_role(
@@ -349,6 +349,6 @@ CLUSTER_ROLE_BINDINGS: Final[tuple[Object, ...]] = (
     cluster_binding("system:volume-scheduler", user("system:kube-scheduler")),
     cluster_binding("system:service-account-issuer-discovery", group("system:serviceaccounts")),
     cluster_binding("system:cluster-trust-bundle-discovery", group("system:serviceaccounts")),
-    # Without subjects: nodes get their rights from the node authorizer, per node.
+    # It has no subjects, because the Node authorizer grants each node its permissions.
     cluster_binding("system:node"),
 )

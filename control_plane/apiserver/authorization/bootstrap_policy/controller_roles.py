@@ -243,8 +243,8 @@ _RULES: Final[dict[str, tuple[Object, ...]]] = {
             _CERTIFICATES,
             "certificatesigningrequests/approval certificatesigningrequests/status",
         ),
-        # Upstream leaves the approval of kubelets' serving certificates to each installer; this is ours.
-        # The first signer is for nodes, which renew those of their kube-proxy and kube-network.
+        # Upstream leaves the approval of kubelet serving certificates to installers. The first signer lets
+        # nodes renew their kube-proxy and kube-network certificates.
         rule(
             "approve",
             _CERTIFICATES,
@@ -307,7 +307,7 @@ _RULES: Final[dict[str, tuple[Object, ...]]] = {
         rule("patch", "apiextensions.k8s.io", "customresourcedefinitions/status"),
         rule("update", "storagemigration.k8s.io", "storageversionmigrations/status"),
     ),
-    # Not upstream's. It lets gateways read Secrets, so it may do so itself.
+    # A KubeForge addition. It needs to read Secrets in order to grant that permission to gateways.
     "gateway-controller": (
         EVENTS,
         rule(READ, "core", "secrets"),

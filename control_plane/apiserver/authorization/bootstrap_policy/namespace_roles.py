@@ -1,4 +1,4 @@
-"""Roles and bindings inside of the system's own namespaces.
+"""The default Roles and RoleBindings in the system namespaces.
 
 Source: kubernetes/plugin/pkg/auth/authorizer/rbac/bootstrappolicy/namespace_policy.go.
 """

@@ -34,12 +34,12 @@ def urls(verbs: str, paths: str) -> Object:
     return {"verbs": sorted(verbs.split()), "nonResourceURLs": sorted(paths.split())}
 
 
-#: Most roles may tell about what they do.
+#: Most roles can record Events.
 EVENTS: Final = rule("create patch update", "core events.k8s.io", "events")
 
 
 def cluster_role(name: str, rules: tuple[Object, ...], aggregates_to: str = "") -> Object:
-    """``aggregates_to``: the aggregated role that takes this one's rules in."""
+    """Builds a ClusterRole, optionally labeled for aggregation into ``aggregates_to``."""
     labels = dict(LABELS)
     if aggregates_to:
         labels[f"rbac.authorization.k8s.io/aggregate-to-{aggregates_to}"] = "true"

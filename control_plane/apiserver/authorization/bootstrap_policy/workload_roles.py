@@ -1,4 +1,4 @@
-"""Rules that roles have besides where the feature GenericWorkload is on.
+"""Additional RBAC rules for the GenericWorkload feature gate.
 
 Source: kubernetes/plugin/pkg/auth/authorizer/rbac/bootstrappolicy (policy.go, controller_policy.go).
 """

@@ -1,1 +1,1 @@
-"""Requests that end elsewhere: at a kubelet (log, exec, attach, portforward) or behind a proxy."""
+"""Subresources that connect to a kubelet or backend: log, exec, attach, portforward and proxy."""

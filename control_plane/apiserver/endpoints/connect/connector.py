@@ -1,4 +1,4 @@
-"""Connect requests find their handler here: permission, admission, pod, node.
+"""Dispatches connect requests to the log, streaming and proxy handlers.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/rest.go (ConnectResource),
 pkg/registry/core/pod/rest/subresources.go.
@@ -32,7 +32,7 @@ _OPTIONS = {
     "log": "PodLogOptions",
     "proxy": "PodProxyOptions",
 }
-#: What the options of a kind hold, and what stands for a flag that was not given.
+#: The boolean fields of each options kind, with their defaults.
 _FLAGS = {
     "PodExecOptions": {"stdin": False, "stdout": True, "stderr": True, "tty": False},
     "PodAttachOptions": {"stdin": False, "stdout": True, "stderr": True, "tty": False},
@@ -41,7 +41,7 @@ _TEXTS = {"PodExecOptions": ("container",), "PodAttachOptions": ("container",)}
 
 
 def options_object(kind: str, query: options.Query, path: str) -> Object:
-    """The query as admission sees it. ``path`` is what a proxy request asks for."""
+    """Converts the query to an options object for admission. ``path`` is the proxied path."""
     shown: Object = {"kind": kind, "apiVersion": "v1"}
     for name, usual in _FLAGS.get(kind, {}).items():
         if options.boolean(query, name) if name in query else usual:
@@ -67,7 +67,7 @@ def proxied_path(info: RequestInfo) -> str:
 
 
 def changed_query(query: options.Query, before: Object, after: Object) -> options.Query:
-    """The query that says what admission has made of the options."""
+    """Returns the query with the changes that admission made to the options."""
     if before == after:
         return query
     kind = str(before["kind"])
@@ -82,6 +82,8 @@ def changed_query(query: options.Query, before: Object, after: Object) -> option
 
 
 class Connector:
+    """Authorizes and admits a connect request, and finds its pod or node."""
+
     def __init__(
         self, settings: kubelet.KubeletSettings, store: Store, admission: Admission, authorizer: Authorizer
     ) -> None:
@@ -127,7 +129,7 @@ class Connector:
         return entry.decode()
 
     async def _may_create(self, context: RequestContext) -> None:
-        """A WebSocket is opened by a GET, which must not make "get" enough to run a command."""
+        """Requires ``create``, so that the GET of a WebSocket handshake cannot run commands with ``get``."""
         info = context.info
         decision = await self._authorizer.authorize(extra_permissions.creating(context))
         if not decision.allowed:
@@ -138,7 +140,7 @@ class Connector:
             raise errors.forbidden(info.resource, info.name, detail, info.group)
 
     async def _admit(self, context: RequestContext, query: options.Query) -> options.Query:
-        """The query as mutating admission leaves it."""
+        """Runs admission and returns the possibly mutated query."""
         info = context.info
         kind = _OPTIONS[info.subresource]
         if info.subresource == "proxy":

@@ -1,7 +1,7 @@
-"""Port-forwards of clients that know no SPDY: each port has two channels of a WebSocket, for data and errors.
+"""Port forwarding for WebSocket clients that do not tunnel SPDY.
 
-Each channel begins with the port's number, two bytes, the lower one first. Towards the kubelet a port is a
-pair of SPDY streams, as for every other client.
+Each port has a data and an error channel, which start with the port as two little-endian bytes. They map to a
+pair of SPDY streams to the kubelet.
 
 Source: kubernetes/kubernetes pkg/kubelet portforward/websocket.go, k8s.io/apimachinery
 pkg/util/httpstream/wsstream; k8s.io/client-go/tools/portforward.
@@ -22,7 +22,10 @@ _CHUNK = 1 << 20
 
 
 def ports_of(asked: Iterable[str]) -> tuple[int, ...]:
-    """Raises StatusError 400."""
+    """Parses the requested ports.
+
+    Raises: StatusError 400.
+    """
     texts = [text for value in asked for text in value.split(",") if text]
     if not texts:
         raise errors.bad_request('query parameter "port" is required')
@@ -49,7 +52,7 @@ class _Forwarder:
                 stream, frame = self._spdy.open(asked)
                 source.put(frame)
                 if kind == "error":
-                    # Nothing is written to it; the kubelet waits for its end.
+                    # The kubelet waits for our side of the error stream to close.
                     source.put(self._spdy.data(stream, b"", fin=True))
                 channel = 2 * index + (kind == "error")
                 self._channels[channel], self._streams[stream] = stream, channel
@@ -61,7 +64,7 @@ class _Forwarder:
                 await self._send(channel, struct.pack("<H", port))
 
     async def from_client(self) -> None:
-        """Until the client closes."""
+        """Forwards client messages until the client closes."""
         while (message := await self._socket.receive()) is not None:
             if not message:
                 continue
@@ -75,7 +78,7 @@ class _Forwarder:
                 await self._source.offer(self._spdy.data(self._channels[channel], part))
 
     async def from_kubelet(self) -> None:
-        """Until all ports are done, or the connection is."""
+        """Forwards kubelet data until all streams or the connection close."""
         await self._begin()
         while self._open and (data := await self._source.read()):
             for event in self._spdy.receive(data):
@@ -104,6 +107,6 @@ class _Forwarder:
 async def serve(
     request: http.Request, source: upstream.Upstream, ports: tuple[int, ...], protocol: str
 ) -> None:
-    """``source``: the kubelet's end, upgraded; it is closed here."""
+    """Relays a port-forward over the upgraded kubelet connection ``source``, then closes it."""
     socket = websocket.accept(request, protocol)
     await relay.relay(socket, source, lambda: _Forwarder(socket, source, ports, protocol))

@@ -1,4 +1,4 @@
-"""Where a node's kubelet is, and how this server proves itself to it.
+"""Resolves a node's kubelet address and builds the TLS client configuration for it.
 
 Source: k8s.io/kubernetes/pkg/kubelet/client/kubelet_client.go.
 """
@@ -33,13 +33,15 @@ class KubeletSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Location(msgspec.Struct, frozen=True):
+    """The address and TLS context for a kubelet connection."""
+
     host: str
     port: int
     context: ssl.SSLContext | None
 
 
 class Kubelets:
-    """Finds kubelets."""
+    """Looks up kubelet addresses in Node objects."""
 
     def __init__(self, settings: KubeletSettings, store: Store) -> None:
         self.settings = settings
@@ -47,7 +49,10 @@ class Kubelets:
         build_context(settings)
 
     def locate(self, node_name: str) -> Location:
-        """Raises StatusError 404 (no such node) or 500 (no usable address)."""
+        """Returns the location of a node's kubelet.
+
+        Raises: StatusError 404 (no such node) or 500 (no usable address).
+        """
         entry = self._store.peek("minions", "", node_name)
         if entry is None:
             raise errors.not_found("nodes", node_name)
@@ -78,7 +83,10 @@ def preferred_address(node: Object, preferred: tuple[str, ...]) -> str:
 
 
 def build_context(settings: KubeletSettings) -> ssl.SSLContext:
-    """Raises ``UsageError`` when a file cannot be used."""
+    """Builds the TLS context from the ``--kubelet-*`` files.
+
+    Raises: ``UsageError`` when a file cannot be used.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     tls_openssl.speed_up_handshakes(context)

@@ -1,6 +1,5 @@
-"""Links in the HTML pages of proxied servers: absolute paths lead through the proxy again.
+"""Rewrites absolute links in proxied HTML pages so that they go through the proxy.
 
-Works on a page as it comes, tag by tag.
 Source: k8s.io/apimachinery/pkg/util/proxy/transport.go.
 """
 
@@ -24,7 +23,7 @@ _PIECE: Final = 1 << 14
 
 
 class Rewriter:
-    """``prefix``: the proxy's path, which is put before a link. ``encoding``: the page's Content-Encoding."""
+    """Adds ``prefix`` to the links in a streamed page whose Content-Encoding is ``encoding``."""
 
     def __init__(self, prefix: str, encoding: str) -> None:
         self._prefix = prefix.encode()
@@ -33,7 +32,7 @@ class Rewriter:
 
     @staticmethod
     def reads(content_type: str, encoding: str) -> bool:
-        """Whether it is a page of an encoding that is known here."""
+        """Whether the response is HTML in a supported encoding."""
         return content_type.startswith("text/html") and encoding in ("", "identity", "gzip", "deflate")
 
     def feed(self, data: bytes, *, last: bool = False) -> bytes:

@@ -1,4 +1,4 @@
-"""``pods/<name>/log``: the kubelet's log of a container, passed on as it comes.
+"""Streams container logs from the kubelet for ``pods/<name>/log``.
 
 Source: k8s.io/kubernetes/pkg/registry/core/pod/strategy.go (LogLocation), pkg/apis/core/validation
 (ValidatePodLogOptions).
@@ -117,7 +117,10 @@ async def _by_messages(request: http.Request, source: upstream.Upstream) -> None
 
 
 def _failure(status: int, text: str, pod: Object) -> errors.StatusError:
-    """Source: k8s.io/apiserver/pkg/registry/generic/rest/response_checker.go."""
+    """Converts a kubelet's error response to a StatusError.
+
+    Source: k8s.io/apiserver/pkg/registry/generic/rest/response_checker.go.
+    """
     if status == 500:
         return errors.internal(text)
     if status == 400:

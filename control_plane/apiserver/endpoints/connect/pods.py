@@ -1,4 +1,4 @@
-"""What a pod's streams need: which container, on which node. Pure.
+"""Determines the container and node for a pod's log or stream.
 
 Source: k8s.io/kubernetes/pkg/registry/core/pod/strategy.go (LogLocation, streamLocation).
 """
@@ -12,7 +12,10 @@ _LISTS = ("containers", "initContainers", "ephemeralContainers")
 
 
 def container_of(pod: Object, asked: str) -> str:
-    """Raises StatusError 400 for a container that is not there, or not named where there is a choice."""
+    """Returns the requested container's name, or that of the only container.
+
+    Raises: StatusError 400 if the container is unknown or ambiguous.
+    """
     name = pod["metadata"]["name"]
     spec = pod.get("spec") or {}
     names = {field: [item["name"] for item in spec.get(field) or ()] for field in _LISTS}
@@ -33,7 +36,10 @@ def container_of(pod: Object, asked: str) -> str:
 
 
 def node_of(pod: Object) -> str:
-    """Raises StatusError 400 for a pod that runs nowhere yet."""
+    """Returns the name of the pod's node.
+
+    Raises: StatusError 400 if the pod is not scheduled.
+    """
     node = (pod.get("spec") or {}).get("nodeName") or ""
     if not node:
         raise errors.bad_request(f"pod {pod['metadata']['name']} does not have a host assigned")

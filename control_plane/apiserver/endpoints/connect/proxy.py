@@ -1,4 +1,4 @@
-"""``proxy`` of nodes, pods and services: a reverse proxy, upgrades included.
+"""The ``proxy`` subresource of nodes, pods and Services, with support for connection upgrades.
 
 Source: k8s.io/apimachinery/pkg/util/proxy/upgradeaware.go, pkg/registry/core/{node,pod,service}
 (ResourceLocation).
@@ -46,6 +46,8 @@ _BROADCAST = ipaddress.ip_address("255.255.255.255")
 
 
 class Destination(msgspec.Struct, frozen=True):
+    """The backend of a proxy request."""
+
     host: str
     port: int
     context: ssl.SSLContext | None
@@ -54,7 +56,10 @@ class Destination(msgspec.Struct, frozen=True):
 
 
 def split(name: str) -> tuple[str, str, str]:
-    """``[scheme:]name[:port]`` as scheme, name, port. Raises StatusError 400."""
+    """Splits ``[scheme:]name[:port]`` into its parts.
+
+    Raises: StatusError 400.
+    """
     parts = name.split(":")
     match parts:
         case [only]:
@@ -67,7 +72,7 @@ def split(name: str) -> tuple[str, str, str]:
 
 
 def _insecure() -> ssl.SSLContext:
-    """For pods and services behind https: upstream does not check their certificates either."""
+    """Returns an unverified TLS context for pods and Services, as upstream uses."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -75,7 +80,10 @@ def _insecure() -> ssl.SSLContext:
 
 
 def _proxyable(address: str, *, allow_loopback: bool = False) -> str:
-    """Raises StatusError 400 unless it is a global unicast address (Go's ``IsGlobalUnicast``)."""
+    """Checks that an address may be proxied to.
+
+    Raises: StatusError 400 unless it is a global unicast address (Go's ``IsGlobalUnicast``).
+    """
     try:
         parsed = ipaddress.ip_address(address)
     except ValueError:
@@ -97,7 +105,7 @@ async def _resolve(host: str, *, allow_loopback: bool) -> tuple[str, ...]:
 
 
 class Locator:
-    """Finds what a proxy request is to reach."""
+    """Resolves a node, pod or Service to a proxy destination."""
 
     def __init__(self, store: Store, kubelets: kubelet.Kubelets) -> None:
         self._store = store
@@ -209,7 +217,7 @@ async def serve(
     if unquote(root).count("/") != root.count("/") or "//" in root:
         # Authorization and admission split the decoded path, so they would have seen another backend path.
         raise errors.bad_request("the path before /proxy must not contain empty segments or encoded slashes")
-    # As it came: the backend decodes it.
+    # The path stays percent-encoded for the backend.
     path = request.raw_path[len(root) :]
     if not path:
         if request.method in ("GET", "HEAD") and not request.upgrade:
@@ -244,7 +252,7 @@ async def serve(
 
 
 def forwarded_headers(request: http.Request, *, keep: bool = False) -> list[tuple[str, str]]:
-    """What the backend gets to see of the request's headers. ``keep``: the connection is used again."""
+    """Returns the headers to forward. ``keep`` requests a persistent connection."""
     headers = [
         (name, value)
         for name in request.headers
@@ -269,16 +277,15 @@ def forwarded_headers(request: http.Request, *, keep: bool = False) -> list[tupl
 
 
 def _holds_token(value: str) -> bool:
-    """Browsers carry their bearer token in a subprotocol, which is none of the backend's business."""
+    """Whether a WebSocket subprotocol carries a bearer token, which must not reach the backend."""
     return _TOKEN_PROTOCOL in value
 
 
 async def send_body(request: http.Request, source: upstream.Upstream, headers: list[tuple[str, str]]) -> None:
-    """Framed as ``headers``, those that were sent, announce it: the backend would take anything beyond that
-    for another request."""
+    """Sends the body with exactly the framing that ``headers`` announced, to prevent request smuggling."""
     chunked = _CHUNKED in headers
     async for chunk in request.chunks():
-        if chunk:  # an empty one would be the last
+        if chunk:  # An empty chunk would end the body.
             await source.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
     if chunked:
         await source.write(b"0\r\n\r\n")
@@ -313,7 +320,7 @@ async def _answer(request: http.Request, root: str, source: upstream.Upstream) -
     if page and not source.broken:
         await out.write(page.feed(b"", last=True))
     if source.broken:
-        # The client must not take half an answer for a whole one.
+        # The client must not mistake a truncated response for a complete one.
         out.abort()
         return None
     out.end()
@@ -321,5 +328,5 @@ async def _answer(request: http.Request, root: str, source: upstream.Upstream) -
 
 
 def _rewritten(root: str, location: str) -> str:
-    """A redirect to a path of the backend is one to that path behind the proxy."""
+    """Prefixes a redirect to a backend path with the proxy's path."""
     return root + location if location.startswith("/") and not location.startswith("//") else location

@@ -1,4 +1,4 @@
-"""A client's WebSocket and a kubelet's connection, each read until one of them ends."""
+"""Relays between a client's WebSocket and a kubelet connection until either closes."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ CUT_OFF = "the connection to the kubelet was lost"
 
 
 class Translator(Protocol):
+    """Translates between WebSocket channels and SPDY streams, with one task for each direction."""
+
     async def from_kubelet(self) -> None: ...
 
     async def from_client(self) -> None: ...
@@ -28,9 +30,10 @@ async def close(socket: websocket.WebSocket, source: upstream.Upstream) -> None:
 async def relay(
     socket: websocket.WebSocket, source: upstream.Upstream, begin: Callable[[], Translator]
 ) -> None:
-    """Closes both, and tells the client why where a protocol was broken.
+    """Runs the translator, then closes both sides and reports any protocol error to the client.
 
-    ``begin`` opens the kubelet's streams, which fails where the kubelet has gone already."""
+    ``begin`` opens the kubelet's streams, and fails if the kubelet has already disconnected.
+    """
     tasks: list[asyncio.Task[None]] = []
     code, reason = websocket.NORMAL, ""
     try:

@@ -50,17 +50,23 @@ _MAX_HEADERS = 100
 
 
 class Data(msgspec.Struct, frozen=True):
+    """Data arrived on a stream."""
+
     stream: int
     data: bytes
     fin: bool
 
 
 class Reset(msgspec.Struct, frozen=True):
+    """The peer reset a stream."""
+
     stream: int
     status: int
 
 
 class Reply(msgspec.Struct, frozen=True):
+    """The peer accepted a stream."""
+
     stream: int
     fin: bool
 
@@ -74,13 +80,13 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class Pinged(msgspec.Struct, frozen=True):
-    """``answer`` is to be sent back."""
+    """The peer sent a ping, and ``answer`` is the frame to send back."""
 
     answer: bytes
 
 
 class Closed(msgspec.Struct, frozen=True):
-    """The other end says goodbye."""
+    """The peer sent GOAWAY."""
 
     status: int
 
@@ -132,7 +138,10 @@ class Session:
         return self._compress.compress(b"".join(parts)) + self._compress.flush(zlib.Z_SYNC_FLUSH)
 
     def receive(self, data: bytes) -> Iterable[FrameEvent]:
-        """The events in what has arrived; an unfinished frame waits for more. Raises ``ProtocolError``."""
+        """Parses received data into events and buffers an incomplete frame.
+
+        Raises: ``ProtocolError``.
+        """
         self._buffer += data
         events: list[FrameEvent] = []
         position = 0

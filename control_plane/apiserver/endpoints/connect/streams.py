@@ -1,4 +1,4 @@
-"""exec, attach and port-forward.
+"""The exec, attach and portforward subresources.
 
 A SPDY client is connected through as it is, and so is a port-forward that tunnels SPDY in WebSocket
 messages. exec and attach over WebSocket are translated: each channel of the WebSocket is a SPDY stream
@@ -51,9 +51,7 @@ _CHUNK = 1 << 20
 
 
 class Session(msgspec.Struct, frozen=True):
-    """What a client asks to be connected to: the kubelet's path and the streams it wants.
-
-    ``ports``: as older clients name them, others do so stream by stream."""
+    """The kubelet path and the streams that a client requests. Only older clients set ``ports``."""
 
     path: str
     stdin: bool = False
@@ -64,7 +62,10 @@ class Session(msgspec.Struct, frozen=True):
 
 
 def session_of(subresource: str, pod: Object, query: options.Query) -> Session:
-    """Raises StatusError 400."""
+    """Builds the session from the request's query.
+
+    Raises: StatusError 400.
+    """
     metadata = pod["metadata"]
     where = f"{quote(metadata['namespace'], safe='')}/{quote(metadata['name'], safe='')}"
     if subresource == "portforward":
@@ -102,7 +103,10 @@ def session_of(subresource: str, pod: Object, query: options.Query) -> Session:
 async def serve(
     request: http.Request, subresource: str, session: Session, node: str, kubelets: kubelet.Kubelets
 ) -> None:
-    """Raises StatusError until the connection is upgraded."""
+    """Connects the client to the kubelet with the protocol that it offers.
+
+    Raises: StatusError until the connection is upgraded.
+    """
     # What the client sent before it closed the connection must still reach the kubelet.
     request.cancel_on_disconnect = False
     if websocket.is_upgrade(request):
@@ -137,7 +141,10 @@ async def serve(
 async def _dial(
     session: Session, node: str, kubelets: kubelet.Kubelets, versions: Sequence[str]
 ) -> upstream.Upstream:
-    """The kubelet's end, upgraded. Raises StatusError with what the kubelet says when it refuses."""
+    """Opens an upgraded connection to the kubelet.
+
+    Raises: StatusError with the kubelet's message if it refuses.
+    """
     where = kubelets.locate(node)
     headers = [*_UPGRADE, *(("X-Stream-Protocol-Version", version) for version in versions)]
     source = await upstream.open_request(
@@ -245,10 +252,10 @@ async def join(
 
 
 class _Translator:
-    """Channels of a WebSocket ↔ SPDY streams of one exec or attach.
+    """Maps the WebSocket channels of an exec or attach session to SPDY streams.
 
-    ``protocol``: before v4 the error channel has the text of an error and nothing else; in the base64 ones a
-    message is text, of the channel's digit and encoded data.
+    Before v4, the error channel carries plain text. The base64 protocols use text messages that consist of a
+    channel digit and encoded data.
     """
 
     def __init__(
@@ -282,7 +289,7 @@ class _Translator:
         }
 
     async def from_client(self) -> None:
-        """Until the client closes."""
+        """Forwards client messages until the client closes."""
         while True:
             message = await self._socket.receive()
             if message is None:
@@ -307,7 +314,7 @@ class _Translator:
             await self._source.offer(self._spdy.data(stream, b"", fin=True))
 
     async def from_kubelet(self) -> None:
-        """Until the kubelet has closed all streams it writes to, or the connection."""
+        """Forwards kubelet data until its output streams or the connection close."""
         while data := await self._source.read():
             for event in self._spdy.receive(data):
                 match event:
@@ -346,7 +353,7 @@ class _Translator:
 
 
 def _error_text(payload: bytes) -> bytes:
-    """What the kubelet's Status says of a failure; nothing of a success."""
+    """Returns the message of a failure Status, or nothing on success."""
     try:
         status = msgspec.json.decode(payload, type=dict[str, object])
     except msgspec.DecodeError:

@@ -1,5 +1,4 @@
-"""One HTTP/1.1 request to a kubelet or a proxied backend, over a connection of its own that may become raw
-bytes.
+"""Upgradable HTTP/1.1 connections to kubelets and proxied backends.
 
 Source: RFC 9112; k8s.io/apimachinery/pkg/util/proxy (dial.go, upgradeaware.go).
 """
@@ -121,7 +120,10 @@ def send_head(
     target: str,
     headers: Iterable[tuple[str, str]],
 ) -> None:
-    """Raises StatusError 400, ConnectionError."""
+    """Sends the request line and headers.
+
+    Raises: StatusError 400, ConnectionError.
+    """
     shown = f"[{host}]" if ":" in host else host
     try:
         head = protocol.request_head(method, target, [("Host", f"{shown}:{port}"), *headers])

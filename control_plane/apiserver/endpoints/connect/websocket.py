@@ -39,7 +39,10 @@ def protocols(request: http.Request) -> list[str]:
 
 
 def accept(request: http.Request, protocol: str) -> WebSocket:
-    """Answers the upgrade. Raises StatusError 400 for another version of WebSocket."""
+    """Completes the opening handshake.
+
+    Raises: StatusError 400 for another version of WebSocket.
+    """
     if request.headers.get("sec-websocket-version") != "13":
         raise errors.bad_request("only WebSocket version 13 is supported")
     key = request.headers["sec-websocket-key"]
@@ -53,7 +56,7 @@ def accept(request: http.Request, protocol: str) -> WebSocket:
 
 
 class ProtocolError(Exception):
-    """The client broke the protocol; ``code`` is what it is told."""
+    """The client violated the protocol. ``code`` is the close code to send."""
 
     def __init__(self, message: str, code: int = PROTOCOL_ERROR) -> None:
         super().__init__(message)
@@ -61,6 +64,8 @@ class ProtocolError(Exception):
 
 
 class WebSocket:
+    """Sends and receives messages, and handles fragmentation, pings and the closing handshake."""
+
     def __init__(self, raw: http.RawStream) -> None:
         from websockets.streams import StreamReader
 
@@ -132,7 +137,7 @@ class WebSocket:
             await self._raw.write(frames.Frame(frames.Opcode(opcode), data).serialize(mask=False))
 
     async def close(self, code: int = NORMAL, reason: str = "") -> None:
-        """Says goodbye once; the connection is closed by whoever hijacked it."""
+        """Sends a close frame once. The caller still has to close the connection."""
         if self._closed:
             return
         try:
@@ -147,7 +152,10 @@ class WebSocket:
 
 
 def decoded(digit: int, data: bytes) -> tuple[int, bytes]:
-    """A message of the base64 protocols: its channel and what it carries. Raises ProtocolError."""
+    """Decodes a message of the base64 protocols into its channel and payload.
+
+    Raises: ProtocolError.
+    """
     try:
         return int(chr(digit)), base64.b64decode(data, validate=True)
     except ValueError as error:

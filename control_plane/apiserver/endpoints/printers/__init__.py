@@ -1,3 +1,1 @@
-"""How each kind prints in a table: its columns and the cells of an object, one module for each family of
-kinds.
-"""
+"""The table columns that ``kubectl get`` shows for the built-in kinds."""

@@ -1,4 +1,4 @@
-"""How the kinds of RBAC, certificates, admission, flow control and API extension print.
+"""Table printers for RBAC, certificate, admission, flow control and API extension kinds.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go; kube-aggregator
 pkg/registry/apiservice/etcd/etcd.go.

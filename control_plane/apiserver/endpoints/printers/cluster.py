@@ -1,4 +1,4 @@
-"""How nodes, namespaces, events and the small core kinds print.
+"""Table printers for Nodes, Namespaces, Events and small core kinds.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go.
 """

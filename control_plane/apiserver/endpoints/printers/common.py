@@ -1,4 +1,4 @@
-"""What all printers share: columns, and how ages, labels, selectors and containers look in a cell.
+"""Column types and cell formatters that all table printers share.
 
 Source: kubernetes/apimachinery pkg/util/duration, pkg/util/labels; kubernetes/kubernetes
 pkg/printers/internalversion/printers.go.
@@ -20,7 +20,7 @@ Cells = list[Any]
 
 
 class Column(msgspec.Struct, frozen=True):
-    """`type` is string, integer or boolean; columns with a priority above 0 show only in `-o wide`."""
+    """A table column. Columns with a priority above 0 only appear with `-o wide`."""
 
     name: str
     type: str = "string"
@@ -40,11 +40,10 @@ class Column(msgspec.Struct, frozen=True):
 
 
 class Printer(msgspec.Struct, frozen=True):
-    """A kind's columns, and the function that makes an object's cells; it gets the present time for ages.
+    """A kind's columns and the function that computes an object's cells at a given time.
 
-    ``default``: the name of the one in a list that counts where none is asked for. ``order``: what a list's
-    rows are sorted by, where not by name. ``reads``: the paths of all fields outside the metadata that the
-    functions use, as in ``projection.py``. Without it, all fields are decoded.
+    ``default`` finds the default object of a list, and ``order`` overrides sorting by name. ``reads`` lists
+    the fields outside the metadata that are used (see ``projection.py``). Without it, all fields are decoded.
     """
 
     columns: tuple[Column, ...]
@@ -111,7 +110,7 @@ def human_duration(seconds: float) -> str:
     """A length of time in at most two units, coarser the longer it is."""
     total = int(seconds)
     if total < -1:
-        # Up to two seconds of difference between machines' clocks are no reason to alarm anyone.
+        # Up to two seconds of clock skew are tolerated.
         return "<invalid>"
     if total < 0:
         return "0s"

@@ -1,4 +1,4 @@
-"""How services, endpoints, ingresses and network policies print.
+"""Table printers for Services, endpoints, Ingresses and NetworkPolicies.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go.
 """

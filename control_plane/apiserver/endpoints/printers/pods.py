@@ -1,4 +1,4 @@
-"""How pods and pod templates print. A pod's status column sums up the states of all its containers.
+"""Table printers for Pods and PodTemplates, including the STATUS column of ``kubectl get pods``.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go (printPod).
 """
@@ -64,7 +64,7 @@ def _pod_cells(pod: meta.Object, now: datetime) -> Cells:
         reason, running = _container_reason(status, reason, restarts)
         ready += running
         if reason == "Completed" and running:
-            # Containers that ended well do not hide that others still run.
+            # A pod is not Completed while other containers still run.
             reason = "Running" if meta.is_condition_true(pod, "Ready") else "NotReady"
     if meta.is_deleting(pod):
         if status.get("reason") == _NODE_LOST:
@@ -115,7 +115,7 @@ def _initialization(
 
 
 def _container_reason(status: Mapping[str, Any], reason: str, restarts: _Restarts) -> tuple[str, int]:
-    """The reason that the first unhappy container gives, and how many run and are ready."""
+    """Returns the reason of the first waiting or terminated container, and the ready count."""
     running = 0
     for container in reversed(status.get("containerStatuses") or ()):
         restarts.add(container)
@@ -147,7 +147,7 @@ def _readiness_gates(pod: meta.Object) -> str:
 
 
 def _pod_conditions(pod: meta.Object) -> list[meta.Object]:
-    """A row's conditions let clients tell ended pods apart."""
+    """Returns the row condition that marks a completed pod."""
     phase = text(pod, "status", "phase")
     if phase not in _ENDED:
         return []

@@ -1,4 +1,4 @@
-"""How volumes, claims, storage classes and the kinds of storage.k8s.io and resource.k8s.io print.
+"""Table printers for PersistentVolumes, PVCs, storage.k8s.io and resource.k8s.io.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go.
 """
@@ -62,7 +62,7 @@ def _claim_cells(obj: meta.Object, now: datetime) -> Cells:
 
 
 def _default_class(classes: Sequence[meta.Object]) -> str:
-    """The youngest of those that say so; of the same age the first by name."""
+    """Returns the newest class that is marked as default. Ties are broken by name."""
     names = sorted(
         meta.name_of(one)
         for one in classes

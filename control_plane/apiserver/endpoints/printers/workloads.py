@@ -1,4 +1,4 @@
-"""How controllers' objects print: those of apps, batch, autoscaling and policy, and replication controllers.
+"""Table printers for apps, batch, autoscaling, policy and ReplicationControllers.
 
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go.
 """

@@ -1,9 +1,7 @@
-"""Audit: who did what, when, from where, and what came of it.
+"""Audit logging, which is only loaded if a policy is configured.
 
-A policy says how much is kept of a request (``policy``), each stage of it makes an event (``event``), and
-events go to a log (``log_backend``) and a webhook (``webhook_backend``), at once or in batches
-(``buffered``).
-``auditor`` follows a request through its stages. Without a policy none of this is loaded.
+``policy`` selects a request's level, and ``auditor`` emits an ``event`` for each stage. Events go to
+``log_backend`` and ``webhook_backend``, directly or through ``buffered``.
 
 Source: k8s.io/apiserver/pkg/audit, plugin/pkg/audit.
 """

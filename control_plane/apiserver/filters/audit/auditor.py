@@ -1,4 +1,4 @@
-"""Follows a request through its stages and records them.
+"""Emits the audit events for each stage of a request.
 
 Source: k8s.io/apiserver/pkg/endpoints/filters/audit.go, pkg/audit/request.go.
 """
@@ -27,19 +27,19 @@ log = logging.getLogger(__name__)
 
 _CLOSED_EARLY = {"metadata": {}, "status": "Success", "message": "Connection closed early", "code": 200}
 _WITH_BODY = frozenset(("create", "update", "patch", "delete", "deletecollection"))
-#: Bytes of a streamed answer kept for the record; what is longer is recorded without it.
+#: A streamed response larger than this many bytes is audited without its body.
 _KEEP_LIMIT = 32 * 1024 * 1024
 
 
 class Record:
-    """What is known of one audited request so far."""
+    """The audit state of one request."""
 
     __slots__ = ("began", "caller", "decision", "metadata", "request_object")
 
     def __init__(self, decision: policy.Decision, caller: events.Caller) -> None:
         self.decision = decision
         self.caller = caller
-        #: The task that records that the answer of a long-running request has begun.
+        #: The task that emits ResponseStarted for a long-running request.
         self.began: asyncio.Task[bool] | None = None
         self.request_object: Any = None
         self.metadata: Object = {}
@@ -60,7 +60,7 @@ class Record:
 
 
 class Auditor:
-    """``backends`` with whether a failure of theirs refuses the request (mode blocking-strict)."""
+    """The audit filter. Each backend is paired with whether it is in blocking-strict mode."""
 
     def __init__(
         self,
@@ -75,7 +75,10 @@ class Auditor:
         self._clock = clock
 
     async def __call__(self, exchange: Exchange) -> None:
-        """The stage after authentication. Raises StatusError 500 when a strict backend fails."""
+        """Starts auditing an authenticated request.
+
+        Raises: StatusError 500 when a strict backend fails.
+        """
         decision = self._evaluator.evaluate(exchange.user, exchange.info)
         levels = self._counters.levels
         levels[decision.level] = levels.get(decision.level, 0) + 1
@@ -96,7 +99,7 @@ class Auditor:
 
     def _caller(self, exchange: Exchange) -> events.Caller:
         request = exchange.request
-        # When its head was read, which is before it was known who asks.
+        # The request was received before authentication began.
         passed = timedelta(seconds=request.connection.server.clock() - request.started)
         received = self._clock.now() - passed
         return events.Caller(request, exchange.info.verb, exchange.authenticated, received)
@@ -111,7 +114,7 @@ class Auditor:
     async def ended(
         self, exchange: Exchange, response: http.Response | None, error: errors.StatusError | None
     ) -> None:
-        """When the answer is known, before it goes out."""
+        """Emits ResponseComplete, before the response is sent."""
         record = exchange.record
         if not isinstance(record, Record):
             return
@@ -119,7 +122,7 @@ class Auditor:
         if record.began is not None:
             await record.began
         elif exchange.long_running:
-            # No answer was begun: it is recorded as if it had been.
+            # ResponseStarted is emitted even though no stream started.
             await self._emit(exchange, record, policy.STARTED, status)
         body = None
         if record.decision.level == policy.REQUEST_RESPONSE and not exchange.long_running:
@@ -128,7 +131,7 @@ class Auditor:
         await self._emit(exchange, record, policy.COMPLETE, status, body)
 
     async def panicked(self, exchange: Exchange, problem: BaseException) -> None:
-        """The endpoint has failed unexpectedly."""
+        """Emits the Panic stage after an unexpected error in the handler."""
         record = exchange.record
         if not isinstance(record, Record):
             return
@@ -143,7 +146,7 @@ class Auditor:
         await self._emit(exchange, record, policy.PANIC, status)
 
     async def unauthenticated(self, exchange: Exchange, error: errors.StatusError) -> None:
-        """Who could not say who they are; upstream has one event for it, of the stage ResponseStarted."""
+        """Audits a failed authentication with a single ResponseStarted event, as upstream does."""
         decision = self._evaluator.evaluate(exchange.user, exchange.info)
         if decision.level == policy.NONE:
             return
@@ -221,7 +224,7 @@ class Auditor:
         if response is not None and response.content_type.startswith("application/json"):
             body = response.body if isinstance(response.body, bytes) else b"".join(response.body[:2])
             if body.startswith(b'{"kind":"Status"'):
-                # A deletion answers with one.
+                # A deletion responds with a Status.
                 found = _decoded(body, "application/json", "")
                 if isinstance(found, dict):
                     return {**_status_of(found), "code": code}
@@ -245,7 +248,7 @@ class Auditor:
         return events.without_managed_fields(shown) if record.decision.omit_managed_fields else shown
 
     async def run(self) -> None:
-        """Upkeep of the backends until cancelled."""
+        """Runs the backends' background tasks until cancelled."""
         async with asyncio.TaskGroup() as group:
             for backend, _ in self._backends:
                 group.create_task(backend.run(), name=f"audit/{backend.name}")
@@ -291,7 +294,7 @@ def _is_json(data: bytes) -> bool:
 
 
 def _decoded(data: bytes, media: str, version: str) -> Any:
-    """A body for the record; ``None`` when it cannot be told."""
+    """Decodes a body for an event, or returns None if that fails."""
     try:
         if _YAML in media and not _is_json(data):
             return yamltext.load(data)

@@ -1,4 +1,4 @@
-"""What a backend of audit events is, what is counted about them, and the cut of events that are too large.
+"""The audit backend interface, the audit metrics and the truncation of large events.
 
 Source: k8s.io/apiserver/pkg/audit/{types.go, metrics.go}, plugin/pkg/audit/truncate.
 """
@@ -20,21 +20,21 @@ TRUNCATED = "audit.k8s.io/truncated"
 
 
 class Backend(Protocol):
-    """``name`` labels its errors in the metrics."""
+    """A destination for audit events. ``name`` labels its error metric."""
 
     name: str
 
     async def process(self, batch: Sequence[Object]) -> bool:
-        """False: these events are lost."""
+        """Handles a batch, and returns False if events were lost."""
 
     async def run(self) -> None:
-        """Upkeep until cancelled; what is buffered then is written before it ends."""
+        """Runs until cancelled, then flushes buffered events."""
 
     def close(self) -> None: ...
 
 
 class Counters:
-    """A prometheus_client collector."""
+    """Counts audit events, levels, errors and rejected requests for Prometheus."""
 
     def __init__(self) -> None:
         self.events = 0
@@ -77,9 +77,9 @@ class Counters:
 
 
 class Truncating:
-    """Cuts the objects out of events that are too large, drops what is too large even so, and splits batches.
+    """Strips objects from oversized events, drops those that remain too large, and splits batches.
 
-    ``most_event`` and ``most_batch`` in bytes of JSON.
+    Both limits are in bytes of JSON.
     """
 
     def __init__(self, backend: Backend, counters: Counters, *, most_event: int, most_batch: int) -> None:

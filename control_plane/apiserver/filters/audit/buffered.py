@@ -1,4 +1,4 @@
-"""Events gathered and handed on in batches, so that no request waits for its record.
+"""Batch mode for audit backends, so that requests do not wait for their events.
 
 Source: k8s.io/apiserver/plugin/pkg/audit/buffered/buffered.go.
 """
@@ -18,12 +18,12 @@ from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
 
-#: Seconds that the rest of the buffer has when the server stops.
+#: The time in seconds for flushing the buffer at shutdown.
 _DRAIN = 5.0
 
 
 class BatchOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``qps`` of 0: batches are not throttled. ``max_wait`` in seconds."""
+    """The batching settings. ``max_wait`` is in seconds, and a ``qps`` of 0 disables throttling."""
 
     buffer_size: int = 10_000
     max_size: int = 1
@@ -33,6 +33,8 @@ class BatchOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Buffered:
+    """Queues events and sends them to a backend in throttled batches."""
+
     def __init__(self, backend: Backend, options: BatchOptions, counters: Counters, clock: Clock) -> None:
         self.name = "buffered"
         self._backend = backend
@@ -75,7 +77,7 @@ class Buffered:
                 await self._backend.process(batch)
 
     async def _gather(self) -> None:
-        """Until a batch is full or has waited long enough."""
+        """Waits until a batch is full or ``max_wait`` has passed."""
         until = self._clock.monotonic() + self._options.max_wait
         while len(self._queue) < self._options.max_size and (left := until - self._clock.monotonic()) > 0:
             self._wake.clear()

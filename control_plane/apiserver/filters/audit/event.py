@@ -1,4 +1,4 @@
-"""Audit events as they are written: one dict per stage, fields in upstream's order.
+"""Builds and encodes audit events, with fields in upstream's order.
 
 Source: k8s.io/apiserver/pkg/apis/audit/v1/types.go, pkg/audit/{request.go, format.go}.
 """
@@ -36,7 +36,7 @@ def user(info: UserInfo) -> Object:
 
 
 def source_addresses(request: http.Request) -> list[str]:
-    """The client's way here, the nearest hop last, as far as proxies told it in addresses."""
+    """Returns ``sourceIPs``: the addresses from proxy headers, followed by the peer's."""
     remote = request.remote_address.removeprefix("::ffff:")
     headers = request.headers
     if "x-forwarded-for" not in headers and "x-real-ip" not in headers:
@@ -92,7 +92,7 @@ _REFERENCE_ORDER = (
 
 
 def complete_reference(reference: Object, metadata: Object) -> Object:
-    """What the request's path did not say, its object does."""
+    """Fills the gaps in an object reference from the object's metadata."""
     known = dict(reference)
     for field in ("namespace", "name", "uid", "resourceVersion"):
         value = metadata.get(field)
@@ -102,7 +102,7 @@ def complete_reference(reference: Object, metadata: Object) -> Object:
 
 
 class Caller:
-    """What all events of one request say of who asked, for what and from where."""
+    """The user, URI and source fields that all events of a request share."""
 
     __slots__ = ("asked", "received", "where")
 
@@ -204,7 +204,7 @@ def _quoted(value: str) -> str:
 
 
 def without_managed_fields(obj: Any) -> Any:
-    """The same object, the items of a list and the rows of a table too."""
+    """Strips managed fields from an object, a list's items or a table's rows."""
     if not isinstance(obj, dict):
         return obj
     changed = dict(obj)

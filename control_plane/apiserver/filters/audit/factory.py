@@ -1,4 +1,4 @@
-"""The auditor made of flags.
+"""Builds the auditor from the ``--audit-*`` flags.
 
 Source: k8s.io/apiserver/pkg/server/options/audit.go.
 """
@@ -24,7 +24,10 @@ MODES = ("batch", "blocking", "blocking-strict")
 
 
 def check(values: Values) -> None:
-    """Raises: UsageError with the first flag that is wrong."""
+    """Validates the audit flags.
+
+    Raises: UsageError with the first flag that is wrong.
+    """
     for sink in ("log", "webhook"):
         prefix = f"audit-{sink}"
         mode = values.string(f"{prefix}-mode")
@@ -63,7 +66,10 @@ def _check_batch(values: Values, prefix: str) -> None:
 
 
 def build(values: Values, clock: Clock) -> Auditor | None:
-    """``None`` when nothing is to be audited. Raises: UsageError."""
+    """Returns the auditor, or None if auditing is not configured.
+
+    Raises: UsageError.
+    """
     check(values)
     path, webhook = values.string("audit-log-path"), values.string("audit-webhook-config-file")
     if not values.string("audit-policy-file"):

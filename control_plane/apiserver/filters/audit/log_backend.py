@@ -1,4 +1,4 @@
-"""Events as lines of a file that is rotated, or of standard output.
+"""Writes audit events to a rotating log file or to standard output.
 
 Source: k8s.io/apiserver/plugin/pkg/audit/log/backend.go, gopkg.in/natefinch/lumberjack.v2 (names of backups).
 """
@@ -33,7 +33,7 @@ _STAMP = "%Y-%m-%dT%H-%M-%S"
 
 
 class Rotation(msgspec.Struct, frozen=True, kw_only=True):
-    """``max_age`` in days, ``max_size`` in megabytes; 0: no limit, for the size 100 megabytes."""
+    """Log rotation limits, in days and megabytes. 0 means unlimited, or 100 MB for the size."""
 
     max_age: int = 0
     max_backups: int = 0
@@ -42,9 +42,9 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RotatingFile:
-    """Appends to a file of mode 0600; a full one is renamed with its time, old ones are removed.
+    """Appends to a file with mode 0600, renames it when it is full and removes old backups.
 
-    Several worker processes share the file: each looks whether it is still the one that it has open.
+    Worker processes share the file, so each checks whether another has rotated it.
     """
 
     def __init__(self, path: str, rotation: Rotation) -> None:
@@ -61,7 +61,10 @@ class RotatingFile:
         return file
 
     def write(self, data: bytes) -> None:
-        """Raises: OSError."""
+        """Appends data, and rotates the file first if necessary.
+
+        Raises: OSError.
+        """
         self._follow()
         limit = (self._rotation.max_size or _DEFAULT_SIZE) * _MEGABYTE
         if self._size and self._size + len(data) > limit:
@@ -72,7 +75,7 @@ class RotatingFile:
         self._size += len(data)
 
     def _follow(self) -> None:
-        """Opens the file anew when another process has rotated it."""
+        """Reopens the file if another process has rotated it."""
         try:
             found = os.stat(self._path)
         except FileNotFoundError:
@@ -101,7 +104,7 @@ class RotatingFile:
         now = datetime.now(UTC)
         stamp = f"{now.strftime(_STAMP)}.{now.microsecond // 1000:03d}"
         backup = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
-        # In this order: what fails leaves an open file behind.
+        # In this order, a failure always leaves a usable file open.
         self._path.rename(backup)
         full, self._file = self._file, self._open()
         full.close()
@@ -150,21 +153,26 @@ class RotatingFile:
 
 
 class StandardOutput:
+    """The log destination for ``--audit-log-path=-``."""
+
     def write(self, data: bytes) -> None:
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
 
     def close(self) -> None:
-        """Not ours to close."""
+        """Leaves standard output open."""
 
 
 class LogBackend:
-    """``form`` is json or legacy. A blocking write is a system call: it goes where the request runs."""
+    """Writes one line for each event in the json or legacy format, directly on the event loop."""
 
     name = "log"
 
     def __init__(self, path: str, form: str, rotation: Rotation, counters: Counters) -> None:
-        """Raises: UsageError when the file cannot be opened."""
+        """Opens the log.
+
+        Raises: UsageError when the file cannot be opened.
+        """
         self._legacy = form == "legacy"
         self._counters = counters
         try:

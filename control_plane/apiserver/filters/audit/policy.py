@@ -1,4 +1,4 @@
-"""The audit policy: which level a request is recorded at. Decoding is strict, matching is pure.
+"""Loads, validates and evaluates the audit policy.
 
 Source: k8s.io/apiserver/pkg/audit/policy/{checker.go, reader.go}, pkg/apis/audit/validation.
 """
@@ -25,12 +25,16 @@ class _Strict(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields
 
 
 class GroupResources(_Strict, frozen=True):
+    """The resources of one API group that a rule matches."""
+
     group: str = ""
     resources: tuple[str, ...] = ()
     resource_names: tuple[str, ...] = ()
 
 
 class Rule(_Strict, frozen=True):
+    """Assigns an audit level to matching requests."""
+
     level: str = ""
     users: tuple[str, ...] = ()
     user_groups: tuple[str, ...] = ()
@@ -63,6 +67,8 @@ class Rule(_Strict, frozen=True):
 
 
 class Policy(_Strict, frozen=True):
+    """The contents of the audit policy file."""
+
     api_version: str = ""
     kind: str = ""
     metadata: dict[str, Any] = {}
@@ -87,6 +93,8 @@ _NOTHING: Final = Decision(NONE)
 
 
 class Evaluator:
+    """Finds the first rule that matches a request."""
+
     def __init__(self, policy: Policy) -> None:
         self._rules = [(rule, _decision(policy, rule)) for rule in policy.rules]
         self._nothing = Decision(NONE, frozenset(policy.omit_stages), policy.omit_managed_fields)
@@ -128,7 +136,10 @@ def _resource_matches(entry: GroupResources, info: RequestInfo) -> bool:
 
 
 def load(path: str) -> Policy:
-    """Raises: UsageError with everything that is wrong with the file."""
+    """Strictly decodes and validates a policy file.
+
+    Raises: UsageError that lists all errors.
+    """
     try:
         document = configfile.parse(read_file(path, "audit-policy-file"), path)
     except UsageError as error:

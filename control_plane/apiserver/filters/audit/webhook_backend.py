@@ -1,4 +1,4 @@
-"""Events as EventLists that a webhook takes.
+"""The audit webhook backend.
 
 Source: k8s.io/apiserver/plugin/pkg/audit/webhook/webhook.go.
 """
@@ -21,17 +21,22 @@ _TIMEOUT = 30.0
 
 
 class WebhookBackend:
+    """Posts audit events as EventLists, with retries."""
+
     name = "webhook"
 
     def __init__(self, path: str, initial_backoff: float, counters: Counters) -> None:
-        """Raises: UsageError when the kubeconfig cannot be used."""
+        """Creates the client from a kubeconfig file.
+
+        Raises: UsageError when the kubeconfig cannot be used.
+        """
         self._counters = counters
         try:
             self._client = kubeconfig.webhook_from_kubeconfig(
                 path,
                 timeout=_TIMEOUT,
                 backoff=kubeconfig.Backoff(duration=initial_backoff),
-                # Whatever the reason: an event that is not delivered is lost.
+                # Every error is retried, because an undelivered event is lost.
                 should_retry=kubeconfig.always_retry,
             )
         except (ValueError, OSError) as error:

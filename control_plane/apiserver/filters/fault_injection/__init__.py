@@ -1,2 +1,1 @@
-"""Accidents on order: what goes wrong with a real cluster once a year, for tests of those who write against
-one. Only imported where ``--accidents`` asks for it."""
+"""Injects rare API failures so that clients can be tested against them. Loaded by ``--faults``."""

@@ -1,7 +1,7 @@
-"""How an accident happens to one request: at the stage, or behind it, to its watch and its webhooks.
+"""Applies an injected fault to a request, its watch or its admission webhooks.
 
 Source: k8s.io/apiserver/pkg/server/filters, pkg/endpoints/handlers/responsewriters/status.go, and etcd's
-api/v3rpc/rpctypes/error.go for what clients are told when a store has trouble.
+api/v3rpc/rpctypes/error.go for datastore errors.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _STORE_TIMED_OUT = "etcdserver: request timed out"
 
 
 def token_of(exchange: Exchange) -> str:
-    """The identifier of the service account's token that the request came with; empty: it had none."""
+    """Returns the ID of the request's service account token, or an empty string."""
     for identifier in exchange.authenticated.extra.get(_CREDENTIAL_ID, ()):
         if identifier.startswith(_TOKEN):
             return identifier
@@ -36,7 +36,7 @@ def token_of(exchange: Exchange) -> str:
 
 
 def continues(exchange: Exchange) -> bool:
-    """Whether a list or a watch begins where an earlier answer ended."""
+    """Whether the request continues a paginated list or resumes a watch."""
     query = exchange.query
     if exchange.info.verb == "list":
         return bool(_first(query, "continue"))
@@ -49,14 +49,17 @@ def _first(query: dict[str, list[str]], name: str) -> str:
 
 
 def is_behind(rule: rules.Rule, exchange: Exchange) -> bool:
-    """Whether the rule comes into it when the request has passed the stages."""
+    """Whether the rule takes effect in the handler instead of the filter."""
     if rule.expire_versions:
         return exchange.info.verb == "watch"
     return bool(rule.fail_webhooks or rule.cut_watches or rule.end_watches)
 
 
 async def happen(rule: rules.Rule, exchange: Exchange) -> None:
-    """Raises StatusError, Answered or Disconnected for what ends the request."""
+    """Injects the rule's fault.
+
+    Raises: StatusError, Answered or Disconnected to end the request.
+    """
     _tell(rule, exchange)
     if rule.delay:
         await asyncio.sleep(parse_duration(rule.delay))
@@ -68,7 +71,7 @@ async def happen(rule: rules.Rule, exchange: Exchange) -> None:
         start, _ = selection.decode_token(_first(exchange.query, "continue"), "")
         raise selection.expired(start, "", True)
     if rule.lose_answer:
-        # Runs when the request is over, and before its answer is written.
+        # This runs after the handler, before the response is written.
         exchange.release.append(exchange.request.connection.abort)
 
 
@@ -88,11 +91,9 @@ def _refusal(code: int, retry_after: int, exchange: Exchange) -> Exception:
 
 
 class Behind:
-    """Implements ``request.Accidents`` for one request.
+    """Injects one request's watch and webhook faults. Implements ``request.Accidents``.
 
-    Args:
-        running: all rules as they are when it is called.
-        watches: those of all requests; this one's is in it while it runs.
+    ``running`` returns the current rules. An open watch registers itself in the shared set ``watches``.
     """
 
     def __init__(
@@ -129,7 +130,7 @@ class Behind:
         self.break_off(self._running())
 
     def break_off(self, ordered: Iterable[rules.Running]) -> None:
-        """Starts the time of those rules that break this watch off."""
+        """Starts the timers of the rules that end this watch."""
         loop = asyncio.get_running_loop()
         for running in ordered:
             rule = running.rule

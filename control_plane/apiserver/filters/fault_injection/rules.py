@@ -1,7 +1,7 @@
-"""Rules: which requests meet with an accident, and with which. Pure, but for the counters of ``Running``.
+"""Fault injection rules, which select the requests to fail and how.
 
-A rule's chances are drawn from its own generator, one for each request that it matches: the same seed and the
-same requests give the same accidents, whatever other rules there are.
+Each rule has its own random generator, so the same seed and requests give the same faults regardless of other
+rules.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from control_plane.component_base import configfile
 from control_plane.lib.duration import parse_duration
 
 CODES = (409, 429, 500, 503, 504)
-#: These run the cluster, not the test: only a rule with ``users`` or ``userAgents`` concerns them.
+#: Cluster components are only affected by rules that set ``users`` or ``userAgents``.
 OWN_USERS = (
     "system:apiserver",
     "system:kube-controller-manager",
@@ -28,7 +28,7 @@ OWN_USERS = (
 )
 OWN_AGENTS = ("kube-controller-manager/*", "kube-scheduler/*", "kubelet/*")
 _CONFLICTING = frozenset(("update", "patch", "delete"))
-#: Accidents of what comes after the request was let in.
+#: Faults that take effect in the handler.
 _BEHIND = ("cutWatches", "endWatches", "expireVersions", "failWebhooks")
 _WRITING = frozenset(("create", "update", "patch", "delete", "deletecollection"))
 
@@ -36,10 +36,10 @@ _WRITING = frozenset(("create", "update", "patch", "delete", "deletecollection")
 class Rule(
     msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True, omit_defaults=True
 ):
-    """Who and what is matched (patterns with ``*``; an empty list matches all), how often, and one accident.
+    """One fault with its request patterns and frequency. An empty pattern list matches everything.
 
-    ``resources`` are plurals, with their group or without, and with the subresource (``pods``,
-    ``deployments.apps``, ``pods/status``). ``after``: so many matching requests pass first.
+    Patterns can contain ``*``. ``resources`` look like ``pods``, ``deployments.apps`` or ``pods/status``.
+    ``after`` is the number of matching requests to skip first.
     """
 
     name: str = ""
@@ -53,23 +53,23 @@ class Rule(
     count: int | None = None
     probability: float = 1.0
 
-    #: Waits so long first; may stand beside another accident.
+    #: Delays the request. It can be combined with another fault.
     delay: str = ""
-    #: Answers with this code.
+    #: Responds with this status code.
     refuse: int | None = None
-    #: Seconds that a 429 asks to wait.
+    #: The Retry-After of a 429, in seconds.
     retry_after: int = 1
-    #: The write takes effect, but its answer never arrives.
+    #: The write succeeds, but its response is lost.
     lose_answer: bool = False
-    #: Watches break off after so long, those that run too.
+    #: Aborts new and running watches after this duration.
     cut_watches: str = ""
-    #: Watches end in good order after so long, as they do every few minutes.
+    #: Ends watches cleanly after this duration.
     end_watches: str = ""
-    #: A watch or a list that goes on from an earlier answer is told that this is too old.
+    #: Fails resumed watches and continued lists as expired.
     expire_versions: bool = False
-    #: The service account's token is not valid any more; a new one is.
+    #: Invalidates the request's service account token. A new token works.
     expire_tokens: bool = False
-    #: Admission webhooks of these names do not answer for the matched requests.
+    #: Makes the named admission webhooks unreachable for matching requests.
     fail_webhooks: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
@@ -91,7 +91,7 @@ class Rule(
                 raise ValueError(f'"{text}" is negative')
 
     def accidents(self) -> list[str]:
-        """The fields that say what happens, ``delay`` aside."""
+        """The names of the fault fields that are set, except ``delay``."""
         found = {
             "refuse": self.refuse is not None,
             "loseAnswer": self.lose_answer,
@@ -105,14 +105,14 @@ class Rule(
 
 
 class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``seed``: none: drawn, and told by ``Running.report``, so that a failure can be repeated."""
+    """A list of rules. Without a ``seed``, one is chosen and reported so that a run can be repeated."""
 
     rules: tuple[Rule, ...] = ()
     seed: int | None = None
 
 
 class Request(msgspec.Struct, frozen=True):
-    """What rules look at. ``continues``: a watch or a list that goes on from an earlier answer."""
+    """The request attributes that rules match. ``continues`` marks a resumed watch or list."""
 
     info: RequestInfo
     user: UserInfo
@@ -121,13 +121,16 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def parse(data: bytes, where: str) -> Document:
-    """YAML or JSON. Raises: UsageError, with the field that is wrong."""
+    """Parses rules from YAML or JSON.
+
+    Raises: UsageError, with the field that is wrong.
+    """
     document = configfile.parse(data, where)
     return configfile.decode({} if document is None else document, Document, where)
 
 
 class Running:
-    """A rule at work."""
+    """An active rule with its counters and random generator."""
 
     def __init__(self, rule: Rule, chances: random.Random) -> None:
         self.rule = rule
@@ -151,12 +154,12 @@ class Running:
         )
 
     def happens(self, request: Request) -> bool:
-        """Whether it does this time; counts."""
+        """Counts the request and decides whether to inject the fault."""
         if not self.concerns(request):
             return False
         rule = self.rule
         self.matched += 1
-        # Drawn for every match, so that the others' places do not depend on these limits.
+        # Draw for every match, so that the limits do not shift the random sequence.
         drawn = self._chances.random() < rule.probability
         if self.matched <= rule.after or self.spent or not drawn:
             return False
@@ -167,7 +170,7 @@ class Running:
     def spent(self) -> bool:
         count = self.rule.count
         if count is None and self.rule.expire_tokens:
-            count = 1  # or the next token would be the next to expire
+            count = 1  # Otherwise the replacement token would expire too.
         return count is not None and self.happened >= count
 
     def report(self) -> Object:
@@ -175,7 +178,7 @@ class Running:
 
 
 class RuleSet:
-    """The rules of one document at work."""
+    """The active rules of one document."""
 
     def __init__(self, document: Document) -> None:
         self.seed = random.getrandbits(31) if document.seed is None else document.seed
@@ -192,14 +195,14 @@ def _fits(patterns: Iterable[str], text: str) -> bool:
 
 
 def _names(info: RequestInfo) -> tuple[str, str]:
-    """``deployments/status`` and ``deployments.apps/status``."""
+    """Returns the resource's name without and with its group, such as ``deployments.apps/status``."""
     below = f"/{info.subresource}" if info.subresource else ""
     group = f".{info.group}" if info.group else ""
     return info.resource + below, info.resource + group + below
 
 
 def _possible(rule: Rule, request: Request) -> bool:
-    """Whether upstream's server could have this accident with such a request."""
+    """Whether a real API server could fail this request in this way."""
     verb = request.info.verb
     if rule.refuse == 409:
         return verb in _CONFLICTING

@@ -24,7 +24,10 @@ _BODY_LIMIT = 1 << 20
 
 
 def build(text: str) -> Accidents:
-    """``text``: of the flag. Raises: UsageError."""
+    """Builds the filter from ``--faults``, which is inline rules or a file path.
+
+    Raises: UsageError.
+    """
     accidents = Accidents()
     inline = text.lstrip().startswith("{")
     data = text.encode() if inline else read_file(text, "faults")
@@ -33,16 +36,16 @@ def build(text: str) -> Accidents:
 
 
 class Accidents:
-    """All that is ordered, and the watches that run."""
+    """The fault injection filter, with its rule sets and the open watches."""
 
     def __init__(self) -> None:
         self._sets: dict[str, rules.RuleSet] = {}
         self._watches: set[injection.Behind] = set()
-        #: Tokens, and the set by which they have expired.
+        #: Maps each expired token to the rule set that expired it.
         self._expired: dict[str, str] = {}
 
     def order(self, name: str, document: rules.Document) -> None:
-        """Replaces the set of that name; its counts start anew. Watches that run are concerned too."""
+        """Replaces a rule set and resets its counters. It also applies to open watches."""
         self.cancel(name)
         ordered = self._sets[name] = rules.RuleSet(document)
         log.info("fault injection %s: %d rules with seed %d", name, len(ordered.rules), ordered.seed)

@@ -1,4 +1,4 @@
-"""How the server's seats are shared between levels, and how levels lend them. Pure.
+"""Divides the server's seats between priority levels, including borrowing.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/{apf_controller.go, conc_alloc.go}, KEP-1040 (dispatching).
 """
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-#: How much of the smoothed demand survives a period, as half of it would in about 5 minutes.
+#: The decay of smoothed demand per period, for a half-life of about 5 minutes.
 SMOOTHING = 0.977
 #: Seconds between adjustments.
 PERIOD = 10.0
@@ -18,7 +18,7 @@ _ROUNDS = 100
 
 
 class SeatDemand:
-    """A time-weighted account of seats asked for: taken and waited for."""
+    """Time-weighted statistics of the seats that executing and waiting requests need."""
 
     __slots__ = ("_area", "_changed", "_squares", "_started", "high", "value")
 
@@ -41,7 +41,7 @@ class SeatDemand:
             self.high = value
 
     def reset(self, now: float) -> Demand:
-        """The past period's figures; a new one begins."""
+        """Returns the statistics of the past period and starts a new one."""
         self.add(0, now)
         elapsed = now - self._started
         average = self._area / elapsed if elapsed > 0 else float(self.value)
@@ -54,6 +54,8 @@ class SeatDemand:
 
 
 class Demand(msgspec.Struct, frozen=True):
+    """A period's peak, mean and standard deviation of seat demand."""
+
     high: int
     average: float
     deviation: float
@@ -66,7 +68,7 @@ def smoothed(previous: float, demand: Demand) -> float:
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """What a level should get: about a common fraction of ``target``, within the bounds."""
+    """A level's bounds and target. All levels get the same fraction of their target, within bounds."""
 
     lowest: float
     highest: float

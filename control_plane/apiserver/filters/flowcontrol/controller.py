@@ -1,7 +1,7 @@
-"""Keeps levels and schemas in step with the API objects, moves seats between levels, tells what dangles.
+"""Applies the flow control configuration, rebalances seats and reports dangling FlowSchemas.
 
-Level-triggered: a change of any object marks the configuration dirty, and the next classification (or the
-loop) digests all of them. The mandatory objects count even where the store has none.
+Any change marks the configuration dirty, and the next classification or sync reloads all of it. The mandatory
+objects apply even if they are not stored.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/apf_controller.go.
 """
@@ -35,7 +35,7 @@ _LEVELS: Final = "prioritylevelconfigurations"
 _SCHEMAS: Final = "flowschemas"
 _DANGLING: Final = "Dangling"
 _MANAGER: Final = "api-priority-and-fairness-config-consumer-v1"
-#: What this controller owns of a flow schema that somebody made: what it applies, upstream's does.
+#: The managed fields entry for the status, which upstream's controller sets by server-side apply.
 _OWNED: Final[Object] = {
     "manager": _MANAGER,
     "operation": "Apply",
@@ -57,12 +57,14 @@ _OWNED: Final[Object] = {
     },
     "subresource": "status",
 }
-#: Classifications kept; a scanner's paths must not fill the memory.
+#: Bounds the classification cache, so that arbitrary paths cannot exhaust memory.
 _CACHE_LIMIT: Final = 16_384
 _RETRY: Final = 5.0
 
 
 class Level(msgspec.Struct, eq=False):
+    """A priority level with its queues and current seat limits."""
+
     name: str
     queues: QueueSet
     uid: str = ""
@@ -79,7 +81,7 @@ class Level(msgspec.Struct, eq=False):
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """Where requests of one kind go. ``headers`` name the matched objects in the answer."""
+    """A request's classification. ``headers`` identify the matched objects in the response."""
 
     level: Level
     schema: FlowSchema
@@ -90,7 +92,7 @@ class Flow(msgspec.Struct, frozen=True):
 
 
 class Controller:
-    """``total``: the seats of this server. ``usage`` shares them with its other worker processes."""
+    """Manages the priority levels. ``usage`` shares the ``total`` seats with other workers."""
 
     def __init__(
         self, store: Store, total: int, clock: Clock, usage: Callable[[str], Usage] | None = None
@@ -111,7 +113,7 @@ class Controller:
         self._dirty = True
 
     def start(self) -> None:
-        """When the store is loaded."""
+        """Subscribes to the configuration. Call it after the store has loaded."""
         self._unsubscribe = [self._store.subscribe(prefix, self._on_change) for prefix in (_LEVELS, _SCHEMAS)]
 
     def stop(self) -> None:
@@ -153,7 +155,7 @@ class Controller:
             if level is not None and not level.quiescing and schema.matches(user, info):
                 break
         else:
-            # Every request is of system:authenticated or system:unauthenticated, but tests need not be.
+            # Only tests have users who are in neither system:authenticated nor system:unauthenticated.
             schema = next(schema for schema in self.schemas if schema.name == table.CATCH_ALL)
             level = self.levels[table.CATCH_ALL]
         distinguisher = schema.distinguisher(user, info)
@@ -222,7 +224,7 @@ class Controller:
             level.queues.configure(0, 0, 0)
 
     def _share(self) -> None:
-        """Nominal seats by shares; what a level has right now is kept within its new bounds."""
+        """Recomputes nominal seats from the shares, and clamps each current limit to its new bounds."""
         shares = sum(level.shares for level in self.levels.values())
         for level in self.levels.values():
             new = allocation.limits(

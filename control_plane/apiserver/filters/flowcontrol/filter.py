@@ -1,6 +1,6 @@
-"""The stage: a request gets its seats, waits for them, or is sent away with 429.
+"""The Priority and Fairness filter, which admits, queues or rejects a request with 429.
 
-Long-running requests pass, except watches, which hold their seats until their answer has begun.
+Long-running requests are exempt, except that watches hold seats until their response starts.
 
 Source: k8s.io/apiserver/pkg/server/filters/priority-and-fairness.go.
 """
@@ -18,12 +18,12 @@ from control_plane.apiserver.filters.flowcontrol.controller import Controller, F
 from control_plane.apiserver.filters.flowcontrol.work_estimator import Count, Estimator, WatchCounts
 
 _READ_ONLY_VERBS = frozenset(("get", "list", "watch"))
-#: Of the time a request may take, how much it may wait.
+#: The fraction of the request timeout that may be spent in a queue.
 WAIT_SHARE = 0.25
 
 
 class Current(Mapping[str, int]):
-    """Requests that run right now, by kind; added up when somebody asks."""
+    """The numbers of executing read-only and mutating requests, computed on demand."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller
@@ -41,7 +41,7 @@ class Current(Mapping[str, int]):
 
 
 class PriorityAndFairness:
-    """``request_timeout``: seconds; a quarter of it may be spent waiting."""
+    """Classifies each request and waits for its seats. ``request_timeout`` is in seconds."""
 
     def __init__(self, controller: Controller, count: Count, *, request_timeout: float) -> None:
         self.controller = controller
@@ -87,7 +87,7 @@ class PriorityAndFairness:
             return
         except TimeoutError:
             if ticket.started:
-                # The seat came in the very moment that the time was over.
+                # The request was dispatched just as it timed out.
                 return
             reason = queueset.TIME_OUT
             queues.abandon(ticket)
@@ -98,7 +98,7 @@ class PriorityAndFairness:
         raise self._refused(flow, reason, queues.clock() - ticket.arrived)
 
     def _watch(self, exchange: Exchange, ticket: queueset.Ticket) -> None:
-        """Its seats are free again when its answer begins, or when it fails before."""
+        """Releases a watch's seats when its response starts or it fails."""
         held = [ticket]
 
         def release() -> None:

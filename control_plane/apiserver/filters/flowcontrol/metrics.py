@@ -86,7 +86,7 @@ _LEVEL_GAUGES: tuple[tuple[str, str, Callable[[Level], float]], ...] = (
 
 
 class FlowControlMetrics:
-    """A prometheus_client collector."""
+    """Exports the controller's flow and level statistics to Prometheus."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller

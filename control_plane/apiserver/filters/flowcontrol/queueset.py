@@ -1,12 +1,11 @@
-"""A priority level's seats and queues: who runs now, who waits, who is next.
+"""Fair queuing within one priority level.
 
-Fairness is by virtual time R, which advances at the rate at which each busy queue would be served if all were
-served at once. A queue remembers the R at which its next request may start; the queue whose oldest request
-would finish first is served first, and what a request really took corrects the estimate afterwards.
+Virtual time R advances at the rate at which each busy queue would be served if all were served at once. The
+queue whose oldest request would finish first goes next, and the actual duration corrects the estimate
+afterwards.
 
-The path that matters is the one without any waiting: no task, no future, no timer is made on it. Seats that
-are held on after an answer (a write's watchers are still being told) sit in a heap, which is looked at when
-somebody wants a seat; only while somebody waits there is a timer for it.
+The uncontended path creates no task, future or timer. Seats held after a response, for notifying watchers,
+are kept in a heap and released on demand. A timer only runs while requests are waiting.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/fairqueuing/queueset, KEP-1040.
 """
@@ -22,7 +21,7 @@ from control_plane.apiserver.filters.flowcontrol import allocation
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
 from control_plane.apiserver.filters.shared_limits import Usage
 
-#: Seconds that a request is thought to take until it is known.
+#: The estimated duration of a request in seconds.
 SERVICE_SECONDS: Final = 0.003
 QUEUE_FULL, CONCURRENCY_LIMIT, TIME_OUT, CANCELLED = (
     "queue-full",
@@ -33,7 +32,7 @@ QUEUE_FULL, CONCURRENCY_LIMIT, TIME_OUT, CANCELLED = (
 
 
 class Rejected(Exception):
-    """No seat and no place to wait for one; ``reason`` as in the metrics."""
+    """The request can neither run nor be queued. ``reason`` is the metric label."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -41,6 +40,8 @@ class Rejected(Exception):
 
 
 class Queue:
+    """One queue, with the virtual time at which its next request may start."""
+
     __slots__ = ("executing", "index", "next_r", "seats", "waiting", "work")
 
     def __init__(self, index: int) -> None:
@@ -78,7 +79,7 @@ class Ticket:
         "waiter",
         "work",
     )
-    #: Only known of requests that are charged to a queue.
+    #: Only set for requests that are charged to a queue.
     arrival_r: float
     work: float
 
@@ -102,7 +103,7 @@ class Ticket:
         self.details = details
 
     def finish(self) -> None:
-        """Once only."""
+        """Releases the seats. Call it exactly once."""
         self.level.finish(self)
 
     def finish_mutation(self) -> None:
@@ -111,7 +112,7 @@ class Ticket:
 
 
 class QueueSet:
-    """``limit`` is the number of seats right now; ``queues`` is empty where nobody may wait."""
+    """A priority level's queues and current seat ``limit``. Levels that reject have no queues."""
 
     def __init__(
         self, name: str, clock: Callable[[], float], *, exempt: bool = False, shared: Usage | None = None
@@ -140,7 +141,7 @@ class QueueSet:
         self._timer: asyncio.TimerHandle | None = None
 
     def configure(self, queues: int, hand_size: int, queue_length_limit: int) -> None:
-        """Requests that wait in queues that are no more wait on and are served like the others."""
+        """Changes the queue settings. Requests in removed queues are still served."""
         if len(self.queues) != queues:
             self.queues = [Queue(index) for index in range(queues)]
         self.hand_size, self.queue_length_limit = hand_size, queue_length_limit
@@ -153,7 +154,7 @@ class QueueSet:
             self._dispatch(now)
 
     def settle(self, now: float) -> None:
-        """Gives back the seats whose time is over, which requests do only when they need them."""
+        """Releases expired held seats, which otherwise only happens on demand."""
         self._advance(now)
         self._release_held(now)
 
@@ -171,10 +172,13 @@ class QueueSet:
         details: object,
         now: float,
     ) -> Ticket:
-        """A ticket that runs, or one with a ``waiter``. Raises: Rejected."""
+        """Returns a ticket that is either executing or has a ``waiter``.
+
+        Raises: Rejected.
+        """
         ticket = Ticket(self, statistics, estimate, details, now)
         seats = ticket.seats
-        # As long as half of the seats are free there is nothing to be fair about: no queue is charged.
+        # While half of the seats are free, fairness does not matter and no queue is charged.
         if self.exempt or (not self.waiting and (self.seats_in_use + seats) * 2 <= self._available()):
             self._run(ticket, now)
             return ticket
@@ -220,10 +224,10 @@ class QueueSet:
         self._dispatch(now)
 
     def abandon(self, ticket: Ticket) -> None:
-        """A waiting request gives up (its time is over, its client has gone)."""
+        """Removes a waiting request that timed out or was cancelled."""
         queue = ticket.queue
         if queue is None or ticket not in queue.waiting:
-            # Its seat came in the very moment: give it back.
+            # It was dispatched at the same moment, so release its seats.
             if ticket.started:
                 self.finish(ticket)
             return
@@ -233,7 +237,7 @@ class QueueSet:
         if queue.idle:
             self._active -= 1
         self.demand.add(-ticket.seats, now)
-        # It may have been a wide one that narrower ones waited behind.
+        # A request that needs many seats may have blocked smaller ones.
         self._dispatch(now)
 
     def _leave_queue(self, ticket: Ticket, queue: Queue) -> None:
@@ -263,7 +267,7 @@ class QueueSet:
         ticket.statistics.began(seats, now - ticket.arrived)
 
     def finish(self, ticket: Ticket) -> None:
-        # Only a waiting request's details are ever shown; they hold the ticket in turn.
+        # Break the reference cycle. Only waiting requests' details are shown.
         ticket.details = None
         now = self.clock()
         took = now - ticket.started
@@ -276,7 +280,7 @@ class QueueSet:
         if self._active:
             self._advance(now)
         if queue is not None:
-            # What it was thought to take is replaced by what it took.
+            # Replace the estimated duration with the actual one.
             queue.next_r += (took - SERVICE_SECONDS) * seats
             if queue.waiting:
                 oldest = next(iter(queue.waiting))

@@ -1,4 +1,4 @@
-"""How long a refused client should stay away: longer while many are refused. Pure.
+"""Computes Retry-After, which grows while many requests are rejected.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/dropped_requests_tracker.go.
 """
@@ -9,7 +9,7 @@ MINIMUM, MAXIMUM = 1, 32
 
 
 class DroppedRequests:
-    """Of one level."""
+    """Tracks the rejection rate of one priority level."""
 
     def __init__(self) -> None:
         self.retry_after = MINIMUM
@@ -17,7 +17,7 @@ class DroppedRequests:
         self._dropped = 0
 
     def record(self, now: float) -> int:
-        """Counts one refusal; returns the seconds to tell its client."""
+        """Counts a rejection and returns its Retry-After in seconds."""
         second = int(now)
         if not self._second:
             self._second = second

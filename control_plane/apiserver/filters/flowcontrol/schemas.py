@@ -1,4 +1,4 @@
-"""Flow schemas, compiled: which one a request belongs to. Pure.
+"""Matches requests against FlowSchemas.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/rule.go.
 """
@@ -15,7 +15,7 @@ _ACCOUNT = "system:serviceaccount:"
 
 
 class FlowSchema:
-    """``distinguish`` is ByUser, ByNamespace or empty (all requests are one flow)."""
+    """A compiled FlowSchema. ``distinguish`` is ByUser, ByNamespace, or empty for a single flow."""
 
     __slots__ = ("_rules", "distinguish", "level", "name", "precedence", "uid")
 
@@ -38,7 +38,7 @@ class FlowSchema:
 
 
 def ordered(schemas: Iterable[FlowSchema]) -> list[FlowSchema]:
-    """In the order in which they are tried."""
+    """Sorts the schemas by matching precedence."""
     return sorted(schemas, key=lambda schema: (schema.precedence, schema.name))
 
 

@@ -1,4 +1,4 @@
-"""Deals a flow its few queues out of many, so that two flows rarely share all of theirs. Pure.
+"""Assigns each flow a few of the queues, so that two flows rarely share all of them.
 
 Source: k8s.io/apiserver/pkg/util/shufflesharding/dealer.go.
 """
@@ -15,7 +15,7 @@ def flow_hash(schema: str, distinguisher: str) -> int:
 
 
 def deal(hash_value: int, deck_size: int, hand_size: int) -> tuple[int, ...]:
-    """``hand_size`` different numbers below ``deck_size``."""
+    """Derives ``hand_size`` distinct numbers below ``deck_size`` from the hash."""
     remainders: list[int] = []
     for dealt in range(hand_size):
         hash_value, remainder = divmod(hash_value, deck_size - dealt)

@@ -1,4 +1,4 @@
-"""What is counted of each flow schema in its level, as plain numbers; rendered when scraped (``metrics``)."""
+"""Flow control counters, kept as plain numbers that ``metrics`` renders on each scrape."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ SEAT_BUCKETS = (1.0, 2.0, 4.0, 10.0)
 
 
 class Histogram:
+    """A lightweight histogram with fixed bucket bounds."""
+
     __slots__ = ("bounds", "counts", "total")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
@@ -32,7 +34,7 @@ class Histogram:
 
 
 class FlowStatistics:
-    """``schema`` within ``level``."""
+    """The statistics of one FlowSchema in one priority level."""
 
     __slots__ = (
         "dispatched",
@@ -53,7 +55,7 @@ class FlowStatistics:
     def __init__(self, level: str, schema: str) -> None:
         self.level, self.schema = level, schema
         self.dispatched = self.executing = self.executing_seats = 0
-        #: How many of those that execute change something.
+        #: The number of executing requests that are mutating.
         self.mutating = 0
         self.waiting = self.waiting_seats = 0
         self.rejected: dict[str, int] = {}
@@ -66,7 +68,7 @@ class FlowStatistics:
         self.dispatched += 1
         self.executing += 1
         self.executing_seats += seats
-        # Nearly every request waits for nothing and takes one seat: those are what the others leave over.
+        # Most requests take one seat without waiting. Their count is derived at scrape time.
         if waited > 0:
             self.waited.observe(waited)
         if seats != 1:
@@ -90,6 +92,6 @@ class FlowStatistics:
 
 
 def _with_first(histogram: Histogram, all_of_them: int) -> list[tuple[str, float]]:
-    """The buckets of a histogram that was not told of what belongs into the first one."""
+    """Returns the buckets with the unrecorded observations added to the first one."""
     untold = all_of_them - sum(histogram.counts)
     return [(bound, count + untold) for bound, count in histogram.buckets()]

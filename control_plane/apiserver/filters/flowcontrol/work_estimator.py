@@ -1,4 +1,4 @@
-"""How many seats a request takes, and for how long after its answer. Pure.
+"""Estimates the cost of a request in seats.
 
 Source: k8s.io/apiserver/pkg/util/flowcontrol/request (list_work_estimator.go, mutating_work_estimator.go).
 """
@@ -16,23 +16,25 @@ WATCHES_PER_SEAT = 10
 #: Seconds that delivering one event to a seat's worth of watchers takes. Upstream says 5 ms; here an event is
 #: encoded once and written to 125,000 watchers a second and more, so that a tenth of that is ample.
 EVENT_SECONDS = 0.0005
-#: Of a level's nominal seats, how much one request may take at most.
+#: The largest fraction of a level's nominal seats that one request can take.
 MOST_OF_LEVEL = 0.15
 
 _MUTATING = frozenset(("create", "update", "patch", "delete"))
-#: Objects of a resource (group, version, resource), ``None`` when it is not known here.
+#: Returns the object count for a group, version and resource, or None if unknown.
 Count = Callable[[str, str, str], int | None]
 _ONE = (MINIMUM_SEATS, 0, 0.0)
 
 
 def most_seats(nominal: int) -> int:
-    """What one request may take of a level with that many nominal seats."""
+    """Returns the seat limit for a single request in a level."""
     return max(MINIMUM_SEATS, min(MAXIMUM_SEATS, round(nominal * MOST_OF_LEVEL)))
 
 
 class WatchCounts:
-    """Who watches what, so that a write knows how many it wakes. Watches of one field value (a kubelet's
-    pods) are left out: an event wakes at most one of many."""
+    """Counts the watchers that a write notifies.
+
+    Watches on one field value, such as a kubelet's pods, are excluded because an event reaches at most one.
+    """
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str, str, str], int] = {}
@@ -66,12 +68,14 @@ class WatchCounts:
 
 
 class Estimator:
+    """Charges lists by their object count and writes by their watcher count."""
+
     def __init__(self, count: Count, watches: WatchCounts) -> None:
         self._count = count
         self._watches = watches
 
     def __call__(self, exchange: Exchange, most: int) -> tuple[int, int, float]:
-        """Seats while it runs, seats after its answer, and seconds that those are held."""
+        """Returns the initial seats, the final seats and the seconds for which those are held."""
         info = exchange.info
         verb = info.verb
         if verb == "get" or not info.is_resource_request:

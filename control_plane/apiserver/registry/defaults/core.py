@@ -37,7 +37,7 @@ def service(obj: Object) -> None:
     if spec.get("internalTrafficPolicy") is None and kind in ("NodePort", "LoadBalancer", "ClusterIP"):
         spec["internalTrafficPolicy"] = "Cluster"
     if kind == "ExternalName" and spec.get("internalTrafficPolicy") in ("Cluster", "Local"):
-        del spec["internalTrafficPolicy"]  # what was a Service of another type has one
+        del spec["internalTrafficPolicy"]  # It remains from the previous Service type.
     if kind == "LoadBalancer":
         if spec.get("allocateLoadBalancerNodePorts") is None:
             spec["allocateLoadBalancerNodePorts"] = True
@@ -66,7 +66,7 @@ def secret(obj: Object) -> None:
         obj["type"] = "Opaque"
     plain = obj.pop("stringData", None)
     if plain:
-        # Write-only: what is given as text is stored encoded, over the same keys in data.
+        # stringData is write-only, and overrides the same keys in data.
         data = obj["data"] = dict(obj.get("data") or {})
         for key, text in plain.items():
             data[key] = b64encode(text.encode()).decode()
@@ -120,7 +120,7 @@ def node(obj: Object) -> None:
     spec = obj.get("spec")
     if spec is None:
         spec = obj["spec"] = {}
-    # Both fields say the same; a writer may know only one of the two. The older one counts where they differ.
+    # Keep both fields in sync for clients that know only one. podCIDR wins a conflict.
     first, ranges = spec.get("podCIDR"), spec.get("podCIDRs")
     if first and first != (ranges or [""])[0]:
         spec["podCIDRs"] = [first]

@@ -53,7 +53,7 @@ def role_binding(obj: Object) -> None:
 
 
 def role(obj: Object) -> None:
-    """``rules`` is written even when there are none."""
+    """Adds an empty ``rules`` field, which upstream always serializes."""
     obj.setdefault("rules", None)
 
 
@@ -142,7 +142,7 @@ def admission_policy_binding(obj: Object) -> None:
 
 
 def storage_version(definition: Object) -> list[str]:
-    """The name of the first version that is marked, or nothing."""
+    """Returns a list with the first storage version's name, which is empty if there is none."""
     versions = (definition.get("spec") or {}).get("versions") or ()
     return [version.get("name") or "" for version in versions if version.get("storage")][:1]
 

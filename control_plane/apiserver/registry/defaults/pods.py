@@ -29,8 +29,7 @@ _LONGEST_REPOSITORY = 255
 
 @memo.remembered(4096)
 def pull_policy(image: str) -> str:
-    """Always for the tag ``latest``, said or implied; a digest alone implies no tag, nor does what is no
-    image's name."""
+    """Returns Always for an explicit or implied ``latest`` tag. Digests and invalid names imply none."""
     if len(image) > _LONGEST or not _REFERENCE.fullmatch(image):
         return "IfNotPresent"
     name, at, _ = image.partition("@")
@@ -72,7 +71,7 @@ def _probe(probe: Object) -> None:
 
 
 def round_resources(resources: Object | None) -> None:
-    """Quantities are kept in thousandths at the finest."""
+    """Rounds quantities up to milli-units."""
     if not resources:
         return
     for name, text in resources.items():
@@ -82,7 +81,7 @@ def round_resources(resources: Object | None) -> None:
 
 
 def container(spec: Object) -> None:
-    """One container, of any sort."""
+    """Defaults a regular, init or ephemeral container."""
     if not spec.get("imagePullPolicy"):
         spec["imagePullPolicy"] = pull_policy(spec.get("image") or "")
     if not spec.get("terminationMessagePath"):
@@ -149,7 +148,7 @@ def _projected(source: Object) -> None:
 
 
 def claim_spec(spec: Object) -> None:
-    """A persistent volume claim's spec, in its own kind, a template or an ephemeral volume."""
+    """Defaults the spec of a PVC, a claim template or an ephemeral volume."""
     if spec.get("volumeMode") is None:
         spec["volumeMode"] = "Filesystem"
     resources = spec.get("resources")
@@ -187,7 +186,7 @@ def _host_path(source: Object) -> None:
         source["type"] = ""
 
 
-#: What is filled in for volumes in pods; persistent volumes share part of it.
+#: The defaults for volume sources. PersistentVolumes share some of them.
 SOURCE_DEFAULTS = {
     "hostPath": _host_path,
     "iscsi": _iscsi,
@@ -225,7 +224,7 @@ def _source(name: str, found: Any) -> None:
 
 
 def pod_spec(spec: Object) -> None:
-    """What both pods and templates get."""
+    """Applies the defaults that pods and pod templates share."""
     if not spec.get("dnsPolicy"):
         spec["dnsPolicy"] = "ClusterFirst"
     if not spec.get("restartPolicy"):
@@ -263,7 +262,7 @@ def _requests_from_limits(containers: Iterable[Object]) -> None:
 
 
 def _host_ports(containers: Iterable[Object]) -> None:
-    """Pods alone get them: a template would keep them when it leaves the host's network."""
+    """Defaults host ports. Templates are skipped, or they would keep them without hostNetwork."""
     for item in containers:
         for port in item.get("ports") or ():
             if not port.get("hostPort"):
@@ -294,7 +293,7 @@ def _pod_level(spec: Object) -> None:
 
 
 def _aggregate(spec: Object, field: str) -> dict[str, str]:
-    """The pod's effective amounts: the larger of what runs at last and what each init container needs."""
+    """Returns the pod's effective resources: the larger of its running total and any init peak."""
     running: dict[str, list[str]] = {}
     for item in spec.get("containers") or ():
         for name, amount in ((item.get("resources") or {}).get(field) or {}).items():
@@ -320,7 +319,7 @@ def _aggregate(spec: Object, field: str) -> dict[str, str]:
 
 
 def _agree_on_addresses(status: Object) -> None:
-    """``podIP`` and the first of ``podIPs`` are one and the same; a writer may know only one of the two.
+    """Keeps ``podIP`` and the first of ``podIPs`` in sync, for clients that know only one.
 
     Source: kubernetes/kubernetes pkg/apis/core/v1/conversion.go (Convert_v1_PodStatus_To_core_PodStatus).
     """
@@ -339,7 +338,7 @@ def pod(obj: Object) -> None:
         spec = obj["spec"] = {}
     pod_spec(spec)
     if spec["terminationGracePeriodSeconds"] < 0:
-        # Of pods only: a template's stays as it is. Source: Convert_v1_Pod_To_core_Pod.
+        # This does not apply to templates. Source: Convert_v1_Pod_To_core_Pod.
         spec["terminationGracePeriodSeconds"] = 1
     _requests_from_limits(spec.get("containers") or ())
     if spec.get("initContainers"):

@@ -9,7 +9,7 @@ from control_plane.api import conversion, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import pods
 
-#: A field of older versions: upstream's objects have it always, and the strategy counts.
+#: This annotation holds a legacy field. Upstream always sets it, and the strategy increments it.
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
 
@@ -108,7 +108,7 @@ def job(obj: Object) -> None:
     labels = ((spec.get("template") or {}).get("metadata") or {}).get("labels")
     metadata = _section(obj, "metadata")
     if labels and not metadata.get("labels"):
-        # The very same labels: what is generated for the template later on, the job has as well.
+        # The dict is shared, so that labels generated for the template also appear on the Job.
         metadata["labels"] = labels
 
 
@@ -121,7 +121,7 @@ def cron_job(obj: Object) -> None:
     _fill(spec, "failedJobsHistoryLimit", 1)
     template = _section(spec, "jobTemplate")
     _section(template, "metadata")
-    # Only the pod template inside: the rest is filled in when a Job is made of it.
+    # The other Job fields are defaulted when a Job is created.
     pods.template(_section(template, "spec"))
     for rule in (template["spec"].get("podFailurePolicy") or {}).get("rules") or ():
         for pattern in rule.get("onPodConditions") or ():
@@ -142,7 +142,7 @@ def _drop_annotations(obj: Object, names: frozenset[str]) -> None:
 
 
 def autoscaler_v2(obj: Object) -> None:
-    # Left over from a client that knows version 1 only; here the fields count.
+    # These annotations come from v1 clients. In v2, the fields take precedence.
     _drop_annotations(obj, conversion.AUTOSCALER_ANNOTATIONS)
     spec = _section(obj, "spec")
     _fill(spec, "minReplicas", 1)

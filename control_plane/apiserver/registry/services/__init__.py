@@ -1,1 +1,1 @@
-"""What services hold beyond themselves: cluster addresses and node ports, unique over all API servers."""
+"""Allocates cluster IPs and node ports to Services, uniquely across all API servers."""

@@ -1,8 +1,7 @@
-"""Cluster addresses. Each one is an IPAddress object named by the address: creating it is what allocates it,
-so two API servers can never give out the same one.
+"""The cluster IP allocator.
 
-An address given out is taken from the upper band of the network; the lower band is kept for those who ask for
-an address by name.
+Creating the IPAddress object with an address's name allocates it, so two API servers cannot assign the same
+one. Dynamic allocation prefers the upper band of a CIDR and leaves the lower band for explicit requests.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/ipallocator, KEP-1880, KEP-3070.
 """
@@ -30,12 +29,12 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _BAND_STEP, _BAND_MIN, _BAND_MAX = 16, 16, 256
-#: Searching further costs more than it is worth; a network as full as that is full.
+#: A range counts as full after this many attempts.
 _MAX_TRIES = 70_000
 
 
 class AllocationError(Exception):
-    """No address, or not this one; the text is upstream's."""
+    """An allocation failed. The message is upstream's."""
 
 
 def family_name(address: Address | Network) -> str:
@@ -43,7 +42,7 @@ def family_name(address: Address | Network) -> str:
 
 
 def static_band(network: Network) -> int:
-    """How many addresses at the lower end are not given out unasked."""
+    """Returns the size of the lower band, which is preferred for static assignment."""
     size = network.num_addresses
     if size <= _BAND_MIN:
         return 0
@@ -72,7 +71,7 @@ def candidates(network: Network) -> Iterator[int]:
 
 
 class AddressAllocator:
-    """Gives out the addresses of one IP family."""
+    """Allocates the cluster IPs of one IP family."""
 
     def __init__(self, store: Store, network: Network, clock: Clock) -> None:
         self._store = store
@@ -81,9 +80,7 @@ class AddressAllocator:
         self.family = family_name(network)
 
     def networks(self) -> list[Network]:
-        """Those of ServiceCIDR objects that are ready, the network given by flag first; that one counts
-        until there is an object for it.
-        """
+        """Returns the ready ServiceCIDR ranges. The flag's range is first, and works without an object."""
         ready: dict[Network, bool] = {}
         for entry in self._store.scan(CIDR_PREFIX):
             obj = entry.decode()
@@ -95,7 +92,10 @@ class AddressAllocator:
         return [network for network, serves in {self.default: True, **ready}.items() if serves]
 
     async def allocate(self, address: Address, namespace: str, name: str, *, dry_run: bool) -> None:
-        """Takes that address for a service. Raises AllocationError."""
+        """Allocates a specific address to a Service.
+
+        Raises: AllocationError.
+        """
         for network in self.networks():
             first, last = bounds(network)
             if first <= int(address) <= last:
@@ -105,7 +105,10 @@ class AddressAllocator:
         raise AllocationError("the provided network does not match the current range")
 
     async def allocate_next(self, namespace: str, name: str, *, dry_run: bool) -> Address:
-        """Takes any free address. Raises AllocationError when there is none."""
+        """Allocates any free address.
+
+        Raises: AllocationError when there is none.
+        """
         for network in self.networks():
             make = type(network.network_address)
             for number in candidates(network):
@@ -142,12 +145,12 @@ class AddressAllocator:
         }
 
     async def release(self, address: Address, namespace: str, name: str) -> None:
-        """Gives the address back if that service holds it."""
+        """Releases the address if this Service holds it."""
 
         async def held(obj: Object, revision: int) -> None:
             reference = (obj.get("spec") or {}).get("parentRef") or {}
             if (reference.get("namespace"), reference.get("name")) != (namespace, name):
                 raise KeyError(str(address))
 
-        with contextlib.suppress(KeyError):  # Nothing to give back.
+        with contextlib.suppress(KeyError):  # There is nothing to release.
             await self._store.delete(PREFIX, "", str(address), held)

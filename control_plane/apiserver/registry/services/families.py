@@ -1,4 +1,4 @@
-"""Which IP families a service has: inferred from what the user says and what the cluster has. Pure.
+"""Infers a Service's IP families from its spec and the cluster's configuration.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/storage/alloc.go (initIPFamilyFields).
 """
@@ -16,8 +16,7 @@ _POLICY = "spec.ipFamilyPolicy"
 
 
 def fill(spec: Object, old_spec: Object | None, configured: Sequence[str]) -> list[FieldError]:
-    """Sets ``ipFamilyPolicy`` and ``ipFamilies`` in ``spec`` (the caller's own); ``configured``: default
-    first."""
+    """Sets ``ipFamilyPolicy`` and ``ipFamilies`` in place. ``configured`` has the primary family first."""
     if spec.get("type") == "ExternalName":
         return []
     if old_spec is not None and _stays_as_preferred(spec, old_spec):
@@ -73,7 +72,7 @@ def fill(spec: Object, old_spec: Object | None, configured: Sequence[str]) -> li
 
 
 def _stays_as_preferred(spec: Object, old_spec: Object) -> bool:
-    """A service that prefers two families neither gets nor loses one because the cluster did."""
+    """Whether a PreferDualStack Service is unchanged, and so ignores changes of the cluster's families."""
     compared = ("type", "ipFamilyPolicy", "ipFamilies", "clusterIPs")
     return spec.get("ipFamilyPolicy") == "PreferDualStack" and all(
         spec.get(field) == old_spec.get(field) for field in compared
@@ -81,7 +80,7 @@ def _stays_as_preferred(spec: Object, old_spec: Object) -> bool:
 
 
 def _shrink(spec: Object, old_spec: Object, policy: str, found: list[FieldError]) -> None:
-    """Going back to one family takes the policy SingleStack."""
+    """Handles a downgrade from dual-stack, which requires the SingleStack policy."""
     for field, what in (("clusterIPs", "cluster IP"), ("ipFamilies", "IP family")):
         new, old = spec.get(field) or [], old_spec.get(field) or []
         if policy == "SingleStack":

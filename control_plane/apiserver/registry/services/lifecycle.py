@@ -1,4 +1,4 @@
-"""Takes and releases what a service holds, around its create, update and delete.
+"""Allocates and releases cluster IPs and node ports as Services change.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/storage/{storage,alloc}.go,
 pkg/registry/core/service/strategy.go.
@@ -21,7 +21,7 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Store
 from control_plane.lib.clock import Clock
 
-#: Endpoints go with their service.
+#: Endpoints are deleted with their Service.
 ENDPOINTS = "services/endpoints"
 
 
@@ -61,7 +61,7 @@ def held_addresses(spec: Object) -> list[str]:
 
 
 class _Taken:
-    """What one request has taken so far, and what goes back when it succeeds."""
+    """A request's new allocations, and the old ones to release if it succeeds."""
 
     def __init__(self) -> None:
         self.addresses: list[str] = []
@@ -71,7 +71,7 @@ class _Taken:
 
 
 class ServiceLifecycle:
-    """Implements ``store.Lifecycle`` for services. ``cidrs``: the default family's network first."""
+    """Implements ``generic.Lifecycle`` for Services. The primary family is first in ``cidrs``."""
 
     def __init__(
         self, store: Store, cidrs: tuple[str, ...], port_range: tuple[int, int], clock: Clock
@@ -119,7 +119,7 @@ class ServiceLifecycle:
         problems: list[errors.FieldError] = []
         if spec != old_spec:
             await budget.run(service_addresses.cluster_addresses, spec, problems)
-        # What is filled in below addresses or families that are none would only confuse.
+        # Defaulting on top of invalid addresses or families would add confusing errors.
         problems = problems or await budget.run(families.fill, spec, old_spec, self._configured)
         if problems:
             raise errors.invalid("Service", name, problems)
@@ -162,7 +162,7 @@ class ServiceLifecycle:
                     if wanted:
                         address = validation_names.parse_ip(wanted)
                         if address is None:
-                            continue  # Validation says so.
+                            continue  # Validation reports this.
                         await allocator.allocate(address, namespace, name, dry_run=dry_run)
                     else:
                         address = await allocator.allocate_next(namespace, name, dry_run=dry_run)
@@ -238,12 +238,12 @@ class ServiceLifecycle:
 
 
 def normalize(spec: Object, old_spec: Object | None) -> None:
-    """``clusterIP`` and ``clusterIPs`` say the same, whichever of them the client knows."""
+    """Keeps ``clusterIP`` and ``clusterIPs`` in sync for clients that know only one."""
     single, many = spec.get("clusterIP") or "", spec.get("clusterIPs") or []
     if spec.get("type") == "ExternalName" and old_spec is None:
         return
     if old_spec is None:
-        # Not the other way round: who knows the list has to give both, or is told so.
+        # A client that sets clusterIPs must also set clusterIP, which validation enforces.
         if single and not many:
             spec["clusterIPs"] = [single]
         return
@@ -256,8 +256,7 @@ def normalize(spec: Object, old_spec: Object | None) -> None:
 
 
 def keep_allocated(spec: Object, old_spec: Object) -> None:
-    """A client that sends back less than the server filled in does not mean to give it up. "None" is a value
-    like any other here.
+    """Restores allocated values that an update omits, including the cluster IP "None".
 
     Source: patchAllocatedValues.
     """
@@ -273,7 +272,7 @@ def keep_allocated(spec: Object, old_spec: Object) -> None:
 
 
 def _keep_node_ports(spec: Object, old_spec: Object) -> None:
-    """By the ports' names: everything else about a port may have changed."""
+    """Restores omitted node ports by port name, because all other fields can change."""
     old_ports = old_spec.get("ports") or ()
     known = {port.get("name") or "": port.get("nodePort") for port in old_ports}
     taken = {port.get("nodePort") for port in spec.get("ports") or ()}
@@ -288,7 +287,7 @@ def _keep_node_ports(spec: Object, old_spec: Object) -> None:
 
 
 def drop_for_type(spec: Object, old_spec: Object) -> None:
-    """Fields that the new type does not have go with the old one, unless the user changed them as well."""
+    """Clears the fields that a new Service type does not support, unless the user changed them."""
     if has_or_headless(old_spec) and not has_or_headless(spec):
         if spec.get("clusterIP") == old_spec.get("clusterIP"):
             for field in ("clusterIP", "clusterIPs"):

@@ -1,8 +1,7 @@
-"""Node ports. All of them are bits in one object, ``/registry/ranges/servicenodeports``, that API servers
-change by compare-and-swap.
+"""The node port allocator.
 
-A port given out is taken from the upper band of the range; the lower band is kept for those who ask for a
-port.
+Ports are bits in ``/registry/ranges/servicenodeports``, which is updated by compare-and-swap. Dynamic
+allocation prefers the upper band of the range and leaves the lower band for explicit requests.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/portallocator, allocator (bitmap.go), KEP-3668.
 """
@@ -23,7 +22,7 @@ _BAND_STEP, _BAND_MIN, _BAND_MAX = 32, 16, 128
 
 
 def static_band(size: int) -> int:
-    """How many ports at the lower end are not given out unasked."""
+    """Returns the size of the lower band, which is preferred for static assignment."""
     return 0 if size <= _BAND_MIN else min(max(size // _BAND_STEP, _BAND_MIN), _BAND_MAX)
 
 
@@ -37,6 +36,8 @@ def encode_bits(bits: int) -> str:
 
 
 class PortAllocator:
+    """Allocates ports from an inclusive range."""
+
     def __init__(self, store: Store, first: int, last: int) -> None:
         self._store = store
         self.first = first
@@ -44,10 +45,9 @@ class PortAllocator:
         self.size = last - first + 1
 
     async def allocate(self, wanted: Iterable[int], any_count: int, *, dry_run: bool) -> list[int]:
-        """Takes the wanted ports, then ``any_count`` more; returns these. All or none.
+        """Atomically allocates the ``wanted`` ports and ``any_count`` more, and returns the latter.
 
-        Raises:
-            PortError: says which port cannot be had and why.
+        Raises: PortError.
         """
         asked = list(wanted)
         for port in asked:
@@ -104,7 +104,7 @@ class PortAllocator:
         return decode_bits(entry.decode().get("data")) if entry is not None else 0
 
     async def update(self, change: Callable[[int], int]) -> None:
-        """Replaces the bitmap by what ``change`` makes of it; called again after a lost race."""
+        """Applies ``change`` to the bitmap, and retries on a conflict."""
 
         async def transform(current: Object | None, revision: int) -> Object:
             bits = decode_bits(current.get("data")) if current is not None else 0
@@ -123,7 +123,7 @@ class PortAllocator:
 
 
 class PortError(AllocationError):
-    """``port`` is 0 when any port would have done."""
+    """A port could not be allocated. ``port`` is 0 for a dynamic allocation."""
 
     def __init__(self, port: int, text: str) -> None:
         super().__init__(text)

@@ -1,7 +1,7 @@
-"""Brings addresses and node ports into line with the services that there are: at start, and now and then.
+"""Repairs cluster IP and node port allocations at startup and periodically.
 
-What services hold is taken again if it got lost. What nobody holds is given back only when two runs have seen
-it so, because another API server may be about to create its service.
+Missing allocations are restored. A leaked one is released only after two runs, because another API server may
+be about to create its Service.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/{ipallocator,portallocator}/controller,
 pkg/controlplane/controller/defaultservicecidr.
@@ -23,6 +23,8 @@ DEFAULT_CIDR = "kubernetes"
 
 
 class Repairer:
+    """Reconciles the allocations and the default ServiceCIDR with the stored Services."""
+
     def __init__(self, services: lifecycle.ServiceLifecycle) -> None:
         self._services = services
         self._store = services.store
@@ -66,14 +68,14 @@ class Repairer:
             await self._store.create(addresses.CIDR_PREFIX, "", DEFAULT_CIDR, obj)
 
     async def _add_family(self, cidrs: list[str]) -> None:
-        """The cluster had one IP family, and has two now."""
+        """Adds the second CIDR after the cluster becomes dual-stack."""
 
         async def transform(current: Object | None, revision: int) -> Object:
             if current is None:
                 raise KeyError(DEFAULT_CIDR)
             return {**current, "spec": {**current["spec"], "cidrs": cidrs}}
 
-        with contextlib.suppress(KeyError):  # Deleted meanwhile: the next round makes it.
+        with contextlib.suppress(KeyError):  # It was deleted. The next run recreates it.
             await self._store.update(addresses.CIDR_PREFIX, "", DEFAULT_CIDR, transform)
 
     async def _repair_ports(self, held: Iterable[Object]) -> None:
@@ -113,6 +115,6 @@ class Repairer:
             if managed and entry.name not in owners:
                 leaked.add(entry.name)
         for name in leaked & self._suspect_addresses:
-            with contextlib.suppress(KeyError):  # Gone by itself.
+            with contextlib.suppress(KeyError):  # It is already deleted.
                 await self._store.delete(addresses.PREFIX, "", name)
         self._suspect_addresses = frozenset(leaked)

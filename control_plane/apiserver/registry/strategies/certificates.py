@@ -1,4 +1,4 @@
-"""Certificates: requests, of pods too, and bundles of authorities.
+"""Strategies for CertificateSigningRequests, PodCertificateRequests and ClusterTrustBundles.
 
 Source: kubernetes/kubernetes pkg/registry/certificates/*/strategy.go.
 """
@@ -21,7 +21,7 @@ _DECISIONS = ("Approved", "Denied")
 
 
 def create_signing_request(context: RequestContext, obj: Object) -> None:
-    """Who asks is what the authenticator says, whatever the object says."""
+    """Overwrites the requester's identity with the authenticated user."""
     spec = obj["spec"] = dict(obj.get("spec") or {})
     user = context.user
     for field in ("username", "uid", "groups", "extra"):

@@ -1,4 +1,4 @@
-"""Networking, discovery, RBAC, scheduling, coordination, node.
+"""Strategies for the networking, discovery, RBAC, scheduling, coordination and node groups.
 
 Source: kubernetes/kubernetes
 pkg/registry/{networking,discovery,rbac,scheduling,coordination,node}/*/strategy.go.
@@ -20,7 +20,7 @@ def create_ingress(context: RequestContext, obj: Object) -> None:
 
 
 def clean_slice(context: RequestContext, new: Object, old: Object | None = None) -> None:
-    """Topology is a field of old clients: it stays only as long as nobody touches the endpoints."""
+    """Drops ``deprecatedTopology`` unless the endpoints are unchanged."""
     endpoints = new.get("endpoints")
     if endpoints and (old is None or endpoints != old.get("endpoints")):
         new["endpoints"] = [

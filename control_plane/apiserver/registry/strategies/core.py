@@ -1,4 +1,4 @@
-"""The core group besides pods and services.
+"""Strategies for the core group, except Pods and Services.
 
 Source: kubernetes/kubernetes pkg/registry/core/*/strategy.go.
 """
@@ -50,7 +50,7 @@ def update_namespace(context: RequestContext, new: Object, old: Object) -> None:
 
 
 def _name_label(obj: Object) -> None:
-    """Generated names are only known now."""
+    """Sets the namespace's name label, now that a generated name is known."""
     metadata = obj["metadata"]
     labels = metadata.get("labels") or {}
     if labels.get("kubernetes.io/metadata.name") != metadata.get("name"):
@@ -68,7 +68,7 @@ def namespace_fields(obj: Object) -> dict[str, str]:
 
 
 def create_limit_range(context: RequestContext, obj: Object) -> None:
-    """The one kind that needs no name."""
+    """Generates a name for an unnamed LimitRange."""
     if not obj["metadata"].get("name"):
         obj["metadata"]["name"] = meta.new_uid()
 
@@ -77,7 +77,7 @@ def create_limit_range(context: RequestContext, obj: Object) -> None:
 
 
 def _names_of_secrets(obj: Object) -> None:
-    """Of the references to secrets only the names count."""
+    """Keeps only the name in each Secret reference."""
     if obj.get("secrets"):
         obj["secrets"] = [{"name": item["name"]} if item.get("name") else {} for item in obj["secrets"]]
 
@@ -99,7 +99,7 @@ def _without(obj: Object, part: str, field: str) -> None:
 
 
 def create_node(context: RequestContext, obj: Object) -> None:
-    """Kubelets' configuration in the API is gone: only nodes that have a source of it keep one."""
+    """Drops the fields of the removed dynamic kubelet configuration feature."""
     _without(obj, "spec", "configSource")
     _without(obj, "status", "config")
 
@@ -120,7 +120,7 @@ def node_fields(obj: Object) -> dict[str, str]:
 
 
 def _node_substance(node: Object) -> str:
-    """A digest of all but routine: heartbeats, which images and volumes it has, how long it may cache."""
+    """Hashes a Node without its routine changes: heartbeats, images, volumes and the TTL annotation."""
     metadata = _but(node.get("metadata"), "resourceVersion", "managedFields")
     metadata["annotations"] = _but(metadata.get("annotations"), "node.alpha.kubernetes.io/ttl")
     status = _but(node.get("status"), "images", "volumesInUse", "volumesAttached")
@@ -179,8 +179,7 @@ _SNAPSHOT = ("snapshot.storage.k8s.io", "VolumeSnapshot")
 
 
 def _drop_odd_source(spec: Object) -> None:
-    """Sources in other namespaces are an alpha feature, and dropped. The older field only ever held claims
-    and snapshots; anything else in it is ignored.
+    """Drops alpha cross-namespace sources, and a ``dataSource`` that is not a PVC or snapshot.
 
     Source: DropDisabledFields, EnforceDataSourceBackwardsCompatibility (KEP 1495).
     """
@@ -201,7 +200,7 @@ def create_claim(context: RequestContext, obj: Object) -> None:
 
 
 def _agree_on_source(spec: Object) -> None:
-    """The older field and the newer one say the same; a client may know only one of them.
+    """Keeps ``dataSource`` and ``dataSourceRef`` in sync for clients that know only one.
 
     Source: NormalizeDataSources.
     """

@@ -1,7 +1,6 @@
-"""Admission registration, custom resource definitions, API services, flow control.
+"""Strategies for admission registration, CRDs, APIServices and flow control.
 
-Source: kubernetes/kubernetes
-pkg/registry/{admissionregistration,flowcontrol}/*,
+Source: kubernetes/kubernetes pkg/registry/{admissionregistration,flowcontrol}/*,
 k8s.io/apiextensions-apiserver, k8s.io/kube-aggregator pkg/registry.
 """
 
@@ -31,12 +30,12 @@ def create_definition(context: RequestContext, obj: Object) -> None:
     obj["status"] = {
         "storedVersions": defaults.storage_version(obj),
         "acceptedNames": {"kind": "", "plural": ""},
-        "conditions": [],  # on upstream's null, a `kubectl wait` that comes at once fails
+        "conditions": [],  # Upstream's null makes an immediate `kubectl wait` fail.
     }
 
 
 def update_definition(context: RequestContext, new: Object, old: Object) -> None:
-    """A version that becomes the stored one is remembered: objects of it may exist from now on."""
+    """Adds a new storage version to ``status.storedVersions``."""
     status = new.get("status") or {}
     known = list(status.get("storedVersions") or ())
     added = [name for name in defaults.storage_version(new) if name not in known]
@@ -45,7 +44,7 @@ def update_definition(context: RequestContext, new: Object, old: Object) -> None
 
 
 def create_api_service(context: RequestContext, obj: Object) -> None:
-    """Groups served by this very server are available at once."""
+    """Marks a local APIService as available immediately."""
     obj["status"] = {}
     if (obj.get("spec") or {}).get("service") is None:
         now = meta.format_time(datetime.now(UTC))
@@ -61,7 +60,7 @@ def create_api_service(context: RequestContext, obj: Object) -> None:
 
 
 def _not_of_files(context: RequestContext, new: Object, old: Object | None) -> list[FieldError]:
-    """Names of webhooks and policies that come out of files are theirs alone."""
+    """Rejects the names that are reserved for static manifests."""
     name = new["metadata"].get("name") or ""
     if old is not None or not name.endswith(_OF_FILES):
         return []

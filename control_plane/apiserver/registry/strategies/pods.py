@@ -1,4 +1,4 @@
-"""Pods: what is set on create and kept on update, how long a deletion waits, what can be selected on.
+"""The Pod strategy: preparation of writes, grace periods and selectable fields.
 
 Source: kubernetes/kubernetes pkg/registry/core/pod/strategy.go, pkg/apis/core/helper/qos/qos.go.
 """
@@ -56,7 +56,7 @@ def _gated_condition(generation: int) -> Object:
 
 
 def _merge_match_label_keys(obj: Object) -> None:
-    """``matchLabelKeys`` become part of the selectors once, with the values this pod has."""
+    """Merges ``matchLabelKeys`` into the selectors, using the new pod's label values."""
     spec = obj["spec"]
     labels = (obj.get("metadata") or {}).get("labels") or {}
     affinity = spec.get("affinity") or {}
@@ -83,7 +83,7 @@ def _merge_keys(term: Object, field: str, operator: str, labels: dict[str, str])
 
 
 def _take_annotated_apparmor(context: RequestContext, obj: Object) -> None:
-    """Profiles in annotations, which nothing reads any more, become fields.
+    """Copies deprecated AppArmor annotations to the corresponding fields.
 
     Source: applyAppArmorVersionSkew.
     """
@@ -135,7 +135,7 @@ def prepare_status(context: RequestContext, new: Object, old: Object) -> None:
 
 
 def grace_period(obj: Object, asked: int | None) -> int:
-    """Unscheduled and finished pods go at once."""
+    """Returns the deletion grace period, which is 0 for unscheduled and finished pods."""
     spec, status = obj.get("spec") or {}, obj.get("status") or {}
     if not spec.get("nodeName") or status.get("phase") in ("Failed", "Succeeded"):
         return 0

@@ -1,4 +1,4 @@
-"""Strategies of scheduling.k8s.io's groups of pods.
+"""Strategies for PodGroups and Workloads.
 
 Source: kubernetes/pkg/registry/scheduling/{podgroup,workload}/strategy.go, pkg/apis/scheduling/v1beta1.
 """

@@ -1,4 +1,4 @@
-"""Services. What they take from the cluster is in ``registry.services``.
+"""The Service strategy. IP and port allocation is in ``registry.services``.
 
 Source: kubernetes/kubernetes pkg/registry/core/service/strategy.go.
 """
@@ -18,7 +18,7 @@ def create(context: RequestContext, obj: Object) -> None:
 
 
 def update(context: RequestContext, new: Object, old: Object) -> None:
-    """A load balancer that is no longer wanted leaves no addresses behind."""
+    """Clears the load balancer status when the type changes from LoadBalancer."""
     if (new.get("spec") or {}).get("type") != "LoadBalancer" and (old.get("spec") or {}).get(
         "type"
     ) == "LoadBalancer":

@@ -1,4 +1,4 @@
-"""Storage and devices.
+"""Strategies for storage, dynamic resource allocation and storage migration.
 
 Source: kubernetes/kubernetes pkg/registry/{storage,resource,storagemigration}/*/strategy.go.
 """
@@ -34,7 +34,7 @@ def _create_attachment(context: RequestContext, obj: Object) -> None:
 
 
 def _count_driver(context: RequestContext, new: Object, old: Object) -> None:
-    """Only changes of a driver are counted, from nothing on."""
+    """Increments a CSIDriver's generation, which starts unset, when its spec changes."""
     if new.get("spec") != old.get("spec"):
         new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
 

@@ -1,4 +1,4 @@
-"""apps, batch, autoscaling and policy.
+"""Strategies for the apps, batch, autoscaling and policy groups.
 
 Source: kubernetes/kubernetes pkg/registry/{apps,batch,autoscaling,policy}/*/strategy.go.
 """
@@ -31,8 +31,10 @@ _NAME, _LEGACY_NAME = "batch.kubernetes.io/job-name", "job-name"
 
 
 def create_job(context: RequestContext, obj: Object) -> None:
-    """Selects the job's pods by its own uid, unless the user insists on another selector. What the user says
-    otherwise stays, and validation refuses it."""
+    """Generates the Job's selector and labels from its UID, unless ``manualSelector`` is set.
+
+    Conflicting values from the user are kept, so that validation rejects them.
+    """
     spec = obj["spec"]
     obj["status"] = {}
     if spec.get("manualSelector"):
@@ -52,7 +54,7 @@ def create_job(context: RequestContext, obj: Object) -> None:
 
 
 def update_job(context: RequestContext, new: Object, old: Object) -> None:
-    """Jobs that an older release stored do not say how they came by their selector, and need not start to."""
+    """Keeps ``manualSelector`` unset on Jobs that an earlier release stored without it."""
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     if spec.get("manualSelector") is False and "manualSelector" not in old_spec:
         new["spec"] = {name: value for name, value in spec.items() if name != "manualSelector"}
@@ -81,11 +83,11 @@ def create_daemon_set(context: RequestContext, obj: Object) -> None:
 
 
 def update_daemon_set(context: RequestContext, new: Object, old: Object) -> None:
-    """Counts the templates, in the annotation that replaced the field of older versions."""
-    _template_generation(new)  # whether it is a number
+    """Increments the template generation annotation when the pod template changes."""
+    _template_generation(new)  # Checks that it is a number.
     number = _template_generation(old)
     if (new.get("spec") or {}).get("template") != (old.get("spec") or {}).get("template"):
-        # One that an older release stored has no number yet.
+        # A DaemonSet from an earlier release has no annotation yet.
         _note_template_generation(new, max(1, number) + 1)
     elif number:
         _note_template_generation(new, number)

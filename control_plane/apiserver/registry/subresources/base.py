@@ -24,7 +24,7 @@ SUCCESS: Object = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status
 
 
 class Refusing(body_decoding.BuiltinCoding):
-    """``resource`` is what error messages name."""
+    """Rejects all verbs as unsupported. ``resource`` is the name in error messages."""
 
     verbs: frozenset[str] = frozenset()
 
@@ -89,4 +89,4 @@ class Refusing(body_decoding.BuiltinCoding):
 
 
 async def no_validation(new: Object | None, old: Object | None) -> None:
-    """For writes that the server itself makes."""
+    """Skips validating admission for the server's own writes."""

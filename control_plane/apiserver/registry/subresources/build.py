@@ -1,4 +1,4 @@
-"""Which registry serves which subresource."""
+"""Builds the registries for subresources."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from control_plane.apiserver.request import RequestContext
 
 
 def _released(namespace: Object) -> bool:
-    """Whether the namespace controller has let it go."""
+    """Whether the namespace controller has removed all of ``spec.finalizers``."""
     return not (namespace.get("spec") or {}).get("finalizers")
 
 
@@ -49,7 +49,7 @@ class NamespaceRegistry(GenericRegistry):
 
 
 class FinalizeRegistry(NamespaceRegistry):
-    """``namespaces/finalize``: takes finalizers out of the spec; the last one lets the namespace go."""
+    """Serves ``namespaces/finalize``. Removing the last finalizer completes the deletion."""
 
     def __init__(self, main: GenericRegistry) -> None:
         super().__init__(main.resource, main.strategy, main.store, main.clock)
@@ -80,7 +80,7 @@ class FinalizeRegistry(NamespaceRegistry):
 
 
 class ApprovalRegistry(GenericRegistry):
-    """``certificatesigningrequests/approval``: the conditions Approved and Denied, nothing else."""
+    """Serves a CSR's ``approval`` subresource, which sets the Approved and Denied conditions."""
 
     def __init__(self, main: GenericRegistry) -> None:
         super().__init__(main.resource, main.strategy, main.store, main.clock)

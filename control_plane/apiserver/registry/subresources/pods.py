@@ -35,7 +35,7 @@ _RETRIES = 20
 
 
 def _check_binding(binding: Object, name: str) -> None:
-    """Upstream answers a bad target as an accident of its own: 500, and no reason."""
+    """Validates a Binding. As upstream, an invalid target is a 500 without a reason."""
     target = binding.get("target") or {}
     found: list[FieldError] = []
     if target.get("kind") not in (None, "", "Node"):
@@ -54,7 +54,10 @@ def _check_binding(binding: Object, name: str) -> None:
 
 
 def bound(pod: Object, binding: Object, now: str) -> Object:
-    """The pod on its node. Raises StatusError for a pod that cannot be bound (any more)."""
+    """Returns the pod assigned to the binding's node.
+
+    Raises: StatusError for a pod that cannot be bound (any more).
+    """
     metadata, spec = pod["metadata"], pod.get("spec") or {}
     name, node = metadata["name"], binding["target"]["name"]
     if metadata.get("deletionTimestamp"):
@@ -74,7 +77,7 @@ def bound(pod: Object, binding: Object, now: str) -> Object:
     labels = (binding.get("metadata") or {}).get("labels")
     if labels:
         changed["labels"] = {**(metadata.get("labels") or {}), **labels}
-    # Where it is says more than where it might go.
+    # A bound pod no longer has a nominated node.
     status = {key: value for key, value in (pod.get("status") or {}).items() if key != "nominatedNodeName"}
     conditions = [item for item in status.get("conditions") or () if item.get("type") != "PodScheduled"]
     before = meta.get_condition(pod, "PodScheduled")
@@ -95,7 +98,7 @@ def bound(pod: Object, binding: Object, now: str) -> Object:
 
 
 class BindingRegistry(Refusing):
-    """``pods/<name>/binding`` and the old ``bindings``."""
+    """Assigns a pod to a node, through ``pods/binding`` or the legacy ``bindings`` resource."""
 
     verbs = frozenset(("create",))
 
@@ -157,7 +160,10 @@ def _processing(budget: str) -> StatusError:
 
 
 def take_disruption(budget: Object, pod_name: str, now: str) -> Object:
-    """The budget with one disruption fewer. Raises StatusError when it has none left."""
+    """Returns the PDB with one fewer allowed disruption.
+
+    Raises: StatusError when it has none left.
+    """
     name, status = meta.name_of(budget), budget.get("status") or {}
     generation = (budget.get("metadata") or {}).get("generation") or 0
     if (status.get("observedGeneration") or 0) < generation:
@@ -208,7 +214,7 @@ def _deletion(options: Object | None) -> tuple[DeleteOptions, bool]:
 
 
 class EvictionRegistry(Refusing):
-    """Deletes a pod if its disruption budget has room."""
+    """Deletes a pod if its PodDisruptionBudget allows it."""
 
     verbs = frozenset(("create",))
 
@@ -244,7 +250,7 @@ class EvictionRegistry(Refusing):
         deleting = meta.is_deleting(pod)
         revision = str(entry.revision)
         if phase in ("Succeeded", "Failed", "Pending") or deleting:
-            # A pending pod may just be getting ready; the others disrupt nothing any more.
+            # A pending pod could become ready meanwhile. Finished and terminating pods cannot.
             strict = phase == "Pending" and not deleting
             await self._delete(context, entry, options, revision if strict else "")
             return
@@ -281,10 +287,11 @@ class EvictionRegistry(Refusing):
         await self._pods.delete(context, entry.namespace, entry.name, given, no_validation)
 
     async def _mark(self, entry: Entry, uid: str, revision: str) -> str:
-        """The pod says why it goes: a Job may not count that as a failure.
+        """Adds the DisruptionTarget condition, which a Job's failure policy can match.
 
-        Returns the revision to delete, if one was asked for. A pod that was not meant stays as it is; its
-        deletion is refused next."""
+        Returns the revision to delete, if one was required. A pod that fails the preconditions is left
+        unchanged, and its deletion fails next.
+        """
         meant = False
 
         async def add(pod: Object | None, current: int) -> Object:
@@ -300,7 +307,7 @@ class EvictionRegistry(Refusing):
         try:
             stored = await self._pods.store.update(self._pods.prefix, entry.namespace, entry.name, add)
         except KeyError:
-            return revision  # It is gone, as its deletion will say.
+            return revision  # The deletion will report that it is gone.
         return str(stored.revision) if revision and meant else revision
 
     def _budget_of(self, pod: Object) -> Object | None:
@@ -336,14 +343,14 @@ class EvictionRegistry(Refusing):
             namespace, name = meta.key_of(budget)
             await self._budgets.store.update(self._budgets.prefix, namespace, name, decrement)
         except KeyError:
-            pass  # The budget went away meanwhile: nothing holds the pod any more.
+            pass  # The PDB was deleted concurrently.
 
 
 # ---- ephemeral containers and resize
 
 
 def _kept_metadata(new: Object, old: Object) -> None:
-    """Of the metadata only what every writer may touch: managed fields and the version it is based on."""
+    """Restores the old metadata, except for managedFields and resourceVersion."""
     metadata = dict(old["metadata"])
     for field in ("resourceVersion", "managedFields"):
         if field in new["metadata"]:
@@ -352,6 +359,8 @@ def _kept_metadata(new: Object, old: Object) -> None:
 
 
 class EphemeralContainersRegistry(GenericRegistry):
+    """Adds ephemeral containers to a pod, as ``kubectl debug`` does."""
+
     def __init__(self, main: GenericRegistry) -> None:
         super().__init__(main.resource, main.strategy, main.store, main.clock)
         self.verbs = frozenset(("get", "update", "patch"))
@@ -371,7 +380,7 @@ class EphemeralContainersRegistry(GenericRegistry):
 
 
 class ResizeRegistry(GenericRegistry):
-    """Changes of CPU and memory of a running pod's containers."""
+    """Resizes the CPU and memory of a running pod in place."""
 
     def __init__(self, main: GenericRegistry) -> None:
         super().__init__(main.resource, main.strategy, main.store, main.clock)

@@ -46,6 +46,8 @@ def as_object(reply: Reply) -> Object:
 
 
 class ScaleRegistry(Refusing):
+    """Reads and updates ``spec.replicas`` of a built-in workload."""
+
     verbs = frozenset(("get", "update", "patch"))
 
     def __init__(self, main: GenericRegistry) -> None:

@@ -14,7 +14,7 @@ from control_plane.apiserver.registry.interface import Reply, Validating
 from control_plane.apiserver.registry.subresources.base import Refusing
 from control_plane.apiserver.request import RequestContext
 
-#: The audit event tells which credential was handed out.
+#: The audit annotation that identifies the issued token.
 ISSUED = "authentication.kubernetes.io/issued-credential-id"
 TOKEN_REQUEST = GroupVersionKind("authentication.k8s.io", "v1", "TokenRequest")
 
@@ -27,6 +27,8 @@ class TokenIssuer(Protocol):
 
 
 class TokenRegistry(Refusing):
+    """Handles TokenRequests for a service account."""
+
     verbs = frozenset(("create",))
 
     def __init__(self, issuer: TokenIssuer | None) -> None:

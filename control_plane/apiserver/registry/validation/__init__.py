@@ -1,1 +1,1 @@
-"""Field validation with upstream's paths and wording. Every function only looks and returns field errors."""
+"""Validates built-in kinds with upstream's field paths and messages, without modifying objects."""

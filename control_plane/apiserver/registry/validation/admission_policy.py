@@ -88,7 +88,7 @@ def _match_resources(resources: Object | None, path: str, found: Found) -> None:
 
 
 def _mutable(resources: Object | None, path: str, found: Found) -> None:
-    """What is deleted cannot be changed first."""
+    """Rejects operations that cannot be mutated, such as DELETE."""
     for rule in (resources or {}).get("resourceRules") or ():
         for operation in rule.get("operations") or ():
             if operation not in _MUTABLE:
@@ -124,7 +124,7 @@ class _Expressions:
 def match_conditions(
     wanted: Sequence[Any], path: str, found: Found, compiler: admission.Compiler | None = None
 ) -> None:
-    """Of policies, and of webhooks (``compiler`` without parameters)."""
+    """Validates match conditions. The default ``compiler`` has no ``params`` variable."""
     from control_plane.lib.cel import admission
     from control_plane.lib.cel import errors as cel_errors
 
@@ -154,7 +154,7 @@ def match_conditions(
 
 
 def _common(spec: Object, expressions: _Expressions, found: Found, same_conditions: bool) -> None:
-    """What policies that validate and policies that mutate have in common."""
+    """Validates the fields that validating and mutating policies share."""
     _required(spec.get("failurePolicy"), ("Fail", "Ignore"), "spec.failurePolicy", found)
     if spec.get("paramKind") is not None:
         _param_kind(spec["paramKind"], "spec.paramKind", found)
@@ -307,7 +307,7 @@ def _mutation(mutation: Object, path: str, expressions: _Expressions) -> None:
 
 
 def _same_conditions(spec: Object, old: Object | None) -> bool:
-    """Conditions that were accepted before are not looked at again."""
+    """Whether the match conditions are unchanged and so need no validation."""
     if old is None:
         return False
     before: Object = old.get("spec") or {}

@@ -60,7 +60,7 @@ def _spec(spec: Object, old: Object | None) -> Found:
 
 
 def _bounds(spec: Object, found: Found) -> None:
-    """These come last: upstream has them from its declarations, which it checks after its code."""
+    """Validates the replica bounds last, because upstream checks them declaratively."""
     common.not_negative_fields(spec, ("minReplicas",), "spec", found)
     most = spec.get("maxReplicas") or 0
     if most == 0:
@@ -71,7 +71,7 @@ def _bounds(spec: Object, found: Found) -> None:
 
 
 def _target(target: Object, old: Object | None, found: Found) -> None:
-    """What is scaled is in a group, but for ReplicationControllers; older objects keep what they say."""
+    """Validates ``scaleTargetRef``. A new one needs an API group, except for ReplicationControllers."""
     path = "spec.scaleTargetRef"
     common.path_segments(target, ("kind", "name"), path, found)
     kept = old is not None and all(target.get(name) == old.get(name) for name in ("apiVersion", "kind"))

@@ -54,7 +54,7 @@ _NAMED = ("job-name", "batch.kubernetes.io/job-name")
 
 
 def _generated_selector(obj: Object, found: Found) -> None:
-    """Unless the user insists on another selector, it is the job's uid alone.
+    """Checks that the selector matches only the Job's UID, unless ``manualSelector`` is set.
 
     Source: validateGeneratedSelector.
     """
@@ -80,7 +80,7 @@ def _selects(selector: Object | None, labels: dict[str, str]) -> bool:
     try:
         return selectors.from_object(selector).matches(labels)
     except selectors.SelectorError:
-        return True  # what is wrong with the selector is said elsewhere
+        return True  # An invalid selector is reported elsewhere.
 
 
 def job(obj: Object) -> list[FieldError]:
@@ -89,7 +89,7 @@ def job(obj: Object) -> list[FieldError]:
     found += _checked_spec(obj)
     spec, name = obj.get("spec") or {}, (obj.get("metadata") or {}).get("name") or ""
     if spec.get("completionMode") == "Indexed" and (spec.get("completions") or 0) > 0:
-        # Pods are called after the job and their index.
+        # Pod hostnames consist of the Job's name and the index.
         last = f"{name}-{spec['completions'] - 1}"
         if common.dns_label_problems(last):
             text = f"will not able to create pod with invalid DNS label: {last}"
@@ -222,7 +222,7 @@ def _cron_spec(spec: Object, found: Found) -> None:
 
 
 def cron_job_update(new: Object, old: Object) -> list[FieldError]:
-    """Names that are too long were allowed once."""
+    """Validates a CronJob update. The name is not checked, because longer ones used to be allowed."""
     if new.get("spec") == old.get("spec"):
         return []
 
@@ -234,7 +234,7 @@ def cron_job_update(new: Object, old: Object) -> list[FieldError]:
     found = common.only_new(check, new, old)
     schedule = (new.get("spec") or {}).get("schedule") or ""
     if "TZ" in schedule and "TZ" in ((old.get("spec") or {}).get("schedule") or ""):
-        # What had a zone in its schedule may keep one, even another.
+        # A schedule that already had a time zone may keep or change it.
         found = [error for error in found if "cannot use TZ or CRON_TZ" not in error.message]
         if (new.get("spec") or {}).get("timeZone") is not None:
             text = "cannot use both timeZone field and TZ or CRON_TZ in schedule"

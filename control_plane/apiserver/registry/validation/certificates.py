@@ -53,7 +53,7 @@ USAGES = (
 _FINAL: Final = ("Approved", "Denied", "Failed")
 _STATUSES: Final = ("False", "True", "Unknown")
 _LONGEST_DOMAIN: Final = 253
-#: A domain, a namespace and a name, with what parts them.
+#: The combined length of a domain, a namespace, a name and their separators.
 _LONGEST_SIGNER: Final = 571
 
 
@@ -100,7 +100,7 @@ def signer_name(name: str, path: str, found: Found) -> None:
 
 
 def _signer_part(text: str, check: Callable[[str], list[str]], path: str, found: Found) -> None:
-    """Of several misspelt labels only the first is told."""
+    """Reports the first invalid label in one part of a signer name."""
     for part in text.split("."):
         problems = check(part)
         if problems:
@@ -190,7 +190,7 @@ def _conditions(obj: Object) -> Found:
 
 
 def _certificate_problem(encoded: str) -> str:
-    """``encoded``: base64 of PEM blocks."""
+    """Returns the error in base64-encoded PEM certificates, or an empty string."""
     try:
         text = base64.b64decode(encoded).decode(errors="replace")
     except (binascii.Error, ValueError) as error:
@@ -259,7 +259,7 @@ def _bundle(text: str, path: str, found: Found) -> None:
 
 
 def _anchor(block: re.Match[str]) -> bytes | str:
-    """An authority's certificate, or what is wrong with the entry."""
+    """Returns a trust anchor's certificate, or an error message."""
     if block[1] != "CERTIFICATE":
         return f"has bad block type: {block[1]}"
     if ":" in block[2]:
@@ -275,7 +275,7 @@ def _anchor(block: re.Match[str]) -> bytes | str:
 
 
 def trust_bundle_update(new: Object, old: Object) -> list[FieldError]:
-    """What is not changed is not read again: what reads it may have become stricter."""
+    """Validates an update. An unchanged bundle is not parsed again, as the parser may now be stricter."""
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     same = spec.get("trustBundle") == old_spec.get("trustBundle")
     found = _bundle_names(new) if same else trust_bundle(new)

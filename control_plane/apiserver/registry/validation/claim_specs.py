@@ -1,4 +1,4 @@
-"""Validation of what persistent volume claims ask for, also in templates of pods and stateful sets.
+"""Validation of PVC specs, including those in pod and StatefulSet templates.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePersistentVolumeClaimSpec).
 """
@@ -63,7 +63,7 @@ def _data_sources(spec: Object, path: str, found: Found) -> None:
     elif any(
         (source.get(field) or "") != (reference.get(field) or "") for field in ("apiGroup", "kind", "name")
     ):
-        # Upstream shows a path here, which has nothing to show.
+        # Upstream passes a field path as the value, which prints as an empty object.
         found.append(errors.field_invalid(path, {}, "must match dataSourceRef"))
 
 

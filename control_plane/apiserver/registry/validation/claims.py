@@ -18,7 +18,7 @@ _NOT_REQUESTED = (
 
 
 def validate_pod_claims(claims: list[Object], path: str, found: Found, *, mirror: bool) -> None:
-    """``mirror``: the pod stands for one that the kubelet read from a file."""
+    """Validates ``spec.resourceClaims``, which mirror pods must not use."""
     names: set[str] = set()
     for index, claim in enumerate(claims):
         if mirror:
@@ -52,7 +52,7 @@ def _pod_claim(claim: Object, names: set[str], path: str, found: Found) -> None:
 
 
 def extended_claim_status(status: Object | None, spec: Object, path: str, found: Found) -> None:
-    """Which containers' extended resources the claim is for that the scheduler made.
+    """Validates the mapping from containers' extended resources to the scheduler's ResourceClaim.
 
     Source: validatePodExtendedResourceClaimStatus.
     """

@@ -17,7 +17,7 @@ from control_plane.apiserver.registry.validation import objectmeta
 _INDEX = re.compile(r"\[\d+\]")
 NOT_NEGATIVE = "must be greater than or equal to 0"
 IMMUTABLE = "field is immutable"
-#: The path of errors about all of an object.
+#: The field path for errors about a whole object.
 WHOLE_OBJECT = "[]"
 _LONGEST_DRIVER_NAME = 63
 PROTOCOLS = ("SCTP", "TCP", "UDP")
@@ -26,16 +26,16 @@ Found = list[FieldError]
 
 
 def only_new(check: Callable[[Object], Found], new: Object, old: Object) -> Found:
-    """What is wrong with an object that is updated, but for what was wrong with it before.
+    """Returns the errors of the new object that the old one did not have.
 
-    Rules are added with time, and what is stored passed those of its day: an object may keep its old faults,
-    so that its finalizers and everything else can still be changed. Where in a list they stand is no matter.
+    Validation gets stricter over time, and stored objects must stay updatable. List indexes are ignored in
+    the comparison.
     """
     return without_known(check(new), lambda: check(old))
 
 
 def without_known(found: Found, before: Callable[[], Found]) -> Found:
-    """``before`` is asked only when there is something to forgive."""
+    """Drops the errors that ``before`` also returns. It is only called if there are errors."""
     if not found:
         return found
     known = {(_INDEX.sub("", error.field), error.message) for error in before()}
@@ -51,7 +51,7 @@ def one_of(value: Any, choices: Iterable[str], path: str, found: Found) -> None:
 
 
 def given_one_of(value: str | None, choices: Iterable[str], path: str, found: Found) -> None:
-    """Required, and one of the choices; an empty text is a value."""
+    """Requires one of the choices. An empty string is reported as unsupported instead of missing."""
     if value is None:
         found.append(errors.field_required(path))
     else:
@@ -112,7 +112,7 @@ def qualified_name(text: str, path: str, found: Found) -> None:
 
 
 def path_segments(holder: Object, fields: Iterable[str], path: str, found: Found) -> None:
-    """Names that have to be there and to fit into a URL."""
+    """Requires the fields to be set and to be valid URL path segments."""
     for field in fields:
         text = holder.get(field) or ""
         if not text:
@@ -123,7 +123,7 @@ def path_segments(holder: Object, fields: Iterable[str], path: str, found: Found
 
 
 def host_name(text: str | None, path: str, found: Found) -> None:
-    """Of a load balancer, if it has one."""
+    """Validates a load balancer's optional hostname."""
     if text:
         subdomain(text, path, found)
         if validation_names.parse_ip(text) is not None:
@@ -131,7 +131,7 @@ def host_name(text: str | None, path: str, found: Found) -> None:
 
 
 def domain_prefixed_path(text: str, path: str, found: Found) -> None:
-    """Such as ``acme.io/foo``; errors show the part that is at fault."""
+    """Validates a path such as ``acme.io/foo``."""
     host, slash, rest = text.partition("/")
     if not text:
         found.append(errors.field_required(path))
@@ -157,14 +157,14 @@ def descending_path(text: str, path: str, found: Found) -> None:
 
 
 def file_path(text: str, path: str, found: Found) -> None:
-    """A file in a volume that the kubelet writes, whose own names begin with two dots."""
+    """Validates a file path in a volume. Names that start with two dots are reserved for the kubelet."""
     descending_path(text, path, found)
     if text.startswith("..") and not text.startswith("../"):
         found.append(errors.field_invalid(path, text, "must not start with '..'"))
 
 
 def driver_name(name: str, path: str, found: Found) -> None:
-    """Drivers of storage and of devices are named by a domain."""
+    """Validates the name of a CSI or DRA driver."""
     if not name:
         found.append(errors.field_required(path))
     if len(name.encode()) > _LONGEST_DRIVER_NAME:
@@ -174,7 +174,7 @@ def driver_name(name: str, path: str, found: Found) -> None:
 
 
 def declared_driver_name(name: str, path: str, found: Found) -> None:
-    """The same where upstream's type declares it (see ``declared``), in other words and another order."""
+    """Validates a driver name with the messages of upstream's declarative validation."""
     if not name:
         found.append(errors.field_required(path))
         return
@@ -194,13 +194,13 @@ def port_number_or_name(value: Any, path: str, found: Found) -> None:
 
 
 def immutable(new: Any, old: Any, path: str, found: Found, kind: str = "any") -> None:
-    """``kind``: upstream's type of the value (see ``internal_types``), where it is more than a scalar."""
+    """Reports a changed value. ``kind`` is upstream's type of a non-scalar (see ``internal_types``)."""
     if new != old:
         found.append(internal_types.invalid(path, kind, new, IMMUTABLE))
 
 
 def immutable_field(new: Object, old: Object, name: str, path: str, found: Found, kind: str = "any") -> None:
-    """``name`` may be left out or empty in one and missing in the other."""
+    """Reports a changed field, treating empty and missing values as equal."""
     if new.get(name) or old.get(name):
         immutable(new.get(name), old.get(name), f"{path}.{name}", found, kind)
 
@@ -210,7 +210,7 @@ _MOST_DIGITS = 18
 
 
 def whole_number(text: str) -> int | None:
-    """Of ASCII digits alone, and no more of them than fit into 64 bits."""
+    """Parses ASCII digits that fit into 64 bits, or returns None."""
     plain = text.isascii() and text.isdigit() and len(text) <= _MOST_DIGITS
     return int(text) if plain else None
 
@@ -233,7 +233,7 @@ def at_most_all(value: Any, path: str, found: Found) -> None:
 
 
 def is_zero(value: Any) -> bool:
-    """A number in a text is read as upstream does: what is none counts as zero."""
+    """Whether an int-or-percent is zero. As upstream, an invalid string counts as zero."""
     if not isinstance(value, str):
         return not value
     return not whole_number(value.removesuffix("%"))
@@ -279,7 +279,7 @@ def _selector_requirement(expression: Object, path: str, found: Found) -> None:
 
 
 def quantity_problem(text: Any, path: str, found: Found) -> bool:
-    """Adds an error for what is no quantity or negative; returns whether it did."""
+    """Reports an invalid or negative quantity, and returns whether it did."""
     try:
         negative = str(text).startswith("-") and quantity.parse(text) < 0
     except ValueError as error:

@@ -1,6 +1,6 @@
-"""Validation of containers of every sort.
+"""Validation of regular, init and ephemeral containers.
 
-Paths are only made when there is something to say, so that a valid container costs little.
+Field paths are only built for errors, which keeps valid containers cheap.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateContainers,
 validateInitContainers, validateEphemeralContainers, validateContainerCommon).
@@ -33,7 +33,7 @@ _RESIZE: Final = ("NotRequired", "RestartContainer")
 
 
 class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
-    """What of the pod the check of a container needs: its good volumes by name, the names of its claims."""
+    """The pod-level context for validating a container, such as its valid volumes and claims."""
 
     volumes: Mapping[str, Object]
     claims: Collection[str]
@@ -41,7 +41,7 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     grace: int | None
     system: str | None
     host_users: bool
-    #: What few containers have, so that they are compared with one another only where there is something.
+    #: The uncommon features seen so far. Cross-container checks only run for these.
     rare: set[str]
 
 
@@ -85,7 +85,7 @@ def _ports(ports: list[Object], path: str, found: Found) -> None:
 
 
 def _host_ports(containers: list[Object], path: str, found: Found) -> None:
-    """No two containers that run at the same time may want the same port of the node."""
+    """Rejects duplicate host ports among containers that run at the same time."""
     taken: set[str] = set()
     for number, container in enumerate(containers):
         for index, port in enumerate(container.get("ports") or ()):
@@ -100,7 +100,7 @@ def _host_ports(containers: list[Object], path: str, found: Found) -> None:
 
 
 def _common(container: Object, pod: Surroundings, path: str, found: Found) -> None:
-    """What holds for every sort of container."""
+    """Validates the fields that all container types share."""
     name = container.get("name") or ""
     if not name:
         found.append(errors.field_required(f"{path}.name"))
@@ -133,7 +133,7 @@ def _common(container: Object, pod: Surroundings, path: str, found: Found) -> No
 
 
 def validate_images(containers: list[Object] | None, path: str, found: Found) -> None:
-    """Of pods alone: templates may have blanks around an image, which somebody else replaces."""
+    """Rejects whitespace around a pod's images. Templates may have it as a placeholder."""
     for index, container in enumerate(containers or ()):
         image = container.get("image") or ""
         if image != image.strip():

@@ -104,7 +104,7 @@ def secret(obj: Object) -> list[FieldError]:
     elif kind in _SECRET_KEYS:
         every, any_of = _SECRET_KEYS[kind]
         for key in every:
-            # A key of TLS may be empty, one of SSH may not.
+            # A TLS key may be empty, but an SSH key may not.
             if key not in data or (key == "ssh-privatekey" and not data[key]):
                 found.append(errors.field_required(f"data[{key}]"))
         if any_of and not any(key in data for key in any_of):
@@ -187,7 +187,7 @@ _FEATURE_FORM = (
 
 
 def _declared_features(names: Sequence[str], found: Found) -> None:
-    """Sorted names, each once."""
+    """Requires the feature names to be valid, sorted and unique."""
     for index, name in enumerate(names):
         path, before = f"status.declaredFeatures[{index}]", names[index - 1] if index else ""
         if index and name == before:
@@ -214,7 +214,7 @@ def node_update(new: Object, old: Object) -> list[FieldError]:
     _node_addresses(new, found)
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     cidrs, old_cidrs = spec.get("podCIDRs") or [], old_spec.get("podCIDRs") or []
-    # Upstream has a Node made anew when its cluster gets a second IP family; here a range joins the first.
+    # Upstream requires recreating a Node to make it dual-stack. Here a second CIDR can be appended.
     joined = len(cidrs) == 2 and cidrs[:1] == old_cidrs and (":" in cidrs[0]) != (":" in cidrs[1])
     if old_cidrs and cidrs != old_cidrs and not joined:
         text = 'node updates may not change podCIDR except from "" to valid'

@@ -9,7 +9,7 @@ from control_plane.lib import cron
 
 
 def problem(schedule: str) -> str:
-    """Empty for a valid schedule, else what is wrong with it."""
+    """Returns the error in a schedule, or an empty string."""
     try:
         cron.parse(schedule)
     except ValueError as error:
@@ -22,7 +22,7 @@ def time_zone_problem(zone: str) -> str:
         return "timeZone must be nil or non-empty string"
     if zone.lower() == "local":
         return "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
-    import zoneinfo  # only now: it takes 0.8 MiB
+    import zoneinfo  # Imported on demand because it takes 0.8 MiB.
 
     try:
         zoneinfo.ZoneInfo(zone)

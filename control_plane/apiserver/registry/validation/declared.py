@@ -1,8 +1,7 @@
-"""What upstream's types declare about their own fields, where others have code for it.
+"""Reorders and rewords errors to match upstream's declarative validation.
 
-Such errors come after all others, in the order of the fields, and do without an explanation; a field that may
-not change shows null for its value. What is below such a field is not looked at any more, so errors there
-keep their place.
+Declarative errors come last, in field order and without details, and show null for an immutable value.
+Upstream skips declarative checks below a changed immutable field, so errors there keep their position.
 
 Source: the markers ``+k8s:beta(...)=required|immutable|...`` in k8s.io/api/*/v1/types.go, and
 k8s.io/apiserver pkg/registry/rest/validate.go (ValidateDeclarativelyWithMigrationChecks).
@@ -23,8 +22,8 @@ from control_plane.apiserver.registry.validation.common import Found
 
 Key = tuple[str, str]
 Rule = Literal["required", "immutable", "fixed", "forbidden", "all"]
-"""``fixed``: may not change, as code says."""
-#: Paths without the indices on their way, in the order of the type's fields; `[]` ends that of a value.
+"""A declarative rule. ``fixed`` marks a field whose immutability upstream checks in code."""
+#: Field paths without list indexes, in declaration order. A trailing `[]` refers to a list's items.
 Fields = Mapping[str, tuple[Rule, ...]]
 
 _INDEX = re.compile(r"\[[^][]*\](?=\.)")
@@ -45,7 +44,7 @@ _BINDING: Final[Fields] = {
 
 
 def _claim(path: str) -> Fields:
-    """What a claim of devices says, below ``path``."""
+    """Returns the declarative rules of a device claim under ``path``."""
     requests = f"{path}.requests"
     every: tuple[Rule, ...] = ("all",)
     one = ("allocationMode", "tolerations.key", "tolerations.operator", "tolerations.effect")
@@ -129,7 +128,7 @@ FIELDS: Final[Mapping[Key, Fields]] = {
 
 
 def arranged(fields: Fields, found: Found) -> Found:
-    """The errors as upstream has them: what is declared last, and in its words."""
+    """Moves declarative errors to the end and rewords them."""
     if not found:
         return found
     fixed = {error.field for error in found if error.message.endswith(_IMMUTABLE) and fields.get(error.field)}

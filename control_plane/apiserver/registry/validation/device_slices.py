@@ -1,4 +1,4 @@
-"""Validation of what devices there are: slices of pools, and rules that taint devices.
+"""Validation of ResourceSlices and DeviceTaintRules.
 
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go.
 """
@@ -83,7 +83,7 @@ def _fixed(spec: Object, old: Object, found: Found) -> None:
 
 
 def _which_nodes(holder: Object, fields: tuple[str, ...], text: str, path: str, found: Found) -> None:
-    """One of the fields says where the devices are."""
+    """Requires exactly one of the node selection fields."""
     whole = "perDeviceNodeSelection" in fields
     name, selector = holder.get("nodeName"), holder.get("nodeSelector")
     if name:
@@ -110,7 +110,7 @@ def _which_nodes(holder: Object, fields: tuple[str, ...], text: str, path: str, 
 
 
 def _counter_set(name_field: str) -> Check:
-    """Counters of a slice, and what a device takes of them."""
+    """Returns a check for a slice's shared counters or a device's consumption of them."""
 
     def check(item: Object, path: str, found: Found) -> None:
         name, counters = item.get(name_field) or "", item.get("counters") or {}
@@ -130,7 +130,7 @@ def _counter_set(name_field: str) -> Check:
 
 
 def _binding_conditions(device: Object, path: str, found: Found) -> None:
-    """What a device waits for before pods that use it are bound, and what means that it never comes."""
+    """Validates ``bindingConditions`` and ``bindingFailureConditions``."""
     names = ("bindingConditions", "bindingFailureConditions")
     wanted, failed = (device.get(name) or [] for name in names)
     for name, conditions in zip(names, (wanted, failed), strict=True):

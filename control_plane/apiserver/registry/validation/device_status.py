@@ -1,4 +1,4 @@
-"""Validation of what is said of claims of devices: who uses them, what they got, and how that does.
+"""Validation of ResourceClaim status: consumers, allocation and device status.
 
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go (ValidateResourceClaimStatusUpdate).
 """
@@ -32,7 +32,7 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def claim_status_update(new: Object, old: Object) -> list[FieldError]:
-    """An allocation is made once, and given back when nobody uses it any more."""
+    """Validates a status update. An allocation is immutable, and can only be cleared when unused."""
     found: Found = []
     status, old_status = new.get("status") or {}, old.get("status") or {}
     users, old_users = status.get("reservedFor") or [], old_status.get("reservedFor") or []
@@ -66,7 +66,7 @@ def _share(device: Object, path: str, found: Found) -> None:
 
 
 def _address(text: str, path: str, found: Found) -> None:
-    """Of a network interface, with the length of its network."""
+    """Validates an interface address in CIDR notation."""
     try:
         address = ipaddress.ip_interface(text) if "/" in text else None
     except ValueError:
@@ -84,7 +84,7 @@ def _identity(device: Object) -> Object:
 
 
 def _reported_devices(status: Object, found: Found) -> None:
-    """What drivers say of the devices that the claim has."""
+    """Validates the device statuses that drivers report."""
     results = ((status.get("allocation") or {}).get("devices") or {}).get("results") or ()
     allocated = [_identity(result) for result in results]
     seen: set[tuple[str, ...]] = set()
@@ -119,7 +119,7 @@ def _allocation(allocation: Object, spec: Object, path: str, found: Found) -> No
     for item in requests:
         names |= {f"{item.get('name')}/{sub.get('name')}" for sub in item.get("firstAvailable") or ()}
     devices = allocation.get("devices") or {}
-    declared: Found = []  # by upstream's types, and so told of last
+    declared: Found = []  # Declarative errors are reported last.
     for index, result in enumerate(devices.get("results") or ()):
         base = f"{path}.devices.results[{index}]"
         known_request(result.get("request") or "", names, f"{base}.request", found)

@@ -1,4 +1,4 @@
-"""Validation of claims of devices and of device classes.
+"""Validation of ResourceClaims, ResourceClaimTemplates and DeviceClasses.
 
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go.
 """
@@ -27,8 +27,11 @@ _MAX_POOL_NAME: Final = 253
 _MAX_EXPRESSION: Final = 10 * 1024
 MAX_PARAMETERS: Final = 10 * 1024
 _MAX_EXPRESSIONS: Final = 64 * 1024
-"""Of a claim, together: anybody may write claims, and reading selectors takes a second for each 120 kB.
-Upstream, which reads them faster, takes 10 MB."""
+"""The total size of a claim's CEL selectors.
+
+Unprivileged users can write claims, and compiling takes a second per 120 kB. Upstream is faster and accepts
+10 MB.
+"""
 MAX_TAINTS: Final = 16
 
 EFFECTS: Final = ("NoExecute", "NoSchedule", "None")
@@ -37,7 +40,7 @@ Check = Callable[[Any, str, Found], None]
 
 
 def each(items: Iterable[Any] | None, most: int, check: Check, path: str, found: Found) -> None:
-    """A list with a limit."""
+    """Checks a list's length and each of its items."""
     every = list(items or ())
     if len(every) > most:
         found.append(errors.field_too_many(path, len(every), most))
@@ -58,7 +61,7 @@ def unique(items: Iterable[str], path: str, found: Found) -> None:
 
 
 def pool_name(name: str, path: str, found: Found, lead: str = "") -> None:
-    """``lead`` is said before what is wrong with a part, whose index it may hold."""
+    """Validates a pool name. ``lead`` prefixes a segment's error and can contain its index."""
     if not name:
         found.append(errors.field_required(path))
         return
@@ -70,12 +73,12 @@ def pool_name(name: str, path: str, found: Found, lead: str = "") -> None:
 
 
 def attribute_name(name: str, path: str, found: Found) -> None:
-    """``domain/identifier``, or the identifier alone where the driver's domain is implied."""
+    """Validates ``domain/identifier``, or a bare identifier in the driver's domain."""
     domain, slash, identifier = name.partition("/")
     if not slash:
         _identifier(name, path, found)
         return
-    if "/" in identifier:  # which upstream overlooks
+    if "/" in identifier:  # Upstream does not check this case.
         return
     if domain:
         common.driver_name(domain, path, found)
@@ -88,7 +91,7 @@ def attribute_name(name: str, path: str, found: Found) -> None:
 
 
 def _full_name(name: str, path: str, found: Found) -> None:
-    """With its domain, as constraints name attributes."""
+    """Validates a fully qualified attribute name, as constraints require."""
     domain, slash, identifier = name.partition("/")
     if not slash:
         _identifier(name, path, found)
@@ -155,7 +158,7 @@ def _expressions(requests: Iterable[Object]) -> int:
     return sum(len(((one.get("cel") or {}).get("expression") or "").encode()) for one in selectors)
 
 
-#: Upstream says so where there is none.
+#: Upstream uses this message even if neither field is set.
 _ONE_ATTRIBUTE: Final = (
     'exactly one of "matchAttribute" or "distinctAttribute" is required, but multiple fields are set'
 )
@@ -283,7 +286,7 @@ def configuration(item: Object, path: str, found: Found) -> None:
 
 
 def json_object(value: Any, most: int, path: str, found: Found) -> None:
-    """Content that only a driver understands; ``most`` bytes of it."""
+    """Validates an opaque JSON object of at most ``most`` bytes."""
     if value is None:
         found.append(errors.field_required(path))
     elif len(msgspec.json.encode(value)) > most:
@@ -331,7 +334,7 @@ def device_class(obj: Object) -> list[FieldError]:
 
 
 def _extended_resource(name: str, path: str, found: Found) -> None:
-    """Pods may ask for the class by it, as for what device plug-ins offer."""
+    """Validates the extended resource name of a DeviceClass."""
     if "/" not in name:
         text = "a name must be a domain-prefixed path, such as 'example.com/my-prop'"
         found.append(errors.field_invalid(path, name, text))

@@ -62,7 +62,7 @@ _LOCAL_MULTICAST: Final = ipaddress.ip_network("224.0.0.0/24")
 
 
 def endpoint_address(text: str, path: str, found: Found) -> None:
-    """An address that traffic may be sent to: none of the node's own."""
+    """Validates an endpoint IP, which must not be unspecified, loopback or link-local."""
     address = validation_names.parse_ip(text)
     if address is None:
         found.append(errors.field_invalid(path, text, "must be a valid IP address"))

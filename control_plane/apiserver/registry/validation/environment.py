@@ -71,13 +71,16 @@ def validate_object_field(
 
 
 _WHOLE_MAPS = ("metadata.annotations", "metadata.labels")
-#: What downward API labels there are besides those of the environment; ``spec.host`` has a newer name.
+#: Downward API fields that environment variables cannot use. ``spec.host`` is a legacy alias.
 _OTHER_LABELS = (*_WHOLE_MAPS, "spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host")
 _CONVERTED = {"spec.host": "spec.nodeName"}
 
 
 def _conversion_problem(version: str, name: str) -> str:
-    """Source: pkg/apis/core/pods/helpers.go (ConvertDownwardAPIFieldLabel)."""
+    """Returns the error for an unsupported downward API field, or an empty string.
+
+    Source: pkg/apis/core/pods/helpers.go (ConvertDownwardAPIFieldLabel).
+    """
     if version != "v1":
         return f"unsupported pod version: {version}"
     if name in _ENV_FIELDS or name in _OTHER_LABELS:
@@ -143,7 +146,7 @@ def _file_reference(reference: Object, path: str, found: Found) -> None:
 def validate_file_volumes(
     containers: Iterable[tuple[Object, str]], volumes: list[Object], found: Found
 ) -> None:
-    """Files of variables are written by containers, so they lie in volumes that begin empty."""
+    """Requires each ``fileKeyRef`` to name an emptyDir volume."""
     known: dict[str, Object] = {}
     for container, path in containers:
         for index, variable in enumerate(container.get("env") or ()):
@@ -213,7 +216,7 @@ def validate_environment(container: Object, path: str, found: Found) -> bool:
             if not reference:
                 found.append(errors.field_required(f"{base}.{name}.name"))
             else:
-                # As of a prefix, which may end in a dash.
+                # It is validated as a prefix, so it may end in a dash.
                 for message in validation_names.name_is_dns_subdomain(reference, True):
                     found.append(errors.field_invalid(f"{base}.{name}.name", reference, message))
         if not kinds:

@@ -17,12 +17,12 @@ from control_plane.apiserver.request import RequestContext
 
 _MODERN_GROUP = "events.k8s.io"
 _FOREIGN = "does not match event.namespace"
-#: Fields that events written the new way have, and how many characters (of the last: bytes) they may hold.
+#: The length limits of new-style Events: bytes for the message, and characters otherwise.
 _LIMITS: Final = (("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024))
 
 
 def event_request(context: RequestContext, new: Object, old: Object | None) -> list[FieldError]:
-    """What is wrong with an event depends on the group it is written in: events.k8s.io is stricter.
+    """Validates an Event by the rules of the request's group. events.k8s.io is stricter.
 
     Source: ValidateEventCreate, ValidateEventUpdate.
     """
@@ -30,7 +30,7 @@ def event_request(context: RequestContext, new: Object, old: Object | None) -> l
     found = event(new, "reportingController" if modern else "reportingComponent")
     if modern:
         found += modern_event(new) if old is None else modern_event_update(new, old)
-    if old is None and not found:  # then their names are looked at
+    if old is None and not found:  # Names are only checked on otherwise valid Events.
         found += _names(new, lambda name, prefix: validation_names.is_path_segment_name(name))
     return found
 
@@ -44,7 +44,7 @@ def _names(obj: Object, check: Callable[[str, bool], list[str]]) -> Iterator[Fie
 
 
 def event(obj: Object, controller: str) -> list[FieldError]:
-    """What holds in both groups; ``controller`` is the group's name for the field of who reports."""
+    """Applies the rules of both groups. ``controller`` is the group's name for the reporter field."""
     found: Found = []
     involved = (obj.get("involvedObject") or {}).get("namespace") or ""
     own = (obj.get("metadata") or {}).get("namespace") or ""
@@ -96,7 +96,7 @@ def _series(series: Object | None, found: Found) -> None:
 
 
 def _fixed(obj: Object) -> dict[str, Any]:
-    """What an event keeps for good."""
+    """Returns an Event's immutable fields."""
     return {
         "involvedObject": internal_types.shown("core.ObjectReference", obj.get("involvedObject")),
         "reason": obj.get("reason") or "",
@@ -115,7 +115,7 @@ def _fixed(obj: Object) -> dict[str, Any]:
 
 
 def modern_event_update(new: Object, old: Object) -> list[FieldError]:
-    """An event only ever gets a longer series."""
+    """Validates an events.k8s.io update, in which only the series can change."""
     found = objectmeta.unqualified_finalizers(new.get("metadata") or {})
     if new.get("series") != old.get("series"):
         _series(new.get("series"), found)

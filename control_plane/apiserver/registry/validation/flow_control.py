@@ -344,5 +344,5 @@ def _queuing(queuing: Object, path: str, found: Found) -> None:
 
 
 def _entropy(deck: int, hand: int) -> int:
-    """An estimate that is quick and a little too high, as upstream's is."""
+    """Returns upstream's upper estimate of the hash bits that shuffle sharding needs."""
     return math.ceil(math.log2(deck) * hand)

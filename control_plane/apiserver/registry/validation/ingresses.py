@@ -16,7 +16,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 
 def _reference(reference: Object, path: str, found: Found) -> None:
-    """To an object of any kind."""
+    """Validates a typed object reference."""
     if reference.get("apiGroup") is not None:
         common.subdomain(reference["apiGroup"], f"{path}.apiGroup", found)
     common.path_segments(reference, ("kind", "name"), path, found)

@@ -1,4 +1,4 @@
-"""Validation of what a job does about pods that fail or succeed, and of its limits by index.
+"""Validation of a Job's pod failure policy, success policy and per-index limits.
 
 Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go (validatePodFailurePolicy,
 validateSuccessPolicy, validateJobSpec).
@@ -21,7 +21,7 @@ _FEW: Final = 10_000
 
 
 def limits_by_index(spec: Object, path: str, found: Found) -> None:
-    """``backoffLimitPerIndex``, ``maxFailedIndexes`` and how they go with completions and parallelism."""
+    """Checks ``backoffLimitPerIndex`` and ``maxFailedIndexes`` against completions and parallelism."""
     per_index, failed = spec.get("backoffLimitPerIndex"), spec.get("maxFailedIndexes")
     completions, parallelism = spec.get("completions"), spec.get("parallelism") or 0
     mode = spec.get("completionMode")
@@ -70,7 +70,7 @@ def managed_by(spec: Object, path: str, found: Found) -> None:
 
 
 def replacement_policy(spec: Object, path: str, found: Found) -> None:
-    """Pods that a failure policy judges have to end before others take their places."""
+    """Validates ``podReplacementPolicy``, which must be Failed if there is a pod failure policy."""
     choices = ("Failed",) if spec.get("podFailurePolicy") is not None else ("Failed", "TerminatingOrFailed")
     common.optional_one_of(spec.get("podReplacementPolicy"), choices, f"{path}.podReplacementPolicy", found)
 
@@ -209,13 +209,13 @@ def _success_rule(rule: Object, completions: int, path: str, found: Found) -> No
 
 
 def _count_indexes(text: str, completions: int) -> tuple[int, str]:
-    """How many indexes ``1,3-5`` names, and what is wrong with it."""
+    """Returns the number of indexes in a list such as ``1,3-5``, and any error."""
     spans, problem = index_spans(text, completions)
     return sum(high - low + 1 for low, high in spans), problem
 
 
 def index_spans(text: str, completions: int) -> tuple[list[tuple[int, int]], str]:
-    """First and last of each part of ``1,3-5``; none, and what is wrong with it, if something is."""
+    """Parses a list such as ``1,3-5`` into inclusive ranges, or returns an error and no ranges."""
     spans: list[tuple[int, int]] = []
     for part in text.split(",") if text else ():
         limits = part.split("-")

@@ -1,4 +1,4 @@
-"""What the status of a job may say: what is over stays over, and counts fit together.
+"""Validation of Job status: terminal states are final, and the counts must be consistent.
 
 Source: kubernetes/kubernetes pkg/apis/batch/validation/validation.go (validateJobStatus,
 ValidateJobStatusUpdate).
@@ -124,7 +124,7 @@ def _indexes(spec: Object, status: Object, found: Found) -> None:
 
 
 def _overlap(one: list[tuple[int, int]], other: list[tuple[int, int]]) -> int | None:
-    """The first number in both; each list is in order."""
+    """Returns the first index that two sorted lists of ranges share."""
     left = right = 0
     while left < len(one) and right < len(other):
         low, high = max(one[left][0], other[right][0]), min(one[left][1], other[right][1])

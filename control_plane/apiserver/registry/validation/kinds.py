@@ -1,6 +1,6 @@
-"""What holds for the built-in kinds at large: their names, finalizers and status, and what may stay as it is.
+"""Adds the name, finalizer and ratcheting rules that built-in kinds share.
 
-Custom resources have metadata of their own rules and never come here.
+Custom resources have their own metadata rules.
 
 Source: kubernetes/kubernetes pkg/apis/*/validation/validation.go.
 """
@@ -32,7 +32,7 @@ _NAMES: Final[dict[Key, CheckName]] = {
     ("", "services"): validation_names.name_is_dns_label,
     ("policy", "poddisruptionbudgets"): any_path_segment,
 }
-#: Kinds whose names upstream looks at only once; others' updates are held to the rules of new objects too.
+#: Upstream validates these kinds' names only on creation, and the others' on updates too.
 _NAMED_ONCE: Final = frozenset(
     (
         ("", "events"),
@@ -56,7 +56,7 @@ _STATUS: Final[dict[Key, ValidateUpdate]] = {
     ("networking.k8s.io", "ingresses"): ingresses.ingress_status_update,
     ("policy", "poddisruptionbudgets"): policy.disruption_budget_status_update,
 }
-#: Groups and kinds that upstream holds to the rules of any object's metadata only.
+#: Groups in which upstream allows unqualified finalizer names.
 _ANY_FINALIZER: Final = frozenset(
     (
         "admissionregistration.k8s.io",
@@ -72,7 +72,7 @@ _ANY_FINALIZER: Final = frozenset(
 
 
 def completed(key: Key, strategy: Strategy) -> Strategy:
-    """The strategy of a group's resource with the checks that its kind shares with others."""
+    """Returns the strategy with the shared checks added."""
     own, update = strategy.validate, forgiving(strategy.validate_update)
     told = forgiving(_STATUS.get(key, strategy.validate_status))
     if key[0] in _ANY_FINALIZER or key == ("", "events"):
@@ -106,7 +106,7 @@ def completed(key: Key, strategy: Strategy) -> Strategy:
 
 
 def forgiving(check: ValidateUpdate) -> ValidateUpdate:
-    """Rules are added with time: what a stored object had wrong before does not keep it from changing."""
+    """Wraps an update check to tolerate errors that the stored object already has."""
 
     def update(new: Object, old: Object) -> Found:
         return common.without_known(check(new, old), lambda: check(old, old))

@@ -14,7 +14,7 @@ from control_plane.apiserver.registry.validation import resource_names
 from control_plane.apiserver.registry.validation.common import Found
 
 _TYPES: Final = ("Container", "Pod", "PersistentVolumeClaim")
-#: What may not be greater than what, the field that is at fault, which of the two is shown, and the text.
+#: The lower and upper field, the field to blame, the value to show and the message.
 _ORDER: Final = (
     ("min", "max", "min", "min", "min value {} is greater than max value {}"),
     (
@@ -41,7 +41,7 @@ _ORDER: Final = (
     ("min", "default", "default", "min", "min value {} is greater than default value {}"),
     ("default", "max", "default", "max", "default value {} is greater than max value {}"),
 )
-#: From here on upstream compares whole numbers.
+#: Above this value, upstream compares whole units.
 _MAX_MILLI: Final = (2**63 - 1) // 1000
 
 
@@ -94,7 +94,7 @@ def _some_storage(amounts: dict[str, dict[str, str]], path: str, found: Found) -
 
 
 def _resource(name: str, amounts: dict[str, str], path: str, found: Found) -> None:
-    """All that is said of one resource fits together."""
+    """Checks that one resource's minimum, maximum, defaults and ratio are consistent."""
     for low, high, field, shown, text in _ORDER:
         if low in amounts and high in amounts and quantity.compare(amounts[low], amounts[high]) > 0:
             detail = text.format(amounts[low], amounts[high])

@@ -1,4 +1,4 @@
-"""Validation of the metrics that an autoscaler follows.
+"""Validation of HorizontalPodAutoscaler metrics.
 
 Source: kubernetes/kubernetes pkg/apis/autoscaling/validation/validation.go (validateMetricSpec).
 """
@@ -25,7 +25,7 @@ _TARGET_TYPES: Final = ("Utilization", "Value", "AverageValue")
 
 
 def metric(entry: Object, path: str, found: Found) -> None:
-    """Of several sources only the first is looked into."""
+    """Validates a metric. If several sources are set, only the first is checked in detail."""
     kind = entry.get("type") or ""
     if not kind:
         found.append(errors.field_required(f"{path}.type", "must specify a metric source type"))
@@ -109,7 +109,7 @@ def _target(target: Object, path: str, found: Found) -> None:
 
 
 def _needed_values(field: str, target: Object, path: str, found: Found) -> None:
-    """What each source is compared with: a share or an amount, one for all pods or for each."""
+    """Requires the target values that the metric's source type needs."""
     utilization, average, value = (
         target.get(name) is not None for name in ("averageUtilization", "averageValue", "value")
     )

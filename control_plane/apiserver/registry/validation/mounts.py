@@ -17,12 +17,12 @@ from control_plane.apiserver.registry.validation.common import Found
 _PROPAGATIONS: Final = ("Bidirectional", "HostToContainer", "None")
 _RECURSIVE: Final = ("Disabled", "Enabled", "IfPossible")
 _NONE: Final = frozenset[str]()
-#: Mounts have these at all times; others need a closer look.
+#: Mounts with only these fields skip the option checks.
 _PLAIN: Final = frozenset(("name", "mountPath", "readOnly"))
 
 
 def validate_mounts(container: Object, volumes: Mapping[str, Object], path: str, found: Found) -> None:
-    """``volumes``: the pod's good ones by name; ``path`` is the container's."""
+    """Validates a container's mounts and devices against the pod's valid ``volumes``."""
     mounts, devices = container.get("volumeMounts") or (), container.get("volumeDevices") or ()
     device_names, device_paths = (
         ({device.get(field) or "" for device in devices} for field in ("name", "devicePath"))
@@ -55,7 +55,7 @@ def validate_mounts(container: Object, volumes: Mapping[str, Object], path: str,
 
 
 def _options(container: Object, mount: Object, path: str, index: int, found: Found) -> None:
-    """``path`` is the list's: upstream leaves the index out of most of these."""
+    """Validates mount options. Upstream omits the list index from most of these paths."""
     inside, expression = mount.get("subPath") or "", mount.get("subPathExpr") or ""
     if inside:
         common.descending_path(inside, f"{path}.subPath", found)

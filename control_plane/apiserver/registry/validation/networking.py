@@ -70,7 +70,7 @@ def service_cidr(obj: Object) -> list[FieldError]:
 
 
 def service_cidr_update(new: Object, old: Object) -> list[FieldError]:
-    """Only a second family may come."""
+    """Allows only the addition of a CIDR for a second IP family."""
     cidrs, before = ((obj.get("spec") or {}).get("cidrs") or [] for obj in (new, old))
     second = (len(before), len(cidrs)) == (1, 2)
     if len(cidrs) != len(before) and not second:

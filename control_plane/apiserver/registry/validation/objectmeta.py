@@ -20,7 +20,7 @@ _MOST_SHOWN_REFERENCES = 100
 
 @memo.remembered(65_536)
 def label_problems(key: str, value: str) -> tuple[tuple[str, str], ...]:
-    """(offending text, message) pairs; labels repeat, so answers are remembered."""
+    """Returns a label's errors as (value, message) pairs. Results are cached because labels repeat."""
     return tuple(
         [(key, message) for message in validation_names.is_qualified_name(key)]
         + [(value, message) for message in validation_names.is_label_value(value)]
@@ -83,7 +83,7 @@ def _validate_owner_references(references: list[Object], path: str, found: list[
         _validate_owner_reference(reference, f"{path}[{index}]", found)
         if reference.get("controller"):
             controllers.append(f"{reference.get('kind') or ''}/{reference.get('name') or ''}")
-    # Each error shows all references, so those of a long list would outgrow it by far: one has to do there.
+    # Each error repeats all references, so a long list gets only one error.
     further = controllers[1:] if len(references) <= _MOST_SHOWN_REFERENCES else controllers[1:2]
     for name in further:
         found.append(
@@ -112,7 +112,7 @@ _STANDARD_FINALIZERS = frozenset(("kubernetes", "orphan", "foregroundDeletion"))
 
 
 def unqualified_finalizers(meta: Mapping[str, Any]) -> list[FieldError]:
-    """Most built-in kinds want to know whose a finalizer is."""
+    """Reports finalizers without a domain prefix, which most built-in kinds reject."""
     text = "name is neither a standard finalizer name nor is it fully qualified"
     return [
         errors.field_invalid(f"metadata.finalizers[{index}]", name, text)
@@ -127,7 +127,7 @@ def validate_object_meta(
     check_name: Callable[[str, bool], list[str]],
     path: str = "metadata",
 ) -> list[FieldError]:
-    """Everything that holds for any object's metadata at any time."""
+    """Applies the metadata rules for both creation and updates."""
     found: list[FieldError] = []
     generate_name = meta.get("generateName")
     if generate_name:
@@ -175,7 +175,7 @@ def _namespace_problems(namespace: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_label(namespace))
 
 
-#: The order of upstream's fields, and how messages write one of them.
+#: In upstream's field order, each with its name in error messages.
 _NOT_IN_TEMPLATES = (
     ("name", "name"),
     ("generateName", "generateName"),
@@ -194,7 +194,7 @@ _NOT_IN_TEMPLATES = (
 
 
 def template_metadata(meta: Mapping[str, Any], path: str, found: list[FieldError]) -> None:
-    """Of claims that are made from a template: only labels and annotations are taken over."""
+    """Validates a claim template's metadata, which may only have labels and annotations."""
     validate_annotations(meta.get("annotations"), f"{path}.annotations", found)
     validate_labels(meta.get("labels"), f"{path}.labels", found)
     for field, shown in _NOT_IN_TEMPLATES:
@@ -216,7 +216,7 @@ _IMMUTABLE = (
 def validate_object_meta_update(
     new: Mapping[str, Any], old: Mapping[str, Any], path: str = "metadata"
 ) -> list[FieldError]:
-    """What may not change. System fields left empty have been filled from the old object before."""
+    """Checks the immutable metadata. Omitted system fields must already be copied from the old object."""
     found: list[FieldError] = []
     if old.get("deletionTimestamp"):
         added = sorted(set(new.get("finalizers") or ()) - set(old.get("finalizers") or ()))

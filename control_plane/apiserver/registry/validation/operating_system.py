@@ -1,4 +1,4 @@
-"""Validation of what a pod's operating system has and has not.
+"""Validation of the pod fields that depend on ``spec.os``.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateOS, validateLinux,
 validateWindows, validateWindowsHostProcessPod).
@@ -87,7 +87,7 @@ def _host_process(context: Object | None) -> bool | None:
 
 
 def validate_host_process(spec: Object, path: str, found: Found) -> None:
-    """Containers that are processes of a Windows node itself: all of a pod's or none."""
+    """Requires either all or none of a pod's containers to be Windows HostProcess containers."""
     of_pod = _host_process(spec.get("securityContext"))
     containers = list(security.containers_with_paths(spec, path))
     count = 0

@@ -1,4 +1,4 @@
-"""Validation of claims on persistent volumes.
+"""Validation of PersistentVolumeClaims.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePersistentVolumeClaim).
 """
@@ -42,7 +42,7 @@ def claim_update(new: Object, old: Object) -> list[FieldError]:
     found = common.only_new(claim, new, old)
     spec, old_spec = dict(new.get("spec") or {}), dict(old.get("spec") or {})
     if not old_spec.get("volumeName"):
-        # Once, when the volume is found.
+        # It can be set once, when the PVC is bound.
         _take(old_spec, spec, "volumeName")
     _storage_class(new, old, spec, old_spec, found)
     if (new.get("status") or {}).get("phase") == "Bound":
@@ -66,7 +66,7 @@ def _take(target: Object, source: Object, field: str) -> None:
 
 
 def _storage_class(new: Object, old: Object, spec: Object, old_spec: Object, found: Found) -> None:
-    """A class may be said later: what the annotation said before the field, or the default one."""
+    """Allows setting an unset storage class, to the legacy annotation's value if there was one."""
     now, before = spec.get("storageClassName"), old_spec.get("storageClassName")
     annotated, was = _annotation(new), _annotation(old)
     if now is not None and before is None and was in (None, now):
@@ -90,7 +90,7 @@ def _plain(spec: Object) -> Object:
 
 
 def _not_smaller(new: Object, old: Object, found: Found) -> None:
-    """But after growing failed, down to what there is."""
+    """Allows reducing the request only while it stays above the capacity, after a failed expansion."""
     size, before = _size(new) or "0", _size(old) or "0"
     there = ((old.get("status") or {}).get("capacity") or {}).get("storage") or "0"
     if quantity.compare(size, before) < 0 and quantity.compare(size, there) <= 0:

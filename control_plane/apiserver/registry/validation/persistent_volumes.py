@@ -21,7 +21,7 @@ from control_plane.apiserver.registry.validation import (
 )
 from control_plane.apiserver.registry.validation.common import Found
 
-#: As upstream looks for them: the first that is there counts.
+#: Upstream's order. The first source that is set is validated.
 _ORDER: Final = volume_sources.in_order(
     "hostPath",
     "gcePersistentDisk",
@@ -79,7 +79,7 @@ def persistent_volume(obj: Object) -> list[FieldError]:
 
 
 def inline_spec(spec: Object, path: str, found: Found) -> None:
-    """A volume that an attachment describes itself: it is a part of no claim."""
+    """Validates a VolumeAttachment's inline volume spec."""
     text = "specified in the context of inline volumes"
     for field in ("claimRef", "capacity"):
         if spec.get(field):
@@ -172,7 +172,7 @@ def persistent_volume_update(new: Object, old: Object) -> list[FieldError]:
     after, before = _sources(spec), _sources(old_spec)
     csi, old_csi = after.get("csi"), before.get("csi")
     if csi and old_csi and old_csi.get("controllerExpandSecretRef") is None:
-        # The secret for growing may be put in later.
+        # The expansion Secret can be added later.
         after["csi"] = {key: value for key, value in csi.items() if key != "controllerExpandSecretRef"}
     if after != before:
         difference = internal_types.difference("core.PersistentVolumeSource", before, after)
@@ -208,7 +208,7 @@ _LABELS_TODAY: Final = {
 
 
 def _same_affinity(new: Object | None, old: Object) -> bool:
-    """But for labels that got their names of today."""
+    """Whether two node affinities are equal, apart from beta labels renamed to their GA names."""
     if new == old:
         return True
     terms = ((new or {}).get("required") or {}).get("nodeSelectorTerms") or []

@@ -1,4 +1,4 @@
-"""What may change in the annotations of a pod that mean something to the cluster.
+"""Validation of updates to pod annotations that have a special meaning.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodSpecificAnnotationUpdates).
 """

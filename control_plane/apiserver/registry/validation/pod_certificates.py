@@ -1,6 +1,6 @@
-"""Validation of PodCertificateRequests, and of what their signers answer.
+"""Validation of PodCertificateRequests and their status.
 
-A signer is not trusted blindly: what it issues must be for the key that asked, and live as long as it says.
+An issued certificate must match the requested key and the lifetime that the status reports.
 
 Source: kubernetes/kubernetes pkg/apis/certificates/validation/validation.go.
 """
@@ -46,14 +46,14 @@ _TIMES: Final = {
 
 
 def longest(signer: str) -> int:
-    """Seconds that a signer's certificates may live."""
+    """Returns the maximum lifetime of a signer's certificates in seconds."""
     host = signer.partition("/")[0]
     own = host == "kubernetes.io" or host.endswith(".kubernetes.io")
     return _LONGEST_OF_KUBERNETES if own else _LONGEST
 
 
 def user_annotations(annotations: Object | None, path: str, found: Found) -> None:
-    """What a pod tells its signer: keys have a domain."""
+    """Validates the annotations for the signer, whose keys need a domain prefix."""
     for key in annotations or {}:
         lower = key.lower()
         problems = validation_names.is_qualified_name(lower)
@@ -91,7 +91,7 @@ def request(obj: Object) -> list[FieldError]:
 
 
 def _stub(encoded: str) -> Iterator[FieldError]:
-    """The request proves that who asks has the key; its contents do not matter."""
+    """Validates the stub CSR, which only proves possession of the key."""
     if len(encoded) * 3 // 4 > _MAX_REQUEST:
         yield errors.field_too_long(_REQUEST, _MAX_REQUEST)
         return
@@ -143,7 +143,7 @@ def update(new: Object, old: Object) -> list[FieldError]:
 
 
 def status_update(new: Object, old: Object, now: datetime) -> list[FieldError]:
-    """A request is answered once: issued, denied or failed."""
+    """Validates a status update. Issued, Denied and Failed are final."""
     found: Found = []
     status, before = new.get("status") or {}, old.get("status") or {}
     conditions = status.get("conditions") or []
@@ -172,7 +172,7 @@ def _filled(status: Object) -> Object:
 
 def _conditions(conditions: list[Object], found: Found) -> None:
     for index, item in enumerate(conditions):
-        # The point before the bracket is upstream's.
+        # Upstream also has a dot before the bracket.
         base, kind, value = f"status.conditions.[{index}]", item.get("type"), item.get("status")
         if kind not in _FINAL:
             found.append(errors.field_not_supported(f"{base}.type", kind, _FINAL))
@@ -219,7 +219,10 @@ def _public(holder: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
 
 
 def _names(leaf: x509.Certificate) -> list[FieldError]:
-    """Problems of the names that the certificate is for. Raises ValueError: they cannot be read."""
+    """Validates the certificate's subject alternative names.
+
+    Raises: ValueError if they cannot be parsed.
+    """
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

@@ -1,4 +1,4 @@
-"""PodGroups and Workloads: pods that the scheduler places together.
+"""Validation of PodGroups and Workloads.
 
 Source: k8s.io/api/scheduling/v1beta1/types.go (the fields' declarative rules),
 kubernetes/pkg/apis/scheduling/validation.
@@ -91,7 +91,7 @@ def _one(holder: Object, names: Sequence[str], path: str, found: Found) -> None:
 
 
 def _scheduled(spec: Object, path: str, found: Found) -> None:
-    """What groups and their templates have in common."""
+    """Validates the fields that PodGroups and their templates share."""
     policy = spec.get("schedulingPolicy") or {}
     _one(policy, ("basic", "gang"), f"{path}.schedulingPolicy", found)
     gang = policy.get("gang")
@@ -111,7 +111,7 @@ def _scheduled(spec: Object, path: str, found: Found) -> None:
 
 
 def _fixed(new: Object, old: Object, path: str, found: Found) -> None:
-    """Only how many pods a gang needs at least may change."""
+    """Rejects changes to anything but a gang's ``minCount``."""
     for name in {*new, *old} - {"schedulingPolicy"}:
         common.immutable_field(new, old, name, path, found)
     after, before = (one.get("schedulingPolicy") or {} for one in (new, old))

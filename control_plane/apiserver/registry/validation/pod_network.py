@@ -1,4 +1,4 @@
-"""Validation of a pod's names, name servers and ports of the node.
+"""Validation of a pod's hostname, DNS settings and host ports.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validatePodDNSConfig,
 validatePodHostNetworkDeps, validatePodHostName).
@@ -17,7 +17,7 @@ _DNS: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "None")
 
 
 def validate_host_ports(spec: Object, path: str, found: Found, *, template: bool) -> None:
-    """In the node's network a container's ports are the node's; templates may leave that to be filled in."""
+    """Requires host ports to equal container ports with ``hostNetwork``. Templates may omit them."""
     if not spec.get("hostNetwork"):
         return
     for number, container in enumerate(spec.get("containers") or ()):

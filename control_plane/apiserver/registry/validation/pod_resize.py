@@ -1,4 +1,4 @@
-"""What a resize may change: CPU and memory of containers of any kind and of the pod, within its QoS class.
+"""Validation of in-place resizes, which can change CPU and memory within the pod's QoS class.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodResize).
 """
@@ -15,7 +15,7 @@ _CHANGEABLE = ("cpu", "memory")
 
 
 def validate_resize(new: Object, old: Object, new_class: str, old_class: str) -> list[FieldError]:
-    """``new_class`` and ``old_class``: the QoS classes of the two."""
+    """Validates a resize, given the QoS classes after and before it."""
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     shape = _shape_problem(spec, old_spec)
     if shape is not None:
@@ -63,7 +63,7 @@ def _shape_problem(spec: Object, old_spec: Object) -> FieldError | None:
 
 
 def _node_resizes(pod: Object) -> bool:
-    """Kubelets that can do it report the running containers' resources; with none running nobody knows."""
+    """Whether the kubelet supports resizing, judging by a running container's status, if any."""
     for status in (pod.get("status") or {}).get("containerStatuses") or ():
         if (status.get("state") or {}).get("running") is not None:
             return status.get("resources") is not None
@@ -78,7 +78,7 @@ def _nothing_removed(new: Object, old: Object, path: str, found: Found) -> None:
 
 
 def _only_changeable(new: Object, old: Object, init: str, found: Found) -> None:
-    """``init``: where an init container is; of others upstream does not say."""
+    """Rejects changes other than CPU and memory. ``init`` is the path of an init container."""
     if new == old:
         return
     same_rest = {**new, "resources": None} == {**old, "resources": None}
@@ -92,13 +92,13 @@ def _only_changeable(new: Object, old: Object, init: str, found: Found) -> None:
 
 
 def _restarts(container: Object) -> bool:
-    """An init container has one run: it cannot start anew with other resources."""
+    """Whether a resize restarts the container, which a regular init container cannot do."""
     policies = container.get("resizePolicy") or ()
     return any(item.get("restartPolicy") == "RestartContainer" for item in policies)
 
 
 def _fixed(resources: Object | None) -> Object:
-    """What of the resources has to stay."""
+    """Returns the resources that cannot be resized."""
     kept: Object = {}
     for key, value in (resources or {}).items():
         if key in ("requests", "limits"):

@@ -1,4 +1,4 @@
-"""What the status of a pod may say, and what it may not take back.
+"""Validation of pod status updates and container state transitions.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodStatusUpdate).
 """
@@ -24,7 +24,7 @@ def validate_status_update(new: Object, old: Object) -> list[FieldError]:
     status, old_status = new.get("status") or {}, old.get("status") or {}
     spec = old.get("spec") or {}
     found = pod_annotations.validate_update(new, old)
-    # Kubelets report the same again and again.
+    # Kubelets often report unchanged conditions.
     if status.get("conditions") != old_status.get("conditions"):
         _conditions(status.get("conditions") or (), found)
     _nominated(status, old_status, spec, found)
@@ -101,7 +101,10 @@ def _field_transitions(
 
 
 def _restarts(container: Object, field: str, spec: Object, code: int) -> bool:
-    """Source: k8s.io/kubernetes pkg/api/v1/pod/util.go (ContainerShouldRestart)."""
+    """Whether a container restarts after this exit code.
+
+    Source: k8s.io/kubernetes pkg/api/v1/pod/util.go (ContainerShouldRestart).
+    """
     for rule in container.get("restartPolicyRules") or ():
         codes = rule.get("exitCodes") or {}
         listed = code in (codes.get("values") or ())
@@ -144,7 +147,7 @@ def _addresses(status: Object, old_status: Object, found: Found) -> None:
 
 
 def _shown(items: list[Object]) -> list[Object] | None:
-    """As upstream's own types are written."""
+    """Formats IPs like upstream's internal type."""
     return [{"IP": item.get("ip") or ""} for item in items] or None
 
 

@@ -1,4 +1,4 @@
-"""What may change in a pod: almost nothing by a plain update, a few things through each subresource.
+"""Validation of pod updates, which can change only a few fields.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidatePodUpdate and its siblings).
 """
@@ -68,7 +68,7 @@ def _without_updatable(spec: Object, old_spec: Object, found: Found) -> Object:
     if grace is not None and grace < 0 and spec.get("terminationGracePeriodSeconds") == 1:
         _take(comparable, old_spec, "terminationGracePeriodSeconds")
     if old_spec.get("schedulingGates"):
-        # A pod that is held back may still be narrowed down.
+        # A pod with scheduling gates can still tighten its node constraints.
         _check_node_selector(spec, old_spec, found)
         _take(comparable, old_spec, "nodeSelector")
         affinity = _checked_affinity(spec.get("affinity"), old_spec.get("affinity"), found)
@@ -87,7 +87,7 @@ def _take(target: Object, source: Object, field: str) -> None:
 
 
 def _check_deadline(spec: Object, old_spec: Object, found: Found) -> bool:
-    """Whether the rest is worth a look."""
+    """Validates a change of ``activeDeadlineSeconds``, and returns whether validation should continue."""
     path = "spec.activeDeadlineSeconds"
     new, old = spec.get("activeDeadlineSeconds"), old_spec.get("activeDeadlineSeconds")
     if new is None:
@@ -200,5 +200,5 @@ def validate_ephemeral_update(new: Object, old: Object) -> list[FieldError]:
     return found
 
 
-#: Looks at what kubelets report.
+#: Validates the status that kubelets report.
 validate_pod_status_update = pod_status.validate_status_update

@@ -39,7 +39,7 @@ _TOLERATIONS: Final = "scheduler.alpha.kubernetes.io/tolerations"
 
 
 def validate_pod(obj: Object) -> list[FieldError]:
-    """A new pod."""
+    """Validates a pod on creation."""
     found: Found = []
     spec = obj.get("spec") or {}
     validate_metadata_and_spec(obj, found)
@@ -55,7 +55,7 @@ def validate_pod(obj: Object) -> list[FieldError]:
 
 
 def validate_metadata_and_spec(obj: Object, found: Found) -> None:
-    """What holds for a pod at any time."""
+    """Applies the rules for both creation and updates."""
     spec, metadata = obj.get("spec") or {}, obj.get("metadata") or {}
     annotations = metadata.get("annotations")
     if annotations:
@@ -76,7 +76,7 @@ def specific_annotations(annotations: dict[str, str], spec: Object, path: str, f
 
 
 def _annotated_tolerations(text: str, path: str, found: Found) -> None:
-    """The form that tolerations had before they were fields."""
+    """Validates the legacy tolerations annotation."""
     try:
         tolerations = json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -87,7 +87,7 @@ def _annotated_tolerations(text: str, path: str, found: Found) -> None:
 
 
 def _is_int32(text: str) -> bool:
-    """As Go prints it: no plus, no leading zeros."""
+    """Whether the text is an int32 without a plus sign or leading zeros."""
     digits = text.removeprefix("-")
     number = common.whole_number(digits)
     if number is None or (digits != "0" and digits[0] == "0"):
@@ -96,13 +96,13 @@ def _is_int32(text: str) -> bool:
 
 
 def validate_pod_spec(spec: Object, path: str, found: Found, *, metadata: Object | None = None) -> None:
-    """Everything in a pod's spec that can be judged without other objects; templates have no ``metadata``."""
+    """Validates a pod spec on its own. ``metadata`` is None for templates."""
     name, mirror = "", False
     if metadata is not None:
         mirror = MIRROR in (metadata.get("annotations") or ())
         for volume in spec.get("volumes") or ():
             if volume.get("ephemeral"):
-                # Only claims are named after the pod.
+                # The pod's name only matters for ephemeral volumes' PVCs.
                 name = metadata.get("name") or ""
                 break
     mark = pod_spec_cache.mark(spec, name, metadata is None, mirror)
@@ -176,7 +176,7 @@ def _gates(spec: Object, path: str, found: Found) -> None:
 
 
 def _host_users(spec: Object, path: str, found: Found) -> None:
-    """User namespaces do not go with the node's other ones."""
+    """Rejects host namespaces in a pod that uses a user namespace."""
     if spec.get("hostUsers") is not False:
         return
     text = "when `hostUsers` is false"
@@ -225,7 +225,7 @@ def _rest(spec: Object, path: str, found: Found) -> None:
 
 
 def _only_pods(spec: Object, path: str, found: Found) -> None:
-    """What templates may still lack: somebody fills it in when pods are made of them."""
+    """Applies the rules that templates are exempt from, because admission fills in these fields."""
     if not spec.get("serviceAccountName"):
         for index, volume in enumerate(spec.get("volumes") or ()):
             for number, source in enumerate((volume.get("projected") or {}).get("sources") or ()):

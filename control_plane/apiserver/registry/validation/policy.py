@@ -1,4 +1,4 @@
-"""Validation of disruption budgets, priorities, leases and runtimes.
+"""Validation of PodDisruptionBudgets, PriorityClasses, Leases and RuntimeClasses.
 
 Source: kubernetes/kubernetes pkg/apis/{policy,scheduling,coordination,node}/validation/validation.go.
 """

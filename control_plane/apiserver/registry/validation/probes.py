@@ -31,7 +31,7 @@ _HANDLERS: Final = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
 
 
 def validate_handler(handler: Object, grace: int | None, path: str, found: Found) -> None:
-    """``grace``: the pod's seconds between the signal and the end."""
+    """Validates a probe or hook action. ``grace`` is the pod's termination grace period."""
     kinds = [name for name in _HANDLERS if handler.get(name) is not None]
     if not kinds:
         found.append(errors.field_required(path, "must specify a handler type"))
@@ -100,7 +100,7 @@ def _probe(probe: Object, name: str, grace: int | None, path: str, found: Found)
 def validate_lifecycle_and_probes(
     container: Object, grace: int | None, system: str | None, path: str, found: Found
 ) -> None:
-    """``system``: the pod's operating system, if it says one."""
+    """Validates a container's hooks and probes. ``system`` is the pod's OS, if set."""
     lifecycle = container.get("lifecycle")
     if lifecycle:
         for name in ("postStart", "preStop"):

@@ -42,7 +42,7 @@ _MISFIT: Final = "unsupported scope applied to resource"
 
 
 def _fits_scope(scope: str, name: str) -> bool:
-    """Of the standard names only; others can be limited in any scope."""
+    """Whether a scope supports the resource. Non-standard resources are allowed in any scope."""
     if not resource_names.is_standard_for_quota(name) or scope not in _SCOPES:
         return True
     if scope == "BestEffort":

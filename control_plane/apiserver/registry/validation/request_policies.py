@@ -1,4 +1,4 @@
-"""Validation of how claims may share a device's capacity: which amounts of it they can ask for.
+"""Validation of the request policies for a device's consumable capacity.
 
 Source: kubernetes/kubernetes pkg/apis/resource/validation/validation.go (validateRequestPolicy).
 """
@@ -21,7 +21,7 @@ _BOUNDS: Final = ("default", "min", "max", "step")
 
 
 def validate(capacity: Object, shared: bool, path: str, found: Found) -> None:
-    """``shared``: several claims may get the device."""
+    """Validates a capacity's request policy, which requires a ``shared`` device."""
     policy, whole = capacity.get("requestPolicy"), capacity.get("value") or "0"
     if policy is None:
         return
@@ -74,7 +74,7 @@ def _range(bounds: Object, whole: str, path: str, found: Found) -> None:
         ("default", default, "default is more than max", most),
     ):
         if value is not None and limit is not None and quantity.compare(value, limit) > 0:
-            # Of a default that is too small the message is about the other way round.
+            # For a default that is too small, upstream's message swaps the two values.
             shown, other = (limit, value) if "less" in text else (value, limit)
             found.append(errors.field_invalid(f"{path}.{field}", shown, f"{text}: {other}"))
     if not _countable(bounds, path, found) or step is None:
@@ -94,7 +94,7 @@ def _range(bounds: Object, whole: str, path: str, found: Found) -> None:
 
 
 def _countable(bounds: Object, path: str, found: Found) -> bool:
-    """Whether upstream's numbers hold them: whole ones, or thousandths as soon as one is no whole number."""
+    """Whether the bounds fit upstream's integers, in milli-units if any of them is fractional."""
     given = {name: quantity.parse(bounds[name]) for name in _BOUNDS if bounds.get(name) is not None}
     before = len(found)
     fractional = any(value.denominator != 1 for value in given.values())

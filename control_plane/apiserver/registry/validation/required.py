@@ -1,6 +1,4 @@
-"""What the schema itself demands: required fields and the values that enumerations allow.
-
-For kinds that have no validation of their own, and below those that check only what matters most.
+"""Schema-based validation of required fields, for kinds with little or no validation code.
 
 Source: the OpenAPI definitions' ``required`` lists, which stand for upstream's "Required value" checks.
 """
@@ -27,7 +25,7 @@ def _needed(definition: str) -> frozenset[str]:
 
 @cache
 def _interesting(definition: str) -> tuple[tuple[str, schema.Type], ...]:
-    """Fields below which something is required; others need no walk."""
+    """Returns the fields that contain required fields. The others need no traversal."""
     return tuple(
         (name, field.type)
         for name, field in schema.fields(definition).items()

@@ -1,4 +1,4 @@
-"""What the names of resources say about them: whether they are known, may be cut, may be overcommitted.
+"""Classifies and validates resource names such as cpu, huge pages and extended resources.
 
 Source: kubernetes/kubernetes pkg/apis/core/helper/helpers.go.
 """
@@ -48,7 +48,7 @@ def is_native(name: str) -> bool:
 
 @memo.remembered(4096)
 def is_extended(name: str) -> bool:
-    """Provided by somebody else, such as a device."""
+    """Whether the name is an extended resource, such as a device."""
     if is_native(name) or name.startswith("requests."):
         return False
     return not validation_names.is_qualified_name(f"requests.{name}")
@@ -59,7 +59,7 @@ def may_be_overcommitted(name: str) -> bool:
 
 
 def is_whole(name: str) -> bool:
-    """Whether there are no fractions of it."""
+    """Whether the resource only allows integer quantities."""
     return name in COUNTED or is_extended(name)
 
 
@@ -69,7 +69,7 @@ def is_standard_for_quota(name: str) -> bool:
 
 @memo.remembered(4096)
 def problems(name: str) -> tuple[str, ...]:
-    """Of any resource's name."""
+    """Validates any resource name."""
     found = tuple(validation_names.is_qualified_name(name))
     if not found and "/" not in name and name not in _STANDARD and not _huge_pages_of_quota(name):
         return ("must be a standard resource type or fully qualified",)
@@ -78,7 +78,7 @@ def problems(name: str) -> tuple[str, ...]:
 
 @memo.remembered(4096)
 def container_problems(name: str) -> tuple[str, ...]:
-    """Of a resource that containers ask for."""
+    """Validates a resource name in a container's requests or limits."""
     found = problems(name)
     if "/" not in name:
         if name not in _CONTAINER and not is_huge_pages(name):
@@ -97,7 +97,7 @@ def quota_problems(name: str) -> tuple[str, ...]:
 
 
 def amount(name: str, text: object, path: str, found: Found) -> None:
-    """A quantity of the resource: not negative, and whole where there are no parts of it."""
+    """Requires a quantity to be non-negative, and an integer if the resource is indivisible."""
     if common.quantity_problem(text, path, found):
         return
     if is_whole(name) and not quantity.is_whole(str(text)):

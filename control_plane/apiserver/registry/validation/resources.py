@@ -29,7 +29,7 @@ def _order(left: str, right: str) -> int:
 def validate_resources(
     resources: Object | None, claims: Collection[str], path: str, found: Found, *, of_pod: bool = False
 ) -> None:
-    """``claims``: names in the pod's ``resourceClaims``."""
+    """Validates requests and limits. ``claims`` holds the names in the pod's ``resourceClaims``."""
     if not resources:
         return
     limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
@@ -52,7 +52,7 @@ def validate_resources(
 
 @memo.remembered(16_384)
 def _is_sound(name: str, text: str, of_pod: bool) -> bool:
-    """Whether nothing is wrong with an amount by itself; pods ask for the same ones again and again."""
+    """Whether a resource name and quantity are valid. Cached, because pods repeat the same values."""
     found: Found = []
     _name(name, "", found, of_pod)
     resource_names.amount(name, text, "", found)
@@ -143,7 +143,7 @@ def validate_pod_resources(spec: Object, claims: Collection[str], path: str, fou
 
 
 def aggregate(spec: Object, side: str) -> dict[str, str]:
-    """What all containers need at the same time.
+    """Returns the peak total of the containers' requests or limits.
 
     Sidecars run on beside all that start after them; the other init containers run alone.
 

@@ -1,4 +1,4 @@
-"""Validation of what tells the scheduler where a pod may run.
+"""Validation of affinity, tolerations, taints and topology spread constraints.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateAffinity, ValidateTolerations,
 validateTopologySpreadConstraints).
@@ -39,7 +39,7 @@ def _node_requirement(requirement: Object, path: str, found: Found, any_value: b
 
 
 def _node_term(term: Object, path: str, found: Found, *, any_value: bool = False) -> None:
-    """``any_value``: what is only preferred may ask for values that no node can have."""
+    """Validates a node selector term. ``any_value`` allows invalid label values in preferred terms."""
     for index, requirement in enumerate(term.get("matchExpressions") or ()):
         _node_requirement(requirement, f"{path}.matchExpressions[{index}]", found, any_value)
     for index, requirement in enumerate(term.get("matchFields") or ()):
@@ -86,7 +86,7 @@ def _pod_term(term: Object, path: str, found: Found) -> None:
 
 
 def _label_keys(term: Object, path: str, found: Found) -> None:
-    """``matchLabelKeys`` and ``mismatchLabelKeys``, which become part of the selector when a pod is made.
+    """Validates ``matchLabelKeys`` and ``mismatchLabelKeys``, which are merged into the selector.
 
     Source: ValidateMatchLabelKeysAndMismatchLabelKeys.
     """
@@ -101,7 +101,7 @@ def _label_keys(term: Object, path: str, found: Found) -> None:
         for index, key in enumerate(keys):
             common.qualified_name(key, f"{path}.{field}[{index}]", found)
     if same and selector:
-        # One expression of each key is what the server itself has put in.
+        # The server itself adds one expression for each key.
         seen = set(selector.get("matchLabels") or ())
         for expression in selector.get("matchExpressions") or ():
             key = expression.get("key") or ""

@@ -82,7 +82,7 @@ def _apparmor(profile: Object | None, path: str, found: Found) -> None:
 
 
 def annotated_apparmor(value: str) -> Object | None:
-    """The field's form of what an annotation says; nothing where that is no valid profile."""
+    """Converts an AppArmor annotation to a profile field, or returns None if it is invalid."""
     name = value.removeprefix("localhost/")
     profile: Object = {"type": _APPARMOR_TYPES.get(value, "")}
     if name != value:
@@ -147,7 +147,7 @@ _privileged_allowed = True
 
 
 def allow_privileged(allowed: bool) -> None:
-    """Of ``--allow-privileged``, for the whole process, as upstream's capabilities are."""
+    """Sets ``--allow-privileged`` for the whole process, as upstream does."""
     global _privileged_allowed
     _privileged_allowed = allowed
 
@@ -157,7 +157,7 @@ def is_privileged_allowed() -> bool:
 
 
 def validate_container_context(context: Object, path: str, found: Found, *, host_users: bool = True) -> None:
-    """``host_users``: the pod has no user namespace of its own."""
+    """Validates a container's security context. ``host_users`` is false in a user namespace."""
     if context.get("privileged") and not _privileged_allowed:
         found.append(errors.field_forbidden(f"{path}.privileged", "disallowed by cluster policy"))
     for name, check in (
@@ -207,7 +207,7 @@ def validate_annotations(annotations: Mapping[str, str], spec: Object, path: str
 
 
 def match_annotations(annotations: Mapping[str, str], spec: Object, path: str, found: Found) -> None:
-    """Where annotations and fields speak of one profile, they say the same. ``path`` is the pod spec's."""
+    """Requires seccomp and AppArmor annotations to match the fields. ``path`` is the pod spec's."""
     if any("kubernetes.io/" in key for key in annotations):
         _match_seccomp(annotations, spec, path, found)
         _match_apparmor(annotations, spec, path, found)
@@ -223,7 +223,7 @@ def _seccomp_annotation(value: str, path: str, found: Found) -> None:
 
 
 def _mismatch(value: str, profile: Object, kind: str, defaults: tuple[str, ...]) -> str:
-    """The part of the field that says something else than the annotation."""
+    """Returns the part of the profile that differs from the annotation, if any."""
     match profile.get("type"):
         case "Unconfined":
             return "" if value == "unconfined" else "type"

@@ -1,4 +1,4 @@
-"""Validation of a service's own addresses, and of what may become of them.
+"""Validation of a Service's cluster IPs and IP families, including dual-stack transitions.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (ValidateServiceClusterIPsRelatedFields,
 validateUpgradeDowngradeClusterIPs, validateUpgradeDowngradeIPFamilies).
@@ -19,7 +19,7 @@ ONCE: Final = "may not change once set"
 
 
 def addresses_of(spec: Object) -> list[str]:
-    """Clients that know of one address only leave the list to the server."""
+    """Returns ``clusterIPs``, or ``clusterIP`` for clients that set only that."""
     one = spec.get("clusterIP")
     return spec.get("clusterIPs") or ([one] if one else [])
 
@@ -52,7 +52,7 @@ def cluster_addresses(spec: Object, found: Found) -> None:
 
 
 def _are_addresses(addresses: list[str], found: Found) -> bool:
-    """What follows would only confuse who reads of a misspelt address."""
+    """Validates the IPs' syntax, and returns False if further checks would only add noise."""
     before = len(found)
     for index, text in enumerate(addresses):
         if index or text != "None":
@@ -81,7 +81,7 @@ def _match_families(addresses: list[str], families: list[str], found: Found) -> 
 
 
 def addresses_are_kept(new: Object, old: Object, found: Found) -> None:
-    """The first address stays for as long as the service has one; the second may come and go, not change."""
+    """Rejects changes to cluster IPs, except for adding or removing the secondary one."""
     if "ExternalName" in (new.get("type"), old.get("type")):
         return
     headless = is_headless(new), is_headless(old)

@@ -95,7 +95,7 @@ def _ports(ports: list[Object] | tuple[Object, ...], found: Found) -> None:
 
 
 def _port_numbers(ports: list[Object] | tuple[Object, ...], kind: str, found: Found) -> None:
-    """Ports of the nodes, then of the service: each once for a protocol."""
+    """Requires node ports and Service ports to be unique for each protocol."""
     node_ports: set[tuple[object, object]] = set()
     pairs: set[tuple[object, object]] = set()
     if kind == "ClusterIP":
@@ -140,7 +140,7 @@ def _affinity(spec: Object, found: Found) -> None:
 
 
 def _source_ranges(spec: Object, annotations: dict[str, str], kind: str, found: Found) -> None:
-    """The field, or else the annotation that was before it."""
+    """Validates ``loadBalancerSourceRanges``, or else the legacy annotation."""
     ranges, annotation = spec.get("loadBalancerSourceRanges") or (), annotations.get(_RANGES)
     if ranges:
         path = "spec.LoadBalancerSourceRanges"

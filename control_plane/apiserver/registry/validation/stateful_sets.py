@@ -15,7 +15,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 
 def stateful_set(obj: Object, *, updated: bool = False) -> list[FieldError]:
-    """``updated``: its claims and its service cannot change, so that they are not looked at again."""
+    """Validates a StatefulSet. Updates skip the immutable claim templates and service name."""
     found: Found = []
     spec = obj.get("spec") or {}
     _policies(spec, found)
@@ -76,7 +76,7 @@ def _rolling(rolling: Object, path: str, found: Found) -> None:
 
 
 def _selector(spec: Object, found: Found) -> bool:
-    """Whether it can be read: else the template is not looked at."""
+    """Validates the selector, and returns whether the template can be checked against it."""
     selector, faults = spec.get("selector"), list[FieldError]()
     if selector is None:
         found.append(errors.field_required("spec.selector"))
@@ -97,7 +97,7 @@ def _selector(spec: Object, found: Found) -> bool:
 
 
 def _with_identity(spec: Object) -> Object:
-    """The template with what each pod gets besides: volumes of the claims, and names of its own."""
+    """Returns the template adjusted for the PVC volumes and hostnames that the controller sets."""
     template: Object = spec.get("template") or {}
     pod = template.get("spec") or {}
     claims = [

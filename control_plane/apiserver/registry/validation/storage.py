@@ -71,7 +71,7 @@ def storage_class(obj: Object) -> list[FieldError]:
 
 
 def _topology_term(term: Object, path: str, found: Found) -> Terms:
-    """Returns what the term chooses, whatever the order in which it says so."""
+    """Validates a topology term and returns it in an order-independent form."""
     chosen: dict[str, frozenset[str]] = {}
     for index, expression in enumerate(term.get("matchLabelExpressions") or ()):
         base = f"{path}[{index}]"
@@ -205,7 +205,7 @@ def node(obj: Object) -> list[FieldError]:
 
 
 def node_update(new: Object, old: Object) -> list[FieldError]:
-    """A driver may come and go; while it is there only its limits change."""
+    """Validates a CSINode update. An existing driver can only change ``allocatable``."""
     found = common.only_new(node, new, old)
     before = {item.get("name"): item for item in (old.get("spec") or {}).get("drivers") or ()}
     for item in (new.get("spec") or {}).get("drivers") or ():

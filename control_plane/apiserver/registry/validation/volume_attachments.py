@@ -38,7 +38,7 @@ def attachment(obj: Object, driver: Callable[[str, str, Found], None] = common.d
 
 
 def attachment_update(new: Object, old: Object) -> list[FieldError]:
-    # What may not change at all is not judged as its type declares it.
+    # Upstream skips declarative validation of the immutable spec.
     found = common.only_new(partial(attachment, driver=common.driver_name), new, old)
     common.immutable(new.get("spec"), old.get("spec"), "spec", found, "storage.VolumeAttachmentSpec")
     return found

@@ -25,7 +25,7 @@ _HOST_PATH_TYPES: Final = (
     "FileOrCreate",
     "Socket",
 )
-#: What a source cannot do without, where that is all there is to say.
+#: The required fields of sources that need no other validation.
 _REQUIRED: Final = {
     "glusterfs": ("endpoints", "path"),
     "rbd": ("monitors", "image"),
@@ -37,7 +37,7 @@ _REQUIRED: Final = {
     "scaleIO": ("gateway", "system", "volumeName"),
 }
 Check = Callable[[Object, str, Found], None]
-#: Kinds of volumes with their places among them.
+#: Maps each volume type to its position in upstream's order.
 Order = Mapping[str, int]
 
 
@@ -104,7 +104,7 @@ _INITIATORS: Final[dict[str, Callable[[str], object]]] = {
 
 
 def _initiator(text: str, path: str, found: Found, *, named: bool) -> None:
-    """``named``: the message tells how such a name begins."""
+    """Validates an iSCSI name. With ``named``, the error lists the valid prefixes."""
     is_valid = _INITIATORS.get(text[:3])
     if is_valid is None:
         detail = "must be valid format starting with iqn, eui, or naa" if named else "must be valid format"
@@ -120,7 +120,7 @@ _LONG_PORTAL: Final = (
 
 
 def iscsi(source: Object, path: str, found: Found, *, persistent: str = "") -> None:
-    """``persistent``: the persistent volume's name, if the source is of one."""
+    """Validates an iSCSI source. ``persistent`` is the name of its PersistentVolume, if any."""
     portal, name = source.get("targetPortal") or "", source.get("iqn") or ""
     if not portal:
         found.append(errors.field_required(f"{path}.targetPortal"))
@@ -142,7 +142,7 @@ def iscsi(source: Object, path: str, found: Found, *, persistent: str = "") -> N
 
 
 def long_portal(source: Object, name: str, path: str, found: Found) -> None:
-    """Of a pod's volume, whose name is in the error."""
+    """Limits the combined length of a pod volume's name and its target portal."""
     portal = source.get("targetPortal") or ""
     if source.get("initiatorName") is not None and len(f"{name}:{portal}") > 64:
         found.append(errors.field_invalid(f"{path}.name", name, _LONG_PORTAL))
@@ -271,7 +271,7 @@ def in_order(*names: str) -> Order:
 def one_source(
     holder: Object, order: Order, check: Callable[[str, Object, str, Found], None], path: str, found: Found
 ) -> None:
-    """``check`` looks at the first source of ``holder`` in upstream's ``order``; there may be no other."""
+    """Requires exactly one volume source, and validates the first in ``order`` with ``check``."""
     names = [name for name in holder if name in order and holder[name] is not None]
     if len(names) > 1:
         names.sort(key=order.__getitem__)

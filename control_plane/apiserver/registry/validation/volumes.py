@@ -20,7 +20,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 _FILE_FIELDS = ("metadata.name", "metadata.namespace", "metadata.uid")
 _MODE = "must be a number between 0 and 0777 (octal), both inclusive"
-#: As upstream looks for them: the first that is there counts.
+#: Upstream's order. The first source that is set is validated.
 _ORDER = volume_sources.in_order(
     "emptyDir",
     "hostPath",
@@ -69,7 +69,7 @@ def _items(items: list[Object] | None, path: str, found: Found) -> None:
 
 
 def _downward_files(items: list[Object] | None, path: str, found: Found) -> None:
-    """``path`` is the source's: upstream does not say which file."""
+    """Validates downward API files. Upstream's paths omit the file's index."""
     for item in items or ():
         volume_sources.required(item, ("path",), path, found)
         common.file_path(item.get("path") or "", f"{path}.path", found)
@@ -86,7 +86,7 @@ def _downward_files(items: list[Object] | None, path: str, found: Found) -> None
         _mode(item.get("mode"), f"{path}.mode", found)
 
 
-#: As upstream looks at them.
+#: In upstream's order.
 _PROJECTIONS = (
     "secret",
     "configMap",
@@ -116,7 +116,7 @@ def _projected(source: Object, path: str, found: Found) -> None:
 
 
 def _places(name: str, part: Object) -> list[str]:
-    """Paths that no other source may have; a token's is not looked at."""
+    """Returns a projection's paths for the uniqueness check, which excludes tokens."""
     if name == "clusterTrustBundle":
         places = [part.get("path")]
     elif name == "podCertificate":
@@ -127,7 +127,7 @@ def _places(name: str, part: Object) -> list[str]:
 
 
 def _projection(name: str, part: Object, path: str, volume: str, found: Found) -> None:
-    """``volume`` is the projected volume's path, where upstream puts errors about the token's file."""
+    """Validates one projection. Upstream reports token path errors at the ``volume`` path."""
     if name in ("secret", "configMap"):
         volume_sources.required(part, ("name",), path, found)
         _items(part.get("items"), f"{path}.items", found)
@@ -162,7 +162,7 @@ def _needed_path(part: Object, path: str, found: Found) -> None:
 
 
 def _trust_bundle(part: Object, path: str, found: Found) -> None:
-    """By name, or by signer with a selector."""
+    """Validates a ClusterTrustBundle projection, which selects by name or by signer."""
     name, signer = part.get("name"), part.get("signerName")
     if name is not None and signer is not None:
         found.append(errors.field_invalid(path, part, "only one of name and signerName may be used"))
@@ -215,7 +215,7 @@ def _empty_dir(source: Object, path: str, found: Found) -> None:
 
 
 def _csi(source: Object, path: str, found: Found) -> None:
-    """Inline, in a pod."""
+    """Validates a pod's inline CSI volume."""
     common.driver_name(source.get("driver") or "", f"{path}.driver", found)
     reference = source.get("nodePublishSecretRef")
     if reference is not None:
@@ -277,7 +277,7 @@ def _ephemeral(source: Object, path: str, found: Found) -> None:
 def validate_volumes(
     volumes: list[Object] | None, path: str, found: Found, *, pod_name: str = ""
 ) -> dict[str, Object]:
-    """The good volumes of a pod by their names; templates have no ``pod_name``."""
+    """Validates the volumes and returns the valid ones by name. Templates have no ``pod_name``."""
     known: dict[str, Object] = {}
     for index, volume in enumerate(volumes or ()):
         name, base = volume.get("name") or "", f"{path}[{index}]"

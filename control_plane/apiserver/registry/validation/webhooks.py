@@ -1,6 +1,4 @@
-"""Validation of webhook configurations.
-
-What was stored under older rules may stay on an update; what is new must keep to today's.
+"""Validation of webhook configurations. Updates tolerate what older rules allowed.
 
 Source: kubernetes/kubernetes pkg/apis/admissionregistration/validation, k8s.io/apiserver/pkg/util/webhook.
 """
@@ -31,14 +29,14 @@ _URL_FORM = "; desired format: https://host[/path]"
 
 
 class Rules(msgspec.Struct, frozen=True):
-    """Which of the newer rules hold; an update of an object that breaks one already is not held to it."""
+    """The rules to enforce. An update is exempt from those that the stored object already violates."""
 
     no_side_effects: bool = True
     known_review_version: bool = True
     unique_names: bool = True
     selectors: bool = True
     conditions: bool = True
-    #: Expressions that were stored before: an older release may have understood more.
+    #: Stored expressions are not compiled again, because an earlier release may have accepted more.
     known_expressions: frozenset[str] = frozenset()
 
 
@@ -121,7 +119,10 @@ def _webhook(hook: Object, rules: Rules, path: str, found: Found) -> None:
 
 
 def _qualified(name: str, path: str, found: Found) -> None:
-    """Source: k8s.io/apimachinery/pkg/util/validation (IsFullyQualifiedName)."""
+    """Requires a domain name with at least three segments.
+
+    Source: k8s.io/apimachinery/pkg/util/validation (IsFullyQualifiedName).
+    """
     if not name:
         found.append(errors.field_required(path))
         return
@@ -235,7 +236,7 @@ def client_config(config: Object, path: str, found: Found) -> None:
 
 
 def address(config: Object, path: str, found: Found) -> None:
-    """A URL or a Service."""
+    """Requires exactly one of a URL and a Service reference."""
     url, service = config.get("url"), config.get("service")
     if (url is None) == (service is None):
         found.append(errors.field_required(path, "exactly one of url or service is required"))
@@ -323,7 +324,7 @@ def match_conditions(conditions: Iterable[Any], rules: Rules, path: str, found: 
 
 
 def _expression(expression: str, path: str, found: Found) -> None:
-    # Expressions take memory, and hardly any configuration has one.
+    # CEL is imported on demand, because it takes memory and few configurations use it.
     from control_plane.lib.cel import admission
     from control_plane.lib.cel.errors import CompileError
 

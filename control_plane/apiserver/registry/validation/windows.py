@@ -1,4 +1,4 @@
-"""Validation of what security contexts hold for Windows.
+"""Validation of ``windowsOptions`` in security contexts.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go (validateWindowsSecurityContextOptions).
 """

@@ -13,8 +13,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 
 def _selector_and_template(spec: Object, found: Found) -> None:
-    """Of deployments and replica sets: a selector that is there, is not empty, and selects what the template
-    makes. Below a selector that cannot be read, the template is not looked at."""
+    """Requires a non-empty selector that matches the template. An invalid one skips the template."""
     selector = spec.get("selector")
     faults: Found = []
     if selector is not None:
@@ -30,7 +29,7 @@ def _selector_and_template(spec: Object, found: Found) -> None:
         text = "invalid label selector"
         found.append(internal_types.invalid("spec.selector", common.SELECTOR, selector, text))
         return
-    # No selector selects nothing, so upstream complains of the labels too.
+    # A missing selector matches nothing, so upstream reports the labels too.
     _matching(spec, found)
     _template(spec, "ReplicaSet", found)
 
@@ -47,7 +46,7 @@ def _matching(spec: Object, found: Found) -> None:
 
 
 def _template(spec: Object, what: str, found: Found) -> None:
-    """Pods of every workload but jobs run for good; ``what`` is the kind that messages name."""
+    """Validates a long-running workload's pod template. ``what`` is the kind in error messages."""
     template = spec.get("template") or {}
     pods.validate_template(template, "spec.template", found)
     pod = template.get("spec") or {}
@@ -195,7 +194,7 @@ def controller_revision_update(new: Object, old: Object) -> list[FieldError]:
 
 
 def _counts(new: Object, old: Object, names: tuple[str, ...], parts: tuple[str, ...]) -> list[FieldError]:
-    """``names`` are not negative, ``parts`` of the replicas are no more than those."""
+    """Requires ``names`` to be non-negative and ``parts`` not to exceed ``status.replicas``."""
     found: Found = []
     status = new.get("status") or {}
     common.not_negative_fields(status, ("observedGeneration", "collisionCount", *names), "status", found)

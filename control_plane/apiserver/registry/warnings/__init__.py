@@ -1,2 +1,4 @@
-"""Warnings: what is accepted and probably not what was meant. Pure functions, one for each kind, of the new
-object and the old one (None on create) → texts for ``Warning`` headers."""
+"""Warnings for objects that are valid but deprecated or probably wrong.
+
+Each function takes the new object and the old one, or None, and returns texts for ``Warning`` headers.
+"""

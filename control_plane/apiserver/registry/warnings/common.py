@@ -25,7 +25,7 @@ DNS_LABEL = (
 
 
 def of_label(key: str, path: str) -> Iterator[str]:
-    """Node labels that have better names today."""
+    """Warns about a deprecated node label."""
     found = _DEPRECATED_LABELS.get(key)
     if found is not None:
         yield f'{path}: deprecated since {found[0]}; use "{found[1]}" instead'
@@ -37,7 +37,7 @@ def of_node_selector(labels: Mapping[str, str] | None, path: str) -> Iterator[st
 
 
 def of_node_term(term: Object, path: str, *, values: bool = False) -> Iterator[str]:
-    """``values``: preferred terms may hold label values that no node can have."""
+    """Warns about a term's deprecated labels and, with ``values``, its invalid label values."""
     for index, expression in enumerate(term.get("matchExpressions") or ()):
         base = f"{path}.matchExpressions[{index}]"
         yield from of_label(expression.get("key") or "", f"{base}.key")
@@ -49,14 +49,14 @@ def of_node_term(term: Object, path: str, *, values: bool = False) -> Iterator[s
 
 
 def of_name(obj: Object, text: str = DNS_LABEL) -> Iterator[str]:
-    """Names that end up in host names."""
+    """Warns about a name that is used in hostnames but is not a DNS label."""
     problems = validation_names.is_dns1123_label((obj.get("metadata") or {}).get("name") or "")
     if problems:
         yield text.format(" ".join(problems))
 
 
 def of_bytes(amounts: Mapping[str, str] | None, names: tuple[str, ...], path: str) -> Iterator[str]:
-    """Fractions of bytes."""
+    """Warns about fractional byte quantities."""
     for name in names if amounts else ():
         amount = amounts.get(name) if amounts else None
         if amount is not None and _is_fraction(str(amount)):
@@ -69,7 +69,7 @@ def _is_fraction(amount: str) -> bool:
 
 
 def of_ip(text: str, path: str) -> Iterator[str]:
-    """Spellings that other software may read otherwise."""
+    """Warns about non-canonical IP addresses, which other software may parse differently."""
     address = validation_names.parse_ip(text)
     if address is None:
         return

@@ -1,6 +1,6 @@
-"""Whether a certificate and a key belong together, in the words of who would serve with them.
+"""Checks that a TLS Secret's certificate and key match, with the messages of Go's crypto/tls.
 
-Source: crypto/tls X509KeyPair, as pkg/registry/core/secret/strategy.go of kubernetes/kubernetes asks it.
+Source: crypto/tls X509KeyPair, as called by kubernetes/pkg/registry/core/secret/strategy.go.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _KEYS: Final = (rsa.RSAPublicKey, ec.EllipticCurvePublicKey, ed25519.Ed25519Publ
 
 
 def problem(certificate: str, key: str) -> str:
-    """What is wrong with two values of a secret, both in base64."""
+    """Returns the error in a base64-encoded certificate and key, or an empty string."""
     try:
         certificates, keys = (_BLOCK.findall(base64.b64decode(text)) for text in (certificate, key))
     except (binascii.Error, ValueError):
@@ -65,7 +65,7 @@ def _no_key(kinds: list[str]) -> str:
 
 
 def _mismatch(certificate: bytes, key: tuple[bytes, bytes]) -> str:
-    """``certificate``: what a block holds; ``key``: a block's kind, and what it holds."""
+    """Compares a certificate's PEM body with a key, given as its PEM type and body."""
     try:
         public = x509.load_der_x509_certificate(base64.b64decode(certificate)).public_key()
     except (ValueError, binascii.Error):

@@ -19,7 +19,7 @@ _CLASS_TEXT = 'deprecated since v1.8; use "storageClassName" attribute instead'
 
 
 def _changed(obj: Object, old: Object | None) -> bool:
-    """Of workloads only changes of the spec are looked at again."""
+    """Whether the object is new or its generation changed."""
     generations = [((o or {}).get("metadata") or {}).get("generation") for o in (obj, old)]
     return old is None or generations[0] != generations[1]
 
@@ -30,7 +30,7 @@ def _template(obj: Object) -> Object | None:
 
 
 def workload(obj: Object, old: Object | None) -> list[str]:
-    """Deployments, replica sets, replication controllers: pods are named after them."""
+    """Returns the warnings for a Deployment, ReplicaSet or ReplicationController."""
     if not _changed(obj, old):
         return []
     names = common.of_name(obj) if old is None else iter(())
@@ -129,7 +129,7 @@ def service(obj: Object, old: Object | None) -> list[str]:
 
 
 def secret(obj: Object, old: Object | None) -> list[str]:
-    """A server's key pair that no server could use."""
+    """Warns about an unusable key pair in a TLS Secret."""
     if obj.get("type") != "kubernetes.io/tls":
         return []
     data = obj.get("data") or {}

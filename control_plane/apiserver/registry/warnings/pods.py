@@ -24,7 +24,7 @@ _ANNOTATIONS = {
     "security.alpha.kubernetes.io/sysctls": _SYSCTLS,
     "security.alpha.kubernetes.io/unsafe-sysctls": _SYSCTLS,
 }
-#: Volume sources on their way out.
+#: Deprecated volume sources.
 VOLUMES = {
     "photonPersistentDisk": "deprecated in v1.11, non-functional in v1.16+",
     "gitRepo": "deprecated in v1.11, and disabled by default in v1.33+",
@@ -45,14 +45,14 @@ _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
 def pod(obj: Object, old: Object | None) -> list[str]:
-    """Nothing on update: pods are updated by machines, and often."""
+    """Returns the warnings for a new pod. Updates get none, because they are frequent and automated."""
     if old is not None:
         return []
     return [*common.of_name(obj, _POD_NAME), *_of_spec(obj, "")]
 
 
 def template(holder: Object | None, path: str) -> Iterator[str]:
-    """``holder`` has ``metadata`` and ``spec``; ``path`` leads to it."""
+    """Yields the warnings for the pod template at ``path``."""
     if holder:
         yield from _of_spec(holder, f"{path}.")
 
@@ -64,7 +64,7 @@ _MOST_REPEATED = 32
 def _of_spec(holder: Object, prefix: str) -> list[str]:
     spec = holder.get("spec") or {}
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
-    # Of annotations only the keys matter. Warnings come right after validation.
+    # Only annotation keys matter. Validation has just encoded this spec.
     mark = pod_spec_cache.mark_again(spec, *annotations)
     if mark in _SOUND:
         return []
@@ -164,7 +164,7 @@ def _volumes(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[
 
 
 def _profiles(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
-    """Annotations that were replaced by fields which are not set."""
+    """Warns about deprecated seccomp and AppArmor annotations whose fields are unset."""
     base = f"{prefix}metadata.annotations"
     of_pod = spec.get("securityContext") or {}
     if security.SECCOMP_POD in annotations and of_pod.get("seccompProfile") is None:
@@ -175,7 +175,7 @@ def _profiles(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
         if key in annotations and own.get("seccompProfile") is None:
             yield f"{base}[{key}]: {_SECCOMP}"
         key = f"{security.APPARMOR_CONTAINER}{container.get('name')}"
-        # Of a pod itself this is said where the annotation becomes a field.
+        # For pods, the strategy warns when it converts the annotation.
         if prefix and key in annotations and own.get("appArmorProfile") is None:
             profile = of_pod.get("appArmorProfile")
             if profile is None or profile != security.annotated_apparmor(annotations[key]):
@@ -239,7 +239,7 @@ def _port(
             yield f"{path}: overlapping port definition with {where}"
         elif host == other_host and bool(address) != bool(other_address):
             yield f"{path}: dangerously ambiguous port definition with {where}"
-    # Each is told of each other: what repeats more often would fill responses that nobody reads.
+    # Each pair causes a warning, so the number of duplicates is bounded.
     if len(others) < _MOST_REPEATED:
         others.append((path, port))
 

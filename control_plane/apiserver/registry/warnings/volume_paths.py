@@ -1,4 +1,4 @@
-"""Files of one volume that would take each other's place: at the same path, or one below the other.
+"""Warns about files in a volume whose paths are equal or nested.
 
 Source: kubernetes/kubernetes pkg/api/pod/warnings.go (warningsForOverlappingVirtualPaths).
 """
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from control_plane.api.meta import Object
 
-#: Pairs that are told of a volume: each file may overlap with each other.
+#: The maximum number of overlapping pairs to report for a volume.
 _MOST = 100
 _CERTIFICATE_FILES = {
     "certificateChainPath": "chain",
@@ -22,7 +22,7 @@ _CERTIFICATE_FILES = {
 
 
 class _File(NamedTuple):
-    """``source`` is told in projected volumes, which have several."""
+    """A file in a volume. ``source`` is only set in projected volumes."""
 
     path: str
     source: str = ""
@@ -32,7 +32,7 @@ class _File(NamedTuple):
 
 
 def of_volume(volume: Object) -> Iterator[str]:
-    """Nothing for volumes that do not name their files."""
+    """Yields the warnings for a volume that lists its files."""
     name = volume.get("name")
     for kind, field in (("configMap", "name"), ("secret", "secretName"), ("downwardAPI", "")):
         source = volume.get(kind)
@@ -84,7 +84,7 @@ def _told(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[st
 
 
 def _overlapping(files: Sequence[_File]) -> Iterator[tuple[int, int]]:
-    """Pairs of their numbers, the later first. Sorted, all that is below a path follows it at once."""
+    """Yields overlapping index pairs, the later first. Sorting puts a path's children right after it."""
     above: list[tuple[str, int]] = []
     for path, number in sorted((f"{one.path}/", number) for number, one in enumerate(files) if one.path):
         while above and not path.startswith(above[-1][0]):

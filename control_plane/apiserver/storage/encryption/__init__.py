@@ -1,5 +1,5 @@
-"""Encryption at rest: values are sealed on their way to the backend and opened on their way back.
+"""Encryption at rest.
 
-configuration (the file) → providers (one chain of ciphers per resource) → transformer (what the store sees,
-exchanged on reload); kms talks to plug-ins.
+``configuration`` reads the file, ``providers`` builds a chain of ciphers for each resource, ``kms`` calls KMS
+plugins, and ``transformer`` is the reloadable interface for the store.
 """

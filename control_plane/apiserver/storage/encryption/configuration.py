@@ -1,4 +1,4 @@
-"""``--encryption-provider-config``: an EncryptionConfiguration, decoded strictly and validated.
+"""Strictly decodes and validates the file given by ``--encryption-provider-config``.
 
 Source: k8s.io/apiserver/pkg/apis/apiserver/{v1/types_encryption.go,validation/validation_encryption.go}.
 """
@@ -40,24 +40,30 @@ Place = tuple[str, str]
 
 
 class Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A named encryption key with a base64-encoded secret."""
+
     name: str = ""
     secret: str = ""
 
     @property
     def raw(self) -> bytes:
-        """Raises binascii.Error."""
+        """The decoded secret."""
         return base64.b64decode("".join(self.secret.split()), validate=True)
 
 
 class Keys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A provider's keys. The first one encrypts, and all can decrypt."""
+
     keys: tuple[Key, ...] = ()
 
 
 class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Has no settings."""
+    """The provider that stores values unencrypted."""
 
 
 class Kms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The connection settings of a KMS plugin."""
+
     api_version: str = msgspec.field(default="v1", name="apiVersion")
     name: str = ""
     cachesize: int | None = None
@@ -66,12 +72,15 @@ class Kms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def seconds(self) -> float:
-        """Raises ValueError."""
+        """The timeout in seconds.
+
+        Raises: ValueError.
+        """
         return parse_duration(self.timeout)
 
 
 class Provider(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Exactly one of these is set."""
+    """One encryption provider. Exactly one field must be set."""
 
     aesgcm: Keys | None = None
     aescbc: Keys | None = None
@@ -81,16 +90,23 @@ class Provider(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ResourceConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A list of resources and their providers."""
+
     resources: tuple[str, ...] = ()
     providers: tuple[Provider, ...] = ()
 
 
 class EncryptionConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The contents of the encryption configuration file."""
+
     resources: tuple[ResourceConfiguration, ...] = ()
 
 
 def load(path: str) -> EncryptionConfiguration:
-    """Raises: UsageError with everything that is wrong."""
+    """Reads and validates the file.
+
+    Raises: UsageError that lists all errors.
+    """
     config = configfile.load(path, EncryptionConfiguration, api_version=API_VERSION, name=KIND, flag=FLAG)
     problems = list(validate(config))
     if problems:
@@ -100,7 +116,7 @@ def load(path: str) -> EncryptionConfiguration:
 
 
 def parse_group_resource(text: str) -> Place:
-    """(group, resource) of ``secrets``, ``deployments.apps``, ``*.`` …"""
+    """Splits a name such as ``deployments.apps`` into (group, resource)."""
     resource, _, group = text.partition(".")
     return group, resource
 
@@ -111,7 +127,7 @@ def show_group_resource(place: Place) -> str:
 
 
 def validate(config: EncryptionConfiguration) -> Iterator[str]:
-    """The problems, in upstream's words."""
+    """Yields the validation errors, with upstream's messages."""
     if not config.resources:
         yield "resources: Required value: at least one resources is required"
     names: set[str] = set()

@@ -1,4 +1,4 @@
-"""A value that a KMS plug-in's key has sealed, as it is stored: the sealed seed beside the sealed data.
+"""The KMS v2 storage format, which holds the encrypted seed next to the encrypted data.
 
 Source: k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2/envelope.go.
 """
@@ -16,7 +16,7 @@ _MAX_ANNOTATIONS = 32 * 1024
 
 
 def fingerprint(header: pb.EncryptedObject) -> bytes:
-    """Equal for values that were sealed with the same seed."""
+    """Returns a cache key that identifies the value's seed."""
     parts: list[bytes] = [header.encryptedDEKSource, header.keyID.encode()]
     for name in sorted(header.annotations):
         parts += [name.encode(), header.annotations[name]]
@@ -25,7 +25,7 @@ def fingerprint(header: pb.EncryptedObject) -> bytes:
 
 
 def key_id_problem(key_id: str) -> tuple[str, str]:
-    """What is wrong with it, in words and as a metric's label."""
+    """Validates a key ID and returns the error message and its metric label."""
     size = len(key_id.encode())
     if not size:
         return "keyID is empty", "empty"

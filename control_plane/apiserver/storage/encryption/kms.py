@@ -1,11 +1,10 @@
-"""KMS v2: a plug-in on a unix socket holds the key that encrypts our keys.
+"""KMS v2 envelope encryption, through a plugin on a Unix socket.
 
-A seed is made here, encrypted once by the plug-in and stored with every value that it seals; each value gets
-a key of its own, derived from the seed. The plug-in's ``Status`` is asked every minute: another key ID means
-a new seed. Without an answer the seed in use goes on sealing for three minutes, then writes fail; reads go on
-with the seeds that are known.
+A local seed is encrypted once by the plugin and stored with each value, whose key is derived from it. The
+plugin's status is polled every minute, and a new key ID triggers a new seed. If the plugin is unavailable,
+writes fail after three minutes, while reads continue with cached seeds.
 
-Sealing and opening are synchronous. Seeds that a read needs are fetched beforehand: ``Envelope.learn``.
+Encryption and decryption are synchronous, so ``Envelope.learn`` fetches seeds beforehand.
 
 Source: k8s.io/apiserver/pkg/storage/value/encrypt/envelope/kmsv2, pkg/server/options/encryptionconfig,
 KEP-3299.
@@ -41,7 +40,7 @@ WRITE_TTL = 180.0
 CACHE_TTL = 24 * 3600.0
 _HEALTHY_TTL = 20.0
 _UNHEALTHY_TTL = 3.0
-#: Seconds that a plug-in which did not answer is left alone by reads: they must not hold up the watch cache.
+#: Reads skip an unavailable plugin for this many seconds, so that they do not block the watch cache.
 _PAUSE = 10.0
 _UNAVAILABLE = ("Unavailable", "DeadlineExceeded")
 _VERSIONS = ("v2", "v2beta1")
@@ -49,7 +48,7 @@ _SEED = pb.HKDF_SHA256_XNONCE_AES_GCM_SEED
 
 
 class PluginError(Exception):
-    """The plug-in cannot be asked (``unavailable``), or what it says makes no sense."""
+    """The plugin is unavailable or sent an invalid response."""
 
     def __init__(self, message: str, *, unavailable: bool = False) -> None:
         super().__init__(message)
@@ -57,7 +56,7 @@ class PluginError(Exception):
 
 
 class Seed(msgspec.Struct, frozen=True):
-    """What values are sealed with; ``header`` holds its encrypted form, without data."""
+    """A seed for data keys. ``header`` holds its encrypted form."""
 
     cipher: ciphers.DerivedKeyGcm
     header: pb.EncryptedObject
@@ -65,7 +64,7 @@ class Seed(msgspec.Struct, frozen=True):
 
 
 class Plugin:
-    """A KMS plug-in: its calls, its health and the seed in use."""
+    """The client of one KMS plugin, with its health and current seed."""
 
     def __init__(
         self, name: str, endpoint: str, timeout: float, now: Callable[[], float] = time.time
@@ -81,16 +80,16 @@ class Plugin:
         self._task: asyncio.Task[None] | None = None
         self.seed: Seed | None = None
         self.expires = 0.0
-        #: Whether a value could not be opened because of it; called when it answers again.
+        #: Whether a decryption failed because of the plugin. ``recovered`` is called when it responds again.
         self.missed = False
         self.recovered: Callable[[], None] = lambda: None
-        #: Until when it is not asked to decrypt anything, by the monotonic clock.
+        #: The monotonic time until which decryption calls are skipped.
         self.paused_until = 0.0
 
     # -- life
 
     async def start(self) -> None:
-        """Asks once; a plug-in that does not answer yet is not an error, as it may start later."""
+        """Probes the plugin and starts polling. It is not an error if the plugin is not running yet."""
         await self.probe()
         self._task = asyncio.create_task(self._watch(), name=f"kms-plugin-{self.name}")
 
@@ -106,7 +105,7 @@ class Plugin:
             await asyncio.sleep(UNHEALTHY_INTERVAL if problem else HEALTHY_INTERVAL)
 
     async def probe(self) -> str | None:
-        """The problem, or ``None``. Answers of the last seconds are used again."""
+        """Returns the plugin's health error, or None. The result is cached for a few seconds."""
         async with self._lock:
             age = time.monotonic() - self._asked
             if self._asked and age < (_UNHEALTHY_TTL if self._problem else _HEALTHY_TTL):
@@ -126,7 +125,7 @@ class Plugin:
         return self._problem
 
     async def check(self) -> None:
-        """For the health endpoints."""
+        """Checks the plugin for the health endpoints."""
         problem = await self.probe()
         if problem:
             raise PluginError(problem)
@@ -169,7 +168,7 @@ class Plugin:
             raise PluginError(f"kmsv2 Provider {self.name} is not healthy, error: {shown}")
 
     async def _rotate(self, key_id: str) -> None:
-        """A new seed for a new key; else the one in use may be used longer."""
+        """Generates a seed if the key ID changed, and otherwise extends the current one's lifetime."""
         expires = self._now() + WRITE_TTL
         if self.seed is not None and self.seed.header.keyID == key_id:
             self.expires = expires
@@ -204,7 +203,10 @@ class Plugin:
     # -- calls
 
     async def call(self, method: str, request: Any, response: Any) -> Any:
-        """Raises PluginError."""
+        """Calls a gRPC method of the plugin.
+
+        Raises: PluginError.
+        """
         grpc_method = f"/v2.KeyManagementService/{method}"
         started = time.perf_counter()
         code = "OK"
@@ -219,7 +221,10 @@ class Plugin:
             metrics.KMS_LATENCY.labels(self.name, grpc_method, code).observe(taken)
 
     def sealing(self) -> Seed:
-        """The seed that values are sealed with now. Raises CipherError."""
+        """Returns the current seed for encryption.
+
+        Raises: CipherError.
+        """
         if self.seed is None:
             raise ciphers.CipherError("got unexpected nil transformer")
         now = self._now()
@@ -232,13 +237,13 @@ class Plugin:
 
 
 class Envelope:
-    """Seals with the plug-in's seed, opens with any seed that the plug-in can decrypt."""
+    """Encrypts with the current seed, and decrypts with any seed that the plugin can decrypt."""
 
     def __init__(self, plugin: Plugin) -> None:
         self._plugin = plugin
         self._known: dict[bytes, tuple[ciphers.Cipher, float]] = {}
         self._learning: dict[bytes, asyncio.Future[None]] = {}
-        #: Until when a seed is not asked for again that the plug-in would not decrypt.
+        #: The retry times for seeds that the plugin failed to decrypt.
         self._refused: dict[bytes, float] = {}
 
     def seal(self, context: bytes, value: bytes) -> bytes:
@@ -271,7 +276,7 @@ class Envelope:
         return opened, stale
 
     async def learn(self, value: bytes) -> None:
-        """Has the plug-in decrypt the seed of a value, if it is not known. Failures show in ``open``."""
+        """Has the plugin decrypt a value's seed unless it is cached. ``open`` reports any failure."""
         try:
             found = encrypted_object.read(value)
         except ciphers.CipherError:

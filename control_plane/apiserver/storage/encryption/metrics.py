@@ -1,4 +1,4 @@
-"""Metrics of encryption at rest; made when an encryption configuration is in use.
+"""Metrics for encryption at rest, which are only registered if it is configured.
 
 Source: k8s.io/apiserver/pkg/storage/value/metrics.go, .../value/encrypt/envelope/metrics/metrics.go.
 """
@@ -74,5 +74,5 @@ INVALID_KEY_ID = Counter(
 
 
 def digest(text: str) -> str:
-    """Key IDs may be telling: only their hashes are shown."""
+    """Hashes a key ID, because it can be sensitive."""
     return f"sha256:{hashlib.sha256(text.encode()).hexdigest()}" if text else ""

@@ -1,4 +1,4 @@
-"""Chains of providers: the first one seals, all of them open, told apart by the prefix of the sealed value.
+"""Chains of encryption providers, which are distinguished by the stored value's prefix.
 
 Source: k8s.io/apiserver/pkg/storage/value/transformer.go (prefixTransformers),
 pkg/server/options/encryptionconfig/config.go.
@@ -14,7 +14,7 @@ from control_plane.lib.datastore_files import ciphers
 
 
 class Opened:
-    """``stale``: sealing it anew would use another provider or key."""
+    """A decrypted value. It is ``stale`` if a new write would use another provider or key."""
 
     __slots__ = ("stale", "value")
 
@@ -24,7 +24,7 @@ class Opened:
 
 
 class Link:
-    """One element of a chain: a cipher, a plug-in, or the keys of one provider as a chain of their own."""
+    """One element of a chain: a cipher, a plugin, or the keys of one provider as a chain of their own."""
 
     def __init__(self, prefix: bytes, inner: ciphers.Cipher | Chain | kms.Envelope) -> None:
         self.prefix = prefix
@@ -70,6 +70,8 @@ class Link:
 
 
 class Chain:
+    """Encrypts with the first provider and decrypts with any whose prefix matches."""
+
     def __init__(self, links: Sequence[Link], unmatched: str) -> None:
         self.links = tuple(links)
         self._unmatched = unmatched
@@ -78,7 +80,10 @@ class Chain:
         return self.links[0].seal(resource, context, value)
 
     def open(self, resource: str, context: bytes, value: bytes) -> Opened:
-        """Raises: ValueError when no provider can open the value."""
+        """Decrypts a value.
+
+        Raises: ValueError if no provider can decrypt it.
+        """
         failures: list[str] = []
         for position, link in enumerate(self.links):
             if not value.startswith(link.prefix):
@@ -99,7 +104,7 @@ class Chain:
 
 
 class Rules:
-    """What one configuration file says: which chain a resource has, and the plug-ins it names."""
+    """The provider chains and KMS plugins of one configuration file."""
 
     def __init__(
         self, chains: dict[configuration.Place, Chain], plugins: Sequence[kms.Plugin], digest: str
@@ -109,7 +114,7 @@ class Rules:
         self.digest = digest
 
     def chain(self, group: str, resource: str) -> Chain | None:
-        """``None`` for a resource that no rule names: it is stored as it is."""
+        """Returns a resource's chain, or None if it is stored unencrypted."""
         for place in ((group, resource), (group, "*"), ("*", "*")):
             chain = self._chains.get(place)
             if chain is not None:
@@ -118,7 +123,10 @@ class Rules:
 
 
 def build(config: configuration.EncryptionConfiguration, digest: str) -> Rules:
-    """Plug-ins are not asked yet. Raises: ValueError."""
+    """Builds the chains without contacting the KMS plugins.
+
+    Raises: ValueError.
+    """
     links: dict[configuration.Place, list[Link]] = {}
     plugins: list[kms.Plugin] = []
     for entry in config.resources:

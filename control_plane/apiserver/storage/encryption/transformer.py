@@ -1,4 +1,4 @@
-"""What the store sees of encryption at rest: one object whose rules are exchanged when the file changes.
+"""Encrypts and decrypts values for the store, and reloads the configuration when it changes.
 
 Source: k8s.io/apiserver/pkg/server/options/encryptionconfig/{config.go,controller/controller.go},
 pkg/server/options/etcd.go.
@@ -20,15 +20,13 @@ from control_plane.lib.datastore_files import ciphers
 log = logging.getLogger(__name__)
 
 _ROOT = "/registry/"
-#: How long new plug-ins have to become healthy before a new file is given up.
+#: A new configuration is rejected unless its plugins become healthy within this many seconds.
 HEALTHY_WITHIN = 60.0
 _TRY_AGAIN = 1.0
 
 
 class EncryptionTransformer:
-    """Args:
-    path: the file of ``--encryption-provider-config``.
-    reload: ``--encryption-provider-config-automatic-reload``.
+    """Implements ``Transformer`` from the configuration at ``path``, and watches it if ``reload``.
 
     Raises: UsageError for a file that cannot be read or is invalid.
     """
@@ -43,7 +41,7 @@ class EncryptionTransformer:
         self._adopt(self._rules)
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """``changed``: values that could not be opened before may be opened now."""
+        """Calls ``changed`` when previously undecryptable values may have become readable."""
         self._changed = changed
         self._adopt(self._rules)
 
@@ -90,12 +88,12 @@ class EncryptionTransformer:
         return value
 
     def stale(self, key: str, value: bytes) -> bool:
-        """Whether a stored value would be sealed in another way now."""
+        """Whether a new write would encrypt this value with another provider or key."""
         found = self._chain(key)
         return found is not None and found[1].open(found[0], key.encode(), value).stale
 
     async def prepare(self, values: Iterable[tuple[str, bytes]]) -> None:
-        """Fetches the keys that opening these values takes."""
+        """Fetches the KMS seeds that are needed to decrypt these values."""
         if not self._rules.plugins:
             return
         for key, value in values:
@@ -110,7 +108,7 @@ class EncryptionTransformer:
     # -- health
 
     def checks(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """One check for all plug-ins, also while a reloaded file may bring some."""
+        """Returns one health check for all plugins, including those that a reload may add."""
         if not self._reload and not self._rules.plugins:
             return {}
 
@@ -166,7 +164,10 @@ class EncryptionTransformer:
 
 
 def read_rules(path: str) -> providers.Rules:
-    """Raises UsageError."""
+    """Loads the configuration file and builds its providers.
+
+    Raises: UsageError.
+    """
     data = read_file(path, configuration.FLAG)
     if not data.strip():
         raise UsageError(f'encryption provider configuration file "{path}" is empty')
@@ -177,7 +178,7 @@ def read_rules(path: str) -> providers.Rules:
 
 
 def place_of(key: str) -> configuration.Place | None:
-    """(group, resource) of a key below the root; ``None`` for what is no API resource (allocations …)."""
+    """Returns a key's (group, resource), or None for internal keys such as allocations."""
     if not key.startswith(_ROOT):
         return None
     first, _, rest = key[len(_ROOT) :].partition("/")
@@ -191,7 +192,7 @@ def place_of(key: str) -> configuration.Place | None:
 
 @cache
 def _places() -> dict[str, configuration.Place]:
-    """By storage prefix; of resources that several groups serve, the first group (core events) is meant."""
+    """Maps storage prefixes to resources. For shared storage such as Events, the first group wins."""
     places: dict[str, configuration.Place] = {}
     for resource in scheme.RESOURCES:
         if resource.storage_prefix:

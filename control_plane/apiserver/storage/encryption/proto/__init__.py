@@ -1,1 +1,1 @@
-"""Messages of KMS v2 plug-ins and of values sealed with their help."""
+"""Protobuf messages for the KMS v2 API and its storage format."""
