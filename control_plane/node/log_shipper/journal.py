@@ -79,6 +79,7 @@ class Journal:
             "journalctl",
             "--output=json",
             "--output-fields=MESSAGE,_SYSTEMD_UNIT,UNIT",
+            "--all",  # Otherwise a message of more than 4,096 bytes is null.
             "--follow",
             "--no-tail",
             "--quiet",
@@ -91,13 +92,16 @@ class Journal:
         )
         assert process.stdout is not None
         try:
-            while line := await process.stdout.readline():
+            while not process.stdout.at_eof():
+                try:
+                    line = await process.stdout.readline()
+                except ValueError:  # The rest of the entry is not valid JSON, so it is skipped too.
+                    log.warning("skipped a journal entry of more than %d bytes", _LONGEST)
+                    continue
                 if found := entry(line):
                     self._put(*found)
                 await self._room.wait()
             log.warning("journalctl exited with code %s", await process.wait())
-        except ValueError as error:  # An entry is too long. journalctl restarts from the last cursor.
-            log.warning("the journal has a message that is too long: %s", error)
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
