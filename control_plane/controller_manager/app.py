@@ -1,6 +1,4 @@
-"""Start-up of kube-controller-manager: health server, leader election, controllers over one informer
-cache.
-"""
+"""Starts kube-controller-manager: the health server, leader election and the controllers."""
 
 from __future__ import annotations
 
@@ -26,8 +24,13 @@ NAME = "kube-controller-manager"
 
 
 def validate(values: Values) -> None:
-    """For ``--validate-only``. Builds the controllers too: in a rollout the restarted process does not lead,
-    so it would not notice that they cannot start. Raises UsageError."""
+    """Checks the flags and builds the controllers, for ``--validate-only``.
+
+    A process that restarts during a rollout is not the leader, so it would not otherwise notice that its
+    controllers cannot start.
+
+    Raises: UsageError.
+    """
     options, selection = options_of(values), selection_of(values)
 
     async def build() -> None:
@@ -39,7 +42,7 @@ def validate(values: Values) -> None:
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
-    """Runs until ``stop``; returns when the controllers have stopped and the lease is given back."""
+    """Runs until ``stop`` is set, then stops the controllers and releases the Lease."""
     options = options_of(values)
     selection = selection_of(values)
     await leader_process.serve(
@@ -59,9 +62,9 @@ async def run_controllers(
     clock: Clock | None = None,
     informers: SharedInformerFactory | None = None,
 ) -> None:
-    """Builds every selected controller, then runs informers, recorders and controllers until cancelled.
+    """Builds the selected controllers and runs them until cancelled.
 
-    ``informers``: where others of this process share them; the caller runs those.
+    Pass ``informers`` to share caches with other components in the process. The caller must then run them.
     """
     clock = clock or RealClock()
     shared = informers is not None

@@ -1,4 +1,4 @@
-"""The controller manager's configuration as /configz shows it: upstream's form, filled by the flags.
+"""Renders the controller manager's flags for /configz in upstream's configuration format.
 
 Source: k8s.io/kube-controller-manager/config/v1alpha1/types.go, cmd/kube-controller-manager/app/options.
 """
@@ -22,7 +22,7 @@ def _signer(name: str) -> dict[str, str]:
     }
 
 
-#: A text that begins with ``--`` stands for that flag's value, everything else for itself.
+#: A string that starts with ``--`` is replaced by that flag's value. Other values are literal.
 _GENERIC: Final = {
     "Port": 0,
     "Address": "0.0.0.0",
@@ -176,7 +176,10 @@ _CONTROLLERS: Final = {
 
 
 def shown(values: Values) -> Object:
-    """Raises: UsageError for a controller that there is not."""
+    """Returns the body of /configz.
+
+    Raises: UsageError for an unknown controller name.
+    """
     form = {"Generic": _GENERIC, "KubeCloudShared": _CLOUD, **_CONTROLLERS}
     found: Object = {name: _filled(part, values) for name, part in form.items()}
     found["Generic"]["Controllers"] = list(selection_of(values))

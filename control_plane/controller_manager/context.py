@@ -1,4 +1,4 @@
-"""What every controller is given: one client, one shared informer cache, one recorder, one clock."""
+"""The dependencies that controllers share: client, informers, Event recorders, clock and options."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     cluster_signing_cert_file: str = ""
     cluster_signing_key_file: str = ""
     cluster_signing_duration: float = 365 * 24 * 3600.0
-    #: Certificate and key of signers that have another CA, by the signer's name.
+    #: The certificate and key files of the signers that use a separate CA, by signer name.
     signers: dict[str, tuple[str, str]] = {}
     root_ca_file: str = ""
     node_monitor_period: float = 5.0
@@ -43,7 +43,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     horizontal_pod_autoscaler_tolerance: float = 0.1
     horizontal_pod_autoscaler_cpu_initialization_period: float = 300.0
     horizontal_pod_autoscaler_initial_readiness_delay: float = 30.0
-    #: Of ``--concurrent-…-syncs`` and its like, by the flag; those that were given.
+    #: The ``--concurrent-*-syncs`` and similar flags that were set explicitly.
     concurrent: dict[str, int] = {}
     controller_start_interval: float = 0.0
     endpoint_updates_batch_period: float = 0.0
@@ -53,12 +53,16 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     mirroring_max_endpoints_per_subset: int = 1000
     disable_force_detach_on_timeout: bool = False
     gateway: str = ""
-    #: Of the feature gate GenericWorkload.
+    #: Whether the GenericWorkload feature gate is enabled.
     generic_workload: bool = False
 
 
 class ControllerContext:
-    """``client`` acts as the controller (see ``bound_to``); informers are shared and read as this process."""
+    """The dependencies that are passed to a controller.
+
+    ``client`` uses the controller's identity (see ``bound_to``). The shared informers use that of the
+    process.
+    """
 
     def __init__(
         self,
@@ -88,7 +92,7 @@ class ControllerContext:
         return found
 
     def workers(self, flag: str) -> int:
-        """How many objects a controller works on at once, as a flag says."""
+        """Returns a controller's number of workers from its concurrency flag."""
         return self.options.concurrent.get(flag) or int(FLAG_SET.flags[flag].usual)
 
     @property
@@ -96,5 +100,5 @@ class ControllerContext:
         return tuple(self._recorders.values())
 
 
-#: Builds a controller (registering its informers) and returns what runs it.
+#: Builds a controller, registers its informers and returns its run function.
 Factory = Callable[[ControllerContext], Callable[[], Awaitable[None]]]

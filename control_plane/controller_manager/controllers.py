@@ -1,7 +1,8 @@
-"""Which controllers there are, by upstream's names, in the order they are built.
+"""The registry of controllers, under upstream's names and in the order they are built.
 
-The garbage collector comes last: it shares the informers of all others and makes metadata-only ones for the
-rest.
+The garbage collector comes last so that it can reuse the other controllers' informers. It adds metadata-only
+informers for the remaining resources.
+
 Source: k8s.io/kubernetes/cmd/kube-controller-manager/names.
 """
 
@@ -73,7 +74,7 @@ def _replication_controllers(context: ControllerContext) -> ReplicaSetController
 
 
 def _selinux_warnings(context: ControllerContext) -> Callable[[], Awaitable[None]]:
-    # Off by default.
+    # Imported late because this controller is disabled by default.
     from control_plane.controller_manager.selinux.controller import SELinuxWarnings
 
     return SELinuxWarnings(context).run
@@ -160,7 +161,7 @@ CONTROLLERS: dict[str, Entry] = {
     "node-storage-placement-controller": Entry(  # KubeForge's own
         "node-storage-placement-controller", lambda context: PlacementController(context).run
     ),
-    "volume-snapshot-controller": Entry(  # In upstream's clusters a deployment of its own.
+    "volume-snapshot-controller": Entry(  # Upstream runs this as a separate Deployment.
         "volume-snapshot-controller", lambda context: SnapshotController(context).run
     ),
     "gateway-api-controller": Entry(  # KubeForge's own
@@ -213,15 +214,15 @@ CONTROLLERS: dict[str, Entry] = {
     ),
 }
 
-#: Run only when named: ``*`` does not mean them.
+#: Controllers that ``*`` does not include, so they must be enabled by name.
 OFF_BY_DEFAULT = frozenset(
     {"bootstrap-signer-controller", "token-cleaner-controller", "selinux-warning-controller"}
 )
 
-#: Upstream's controllers that are not here; switching one off is fine, asking for one is not.
+#: Upstream controllers that are not implemented here. They can be disabled but not enabled.
 UNSUPPORTED_CONTROLLERS = frozenset(
     {
-        # The API server keeps the status of quotas itself, beside the admission that reads it.
+        # The API server updates ResourceQuota status itself, next to quota admission.
         "resourcequota-controller",
         "service-lb-controller",
         "node-route-controller",
@@ -237,7 +238,7 @@ _PUBLISHERS = (
     "kube-apiserver-serving-clustertrustbundle-publisher-controller",
 )
 
-#: Names of before 1.28, which runbooks and kubeadm still use.
+#: Names from before Kubernetes 1.28, which runbooks and kubeadm still use.
 ALIASES = {
     "serviceaccount-token": "serviceaccount-token-controller",
     "endpoint": "endpoints-controller",
@@ -283,14 +284,14 @@ ALIASES = {
 
 
 def is_enabled(name: str, selection: tuple[str, ...]) -> bool:
-    """``--controllers``: ``*`` is all, ``foo`` one, ``-foo`` all but that one."""
+    """Evaluates ``--controllers``: ``*`` enables the defaults, ``foo`` enables and ``-foo`` disables."""
     if f"-{name}" in selection:
         return False
     return name in selection or ("*" in selection and name not in OFF_BY_DEFAULT)
 
 
 def is_possible(name: str, options: Options) -> str:
-    """Empty, or why a controller has nothing to work with under these options."""
+    """Returns why a controller cannot run with these options, or an empty string."""
     if name == "node-ipam-controller" and not (options.allocate_node_cidrs and options.cluster_cidr):
         return "--allocate-node-cidrs is not set"
     if name == "certificatesigningrequest-signing-controller" and not (

@@ -1,7 +1,7 @@
-"""``--use-service-account-credentials``: every controller acts under a service account of its own.
+"""Gives each controller its own ServiceAccount, for ``--use-service-account-credentials``.
 
-The process itself may read everything and ask for tokens, little more; what a controller may write, the role
-``system:controller:<account>`` says, and the audit log names the controller.
+The process itself can do little more than read objects and request tokens. A controller's write permissions
+come from the role ``system:controller:<account>``, and the audit log shows which controller acted.
 
 Source: k8s.io/controller-manager/pkg/clientbuilder/client_builder_dynamic.go.
 """
@@ -23,7 +23,7 @@ _RENEW_AFTER = 0.8
 
 
 class ServiceAccountTokens:
-    """Tokens of one account, asked for by the process's own identity; the account is made if missing."""
+    """Requests and renews the tokens of one ServiceAccount, which it creates if needed."""
 
     def __init__(self, client: Client, account: str, clock: Clock) -> None:
         self._client = client

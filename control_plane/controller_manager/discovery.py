@@ -1,4 +1,4 @@
-"""What an API server serves besides the built-in kinds: custom resources, and those of aggregated servers.
+"""Discovers custom resources and aggregated APIs.
 
 Source: k8s.io/client-go/discovery (ServerPreferredResources), as the garbage collector and the namespace
 controller use it.
@@ -20,8 +20,7 @@ _GROUPS = frozenset(group for group, _ in _BUILT_IN)
 
 
 class Discovered(NamedTuple):
-    """``resources`` with the verbs that each has, in its group's preferred version; why groups could not be
-    asked, by group and version."""
+    """The verbs of each resource in its preferred version, and an error for each failed group version."""
 
     resources: dict[GroupVersionResource, frozenset[str]]
     failures: dict[str, str]
@@ -53,7 +52,10 @@ class _Rows(msgspec.Struct):
 
 
 async def discover(client: Client) -> Discovered:
-    """Asks now. Raises StatusError, Unavailable when not even the groups are told."""
+    """Queries the API server for all resources that are not built in.
+
+    Raises: StatusError, Unavailable if the API groups cannot be listed.
+    """
     groups = _decode(await client.raw("GET", "/apis"), _Groups).groups
     found = Discovered({}, {})
     for group in groups:
@@ -77,7 +79,10 @@ async def discover(client: Client) -> Discovered:
 
 
 async def kinds_of(client: Client, group: str, version: str) -> frozenset[str]:
-    """What a group serves; nothing where it is not there. Raises StatusError, Unavailable."""
+    """Returns the kinds in a group version, or none if it is not served.
+
+    Raises: StatusError, Unavailable.
+    """
     try:
         data = await client.raw("GET", f"/apis/{group}/{version}")
     except StatusError as error:
@@ -88,7 +93,10 @@ async def kinds_of(client: Client, group: str, version: str) -> frozenset[str]:
 
 
 async def of_kind(client: Client, group: str, version: str, kind: str) -> GroupVersionResource | None:
-    """The resource of a kind, built in or not. Raises StatusError, Unavailable."""
+    """Returns the resource for a built-in or custom kind, or None if it is unknown.
+
+    Raises: StatusError, Unavailable.
+    """
     known = scheme.for_kind(group, version, kind)
     if known is not None:
         return GroupVersionResource(group, version, known.resource, kind, known.namespaced)

@@ -1,8 +1,7 @@
-"""Expectations: what a controller has asked for and not yet seen in its cache.
+"""Tracks the creations and deletions that a controller has requested but not yet observed.
 
-Without them a controller that looks at a cache which lags behind its own writes would create the same pods
-twice.
-They expire after five minutes, so that a lost event cannot block a controller for ever.
+Without expectations, a controller with a stale cache would create the same pods twice. They expire after five
+minutes so that a lost event cannot block a controller forever.
 
 Source: k8s.io/kubernetes/pkg/controller/controller_utils.go (UIDTrackingControllerExpectations).
 """
@@ -28,7 +27,7 @@ class _Expected(msgspec.Struct):
 
 
 class Expectations(Generic[Key]):
-    """Per owner key: how many creations, and the UIDs of which deletions, are still to be observed."""
+    """For each owner, the number of pending creations and the UIDs of pending deletions."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -44,7 +43,7 @@ class Expectations(Generic[Key]):
         current.at = self._clock.monotonic()
 
     def created(self, key: Key) -> None:
-        """A creation was observed, or failed and will never be."""
+        """Records that a creation was observed or has failed."""
         current = self._expected.get(key)
         if current is not None and current.creations > 0:
             current.creations -= 1

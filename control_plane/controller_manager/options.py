@@ -1,4 +1,4 @@
-"""What the command line of kube-controller-manager says to its controllers."""
+"""Converts the flags of kube-controller-manager into controller options."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ _MOST_IN_SLICE = 1000
 
 
 def options_of(values: Values) -> Options:
-    """Controller settings out of parsed flags.
+    """Builds the controller options from the parsed flags.
 
-    Raises:
-        UsageError: a value that no controller can work with.
+    Raises: UsageError for an invalid value.
     """
     selection_of(values)
     leader_process.check(values)
@@ -27,7 +26,7 @@ def options_of(values: Values) -> Options:
             "--node-cidr-mask-size-ipv4 and -ipv6"
         )
     if values.seconds("leader-elect-lease-duration") <= values.seconds("leader-elect-renew-deadline"):
-        # Two would lead at the same time.
+        # Otherwise two instances could be the leader at the same time.
         raise UsageError("--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline")
     return Options(
         use_service_account_credentials=values.boolean("use-service-account-credentials"),
@@ -91,13 +90,19 @@ def _between(values: Values, flag: str, least: int, most: int) -> int:
 
 
 def _concurrent(values: Values) -> dict[str, int]:
-    """Raises: UsageError for a number that no work could be done with."""
+    """Returns the worker counts that were set explicitly.
+
+    Raises: UsageError for a count that is out of range.
+    """
     found = {name for name in values.given if "concurrent-" in name and name.endswith("-syncs")}
     return {name: _between(values, name, 1, 1_000_000) for name in sorted(found)}
 
 
 def _signers(values: Values) -> dict[str, tuple[str, str]]:
-    """Raises: UsageError for a certificate without its key."""
+    """Returns the certificate and key files of the signers that have their own CA.
+
+    Raises: UsageError for a certificate without its key.
+    """
     found: dict[str, tuple[str, str]] = {}
     for flag, signer in SIGNERS.items():
         names = f"cluster-signing-{flag}-cert-file", f"cluster-signing-{flag}-key-file"
@@ -110,10 +115,9 @@ def _signers(values: Values) -> dict[str, tuple[str, str]]:
 
 
 def selection_of(values: Values) -> tuple[str, ...]:
-    """``--controllers`` with present names in the place of old ones.
+    """Returns ``--controllers`` with aliases replaced by the current names.
 
-    Raises:
-        UsageError: a name that no controller has.
+    Raises: UsageError for an unknown controller.
     """
     selection: list[str] = []
     for text in values.strings("controllers"):

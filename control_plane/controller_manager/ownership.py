@@ -1,7 +1,7 @@
-"""Who controls whom: the owners of one kind and the objects they make, by controller reference and selector.
+"""Relates workloads to the objects that they own, by controller reference and selector.
 
-The controllers of workloads share this: an event about an object leads to its owner, an orphan to the owners
-that may adopt it, and a reconciliation starts with claiming what belongs to the owner.
+Workload controllers use this to find an object's owner, to find the owners that could adopt an orphan, and to
+claim their objects at the start of a reconciliation.
 
 Source: k8s.io/kubernetes/pkg/controller/controller_ref_manager.go, resolveControllerRef of each controller.
 """
@@ -34,12 +34,10 @@ def selector_of(owner: Object) -> selectors.LabelSelector:
 
 
 class Ownership(Generic[ObjectT]):
-    """The owners of one kind and what they own, as the informers know them.
+    """Resolves ownership between one kind of owner and one kind of object from the caches.
 
-    Args:
-        kind: of the owners, as controller references name it.
-        select: the selector of an owner, for kinds that write it in another form.
-        finalizer: that what belongs to an owner has: it comes and goes with the reference.
+    ``kind`` is the owners' kind. ``select`` reads an owner's selector, for kinds with another format.
+    ``finalizer`` is added on adoption and removed on release.
     """
 
     def __init__(
@@ -60,7 +58,7 @@ class Ownership(Generic[ObjectT]):
         owned.add_index(OWNER_INDEX, index_by_controller)
 
     def owner_of(self, item: ObjectT) -> Object | None:
-        """The controlling owner; None where it is of another kind, gone, or another one of the same name."""
+        """Returns the controlling owner, or None if it is of another kind, deleted or recreated."""
         reference = controller_of(item)
         if reference is None or reference.get("kind") != self._kind.kind:
             return None
@@ -84,11 +82,10 @@ class Ownership(Generic[ObjectT]):
         only: Callable[[ObjectT], bool] | None = None,
         also: Callable[[ObjectT], bool] | None = None,
     ) -> list[ObjectT]:
-        """The objects that belong to the owner, after adoption and release.
+        """Adopts and releases objects as needed, and returns those that the owner controls.
 
-        Args:
-            only: objects that are looked at; the others are neither claimed nor released.
-            also: what an object must meet beside the selector, or be released.
+        Objects that fail ``only`` are ignored. Objects that fail ``also`` are treated as not matching the
+        selector.
         """
 
         async def fresh() -> Object:

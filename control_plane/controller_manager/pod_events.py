@@ -1,4 +1,4 @@
-"""Leads events about pods to those whose pods they are, or could be.
+"""Routes pod events to the workloads that own or could adopt the pods.
 
 Source: k8s.io/kubernetes/pkg/controller/{replicaset,job,daemon,statefulset} (addPod, updatePod, deletePod).
 """
@@ -16,12 +16,11 @@ from control_plane.controller_manager.pods import is_pod_terminated
 
 
 class PodEvents:
-    """Calls ``enqueue`` with a pod's owner, or with those that may adopt it.
+    """Calls ``enqueue`` with a pod's owner, or with the owners that could adopt it.
 
-    Args:
-        expectations: where creations and deletions count as seen.
-        unowned: is told of pods without an owner of this kind.
-        status_changed: replaces ``enqueue`` for updates that cannot change which pods are active.
+    - ``expectations`` records the observed creations and deletions.
+    - ``unowned`` is called for pods without an owner of this kind.
+    - ``status_changed`` replaces ``enqueue`` for updates that cannot change which pods are active.
     """
 
     def __init__(
@@ -42,7 +41,7 @@ class PodEvents:
         pods.add_handler(on_add=self._added, on_update=self._updated, on_delete=self._deleted)
 
     def _added(self, pod: v1.Pod) -> None:
-        if is_deleting(pod):  # after a restart, a pod may show up that is on its way out
+        if is_deleting(pod):  # After a restart, a newly listed pod may already be terminating.
             self._deleted(pod)
             return
         key = self._ownership.owner_key(pod)
@@ -54,7 +53,7 @@ class PodEvents:
         self._enqueue(key)
 
     def _updated(self, old: v1.Pod, new: v1.Pod) -> None:
-        if is_deleting(new):  # its replacement need not wait until it has ended
+        if is_deleting(new):  # The replacement does not have to wait for the pod to terminate.
             self._deleted(new)
             return
         before, key = self._ownership.owner_key(old), self._ownership.owner_key(new)

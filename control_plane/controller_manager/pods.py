@@ -1,4 +1,4 @@
-"""What controllers of pods share: readiness, ranking for deletion, creation from a template, adoption.
+"""Pod helpers for controllers: readiness, deletion order, creation from templates and adoption.
 
 Source: k8s.io/kubernetes/pkg/controller/controller_utils.go, controller_ref_manager.go,
 pkg/api/v1/pod/util.go.
@@ -40,7 +40,7 @@ OWNER_INDEX = "controllerUID"
 
 
 def index_by_controller(pod: Mapping[str, Any]) -> Iterable[str]:
-    """Index function: the UID of the managing controller, or "" with the namespace for orphans."""
+    """Indexes an object by its controller's UID, or an orphan by ``orphan/<namespace>``."""
     reference = controller_of(pod)
     return (str(reference["uid"]),) if reference else (f"orphan/{namespace_of(pod)}",)
 
@@ -55,7 +55,7 @@ def is_pod_ready(pod: v1.Pod) -> bool:
 
 
 def is_pod_available(pod: v1.Pod, min_ready_seconds: int, now: datetime) -> bool:
-    """Ready for at least ``min_ready_seconds``."""
+    """Returns whether the pod has been ready for at least ``min_ready_seconds``."""
     condition = get_condition(pod, "Ready")
     if condition is None or condition.get("status") != "True":
         return False
@@ -66,7 +66,7 @@ def is_pod_available(pod: v1.Pod, min_ready_seconds: int, now: datetime) -> bool
 
 
 def next_availability(pods: Iterable[v1.Pod], min_ready_seconds: int, now: datetime) -> float | None:
-    """Seconds until the next ready pod has been so for long enough; no event tells of that.
+    """Returns the seconds until the next ready pod becomes available, which triggers no event.
 
     Source: FindMinNextPodAvailabilityCheck.
     """
@@ -98,10 +98,11 @@ def restart_count(pod: v1.Pod) -> int:
 
 
 def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tuple[object, ...]:
-    """Sort key, lowest deleted first: unassigned, pending, not ready, cheap, crowded, recently ready,
-    restarted, young.
+    """Returns the sort key for scaling down. The lowest key is deleted first.
 
-    ``related`` counts active pods of the same owner by node name.
+    In order, it prefers pods that are unscheduled, pending, not ready, low in deletion cost, on a crowded
+    node, recently ready, often restarted and new. ``related`` counts the owner's active pods by node name.
+
     Source: ActivePodsWithRanks.
     """
     node = str((pod.get("spec") or {}).get("nodeName") or "")
@@ -127,9 +128,7 @@ def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tup
 
 
 def _newest_first(text: str, now: datetime) -> float:
-    """Smaller for newer. Ages are compared on a logarithmic scale, so that near-equal ones tie, as upstream
-    does.
-    """
+    """Ranks newer timestamps lower, on a logarithmic scale so that similar ages tie as in upstream."""
     if not text:
         return -1.0
     age = max(0.0, (now - parse_time(text)).total_seconds())
@@ -178,7 +177,10 @@ class PodControl:
         return made
 
     async def delete(self, pod: v1.Pod, owner: Object) -> None:
-        """A pod that is gone already raises ``StatusError`` 404."""
+        """Deletes the pod and records an Event.
+
+        Raises: StatusError, with code 404 if the pod no longer exists.
+        """
         try:
             await self._client.delete(PODS, name_of(pod), namespace_of(pod), uid=uid_of(pod))
         except StatusError as error:
@@ -189,7 +191,7 @@ class PodControl:
 
 
 def is_namespace_terminating(error: StatusError) -> bool:
-    """Nothing can be created in the namespace any more: no failure of whoever tried."""
+    """Returns whether a creation was rejected only because the namespace is terminating."""
     causes = error.details.get("causes") or ()
     return any(cause.get("reason") == "NamespaceTerminating" for cause in causes)
 
@@ -213,17 +215,15 @@ async def slow_start(count: int, action: Callable[[int], Awaitable[object]], fir
 
 
 def without_owner(uid: str) -> Object:
-    """What takes one owner out of a strategic merge patch's list."""
+    """Returns the strategic merge patch entry that removes an owner reference."""
     return {"$patch": "delete", "uid": uid}
 
 
 class RefManager:
-    """Adopts matching orphans and releases controlled objects that match no more.
+    """Adopts matching orphans and releases controlled objects that no longer match.
 
-    Args:
-        resource: of the objects that are claimed.
-        finalizer: see ``Ownership``.
-        fresh_owner: reads the owner anew before an adoption, so that a deleted owner adopts nothing.
+    ``resource`` is that of the claimed objects. ``fresh_owner`` rereads the owner before an adoption, so that
+    a deleted owner adopts nothing. For ``finalizer``, see ``Ownership``.
     """
 
     def __init__(
@@ -269,7 +269,7 @@ class RefManager:
         return claimed
 
     async def _adopt(self, obj: ObjectT) -> ObjectT | None:
-        """The object as it is with its new owner; None if it is gone or the owner is."""
+        """Adopts the object and returns it, or None if it or the owner has been deleted."""
         if self._may_adopt is None:
             fresh = await self._fresh_owner()
             self._may_adopt = uid_of(fresh) == uid_of(self._owner) and not is_deleting(fresh)
@@ -299,7 +299,7 @@ class RefManager:
                 raise
 
     async def _patch(self, obj: ObjectT, meta: Mapping[str, Any]) -> ObjectT:
-        """Merged by the server: the cached object may lack what others have written since."""
+        """Patches metadata with a strategic merge, which preserves changes that the cache lacks."""
         return await self._client.patch(
             self._resource, name_of(obj), {"metadata": meta}, namespace_of(obj), patch_type=STRATEGIC
         )

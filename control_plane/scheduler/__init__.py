@@ -1,7 +1,7 @@
-"""kube-scheduler: binds pods to nodes, column-wise."""
+"""kube-scheduler assigns pods to nodes, evaluating all nodes at once with NumPy."""
 
 import os
 
-# Vectors of some thousand numbers gain nothing from threads, which cost memory and start-up time each.
+# Vectors of a few thousand numbers gain nothing from threads, which cost memory and startup time.
 for _name in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"):
     os.environ.setdefault(_name, "1")

@@ -1,4 +1,4 @@
-"""Start-up of kube-scheduler: health server, leader election, the scheduler."""
+"""Starts kube-scheduler: the health server, leader election and the scheduling loop."""
 
 from __future__ import annotations
 
@@ -79,10 +79,11 @@ async def schedule(
     *,
     pods: PodResources | None = None,
 ) -> None:
-    """Runs until cancelled; the caller leads, or is alone.
+    """Schedules pods until cancelled. The caller must be the leader or the only instance.
 
-    ``recorder``: of the first profile; ``pods``: is told which there are."""
-    # Only now: it loads NumPy, which a scheduler that waits for the lease does not need.
+    ``recorder`` belongs to the first profile. ``pods`` is given the pod cache for its metrics.
+    """
+    # Imported late because it loads NumPy, which a standby scheduler does not need.
     from control_plane.scheduler.scheduler import Scheduler
 
     extenders = Extenders(settings.extenders)

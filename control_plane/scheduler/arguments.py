@@ -1,4 +1,4 @@
-"""Arguments of the plug-ins, as ``pluginConfig`` of KubeSchedulerConfiguration gives them.
+"""Plugin arguments from the ``pluginConfig`` field of KubeSchedulerConfiguration.
 
 Source: k8s.io/kube-scheduler/config/v1 (types_pluginargs.go), k8s.io/kubernetes/pkg/scheduler/apis/config
 (v1/defaults.go, validation/validation_pluginargs.go).
@@ -15,14 +15,16 @@ from control_plane.lib.duration import parse_duration
 
 
 class Strict(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="camel"):
-    """As it is written in the configuration."""
+    """Base class for configuration types, with camelCase keys and no unknown fields."""
 
     def problem(self) -> str:
-        """What is wrong beyond types; empty if nothing is."""
+        """Returns a validation error that the types cannot express, or an empty string."""
         return ""
 
 
 class ResourceSpec(Strict, frozen=True):
+    """A resource and its weight in a score."""
+
     name: str
     weight: int = 1
 
@@ -31,7 +33,7 @@ CPU_AND_MEMORY: Final = (ResourceSpec("cpu"), ResourceSpec("memory"))
 
 
 class ShapePoint(Strict, frozen=True):
-    """``utilization``: 0 to 100; ``score``: 0 to 10."""
+    """A point on a scoring curve: ``utilization`` from 0 to 100 and ``score`` from 0 to 10."""
 
     utilization: int
     score: int
@@ -54,10 +56,14 @@ def _shape_problem(shape: Shape) -> str:
 
 
 class RequestedToCapacityRatio(Strict, frozen=True):
+    """The curve that maps a node's utilization to its score."""
+
     shape: Shape = ()
 
 
 class ScoringStrategy(Strict, frozen=True):
+    """Selects whether NodeResourcesFit prefers empty nodes, full nodes or a custom curve."""
+
     type: Literal["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"]
     resources: tuple[ResourceSpec, ...] = CPU_AND_MEMORY
     requested_to_capacity_ratio: RequestedToCapacityRatio | None = None
@@ -76,6 +82,8 @@ class ScoringStrategy(Strict, frozen=True):
 
 
 class NodeResourcesFitArgs(Strict, frozen=True):
+    """Sets which resources NodeResourcesFit ignores and how it scores nodes."""
+
     ignored_resources: tuple[str, ...] = ()
     ignored_resource_groups: tuple[str, ...] = ()
     scoring_strategy: ScoringStrategy = ScoringStrategy("LeastAllocated")
@@ -87,7 +95,7 @@ class NodeResourcesFitArgs(Strict, frozen=True):
         return self.scoring_strategy.problem()
 
     def ignores(self, resource: str) -> bool:
-        """Only extended resources can be left out."""
+        """Returns whether the filter skips a resource. Only extended resources can be ignored."""
         group, slash, _ = resource.partition("/")
         if not slash or group == "kubernetes.io" or group.endswith(".kubernetes.io"):
             return False
@@ -95,6 +103,8 @@ class NodeResourcesFitArgs(Strict, frozen=True):
 
 
 class NodeResourcesBalancedAllocationArgs(Strict, frozen=True):
+    """Lists the resources whose utilization should be balanced on each node."""
+
     resources: tuple[ResourceSpec, ...] = CPU_AND_MEMORY
 
     def problem(self) -> str:
@@ -105,6 +115,8 @@ class NodeResourcesBalancedAllocationArgs(Strict, frozen=True):
 
 
 class InterPodAffinityArgs(Strict, frozen=True):
+    """Sets how the affinity terms of existing pods affect a new pod's scores."""
+
     hard_pod_affinity_weight: int = 1
     ignore_preferred_terms_of_existing_pods: bool = False
 
@@ -139,15 +151,19 @@ class _NodeAffinity(Strict, frozen=True):
 
 
 class NodeAffinityArgs(Strict, frozen=True):
+    """A node affinity that applies to every pod of the profile."""
+
     added_affinity: _NodeAffinity | None = None
 
     def wire(self) -> v1.NodeAffinity:
-        """As a pod's ``nodeAffinity`` would say it."""
+        """Returns the added affinity in the format of a pod's ``nodeAffinity``."""
         added: dict[str, Any] = msgspec.to_builtins(self.added_affinity or _NodeAffinity())
         return cast("v1.NodeAffinity", {key: value for key, value in added.items() if value})
 
 
 class SpreadConstraint(Strict, frozen=True):
+    """A default topology spread constraint. Its selector is derived for each pod."""
+
     max_skew: int
     topology_key: str
     when_unsatisfiable: Literal["DoNotSchedule", "ScheduleAnyway"]
@@ -159,6 +175,8 @@ class SpreadConstraint(Strict, frozen=True):
 
 
 class PodTopologySpreadArgs(Strict, frozen=True):
+    """Sets the topology spread constraints for pods that specify none."""
+
     default_constraints: tuple[SpreadConstraint, ...] = ()
     defaulting_type: Literal["System", "List"] = "System"
 
@@ -180,6 +198,8 @@ class PodTopologySpreadArgs(Strict, frozen=True):
 
 
 class VolumeBindingArgs(Strict, frozen=True):
+    """Sets the timeout for binding PVCs and the curve for scoring storage capacity."""
+
     bind_timeout_seconds: int = 600
     shape: Shape = (ShapePoint(0, 10), ShapePoint(100, 0))
 
@@ -190,8 +210,11 @@ class VolumeBindingArgs(Strict, frozen=True):
 
 
 class DynamicResourcesArgs(Strict, frozen=True):
-    """``filter_timeout`` is for all nodes together, and a second at most: other pods wait meanwhile, and the
-    lease does too."""
+    """Timeouts for Dynamic Resource Allocation.
+
+    ``filter_timeout`` covers all nodes together. It is capped at one second, because filtering blocks other
+    pods and the renewal of the leader lease.
+    """
 
     filter_timeout: str = "10s"
     binding_timeout: str = "600s"
@@ -216,6 +239,8 @@ class DynamicResourcesArgs(Strict, frozen=True):
 
 
 class DefaultPreemptionArgs(Strict, frozen=True):
+    """Sets how many candidate nodes preemption collects before it picks one."""
+
     min_candidate_nodes_percentage: int = 10
     min_candidate_nodes_absolute: int = 100
 
@@ -229,12 +254,12 @@ class DefaultPreemptionArgs(Strict, frozen=True):
         return ""
 
     def enough(self, nodes: int) -> int:
-        """How many candidates to look for among nodes that may help."""
+        """Returns how many candidates to collect among the nodes where preemption might help."""
         return max(nodes * self.min_candidate_nodes_percentage // 100, self.min_candidate_nodes_absolute)
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True):
-    """Of all plug-ins of a profile; the fields are named like the plug-ins."""
+    """The arguments of all plugins in a profile, with one field for each plugin."""
 
     default_preemption: DefaultPreemptionArgs = DefaultPreemptionArgs()
     dynamic_resources: DynamicResourcesArgs = DynamicResourcesArgs()
@@ -248,7 +273,7 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True):
     volume_binding: VolumeBindingArgs = VolumeBindingArgs()
 
 
-#: The field of ``Arguments`` and the type of every plug-in that takes some.
+#: Maps each configurable plugin to its field in ``Arguments`` and its argument type.
 KINDS: Final[dict[str, tuple[str, type[Strict]]]] = {
     "DefaultPreemption": ("default_preemption", DefaultPreemptionArgs),
     "DynamicResources": ("dynamic_resources", DynamicResourcesArgs),

@@ -1,7 +1,8 @@
-"""What follows a decision: the pod is counted on its node, bound in the background, or told why it waits.
+"""The binding cycle: binds a pod in the background or reports why it is unschedulable.
 
-A pod counts on its node from the decision on ("assumed"), so that the next decision sees it; a failed binding
-takes it off again. Everything that waits (volumes, devices, plug-ins, writes) leaves its slot to others.
+A pod is assumed on its node as soon as the node is chosen, so that the next decision accounts for it. A
+failed binding removes it again. A binding releases its concurrency slot while it waits for volumes, devices
+or permit plugins.
 
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (assume, bindingCycle, handleSchedulingFailure).
 """
@@ -34,14 +35,14 @@ from control_plane.scheduler.volume_binder import VolumeBinder, VolumesNotBound
 
 log = logging.getLogger(__name__)
 
-#: Bindings under way at once.
+#: The maximum number of concurrent bindings.
 _SLOTS = 64
-#: What a pod waits for that found no nodes at all.
+#: The plugin recorded for a pod that was rejected because the cluster has no nodes.
 _AFTER_NODE_ADDED = frozenset({"NodeName"})
 
 
 class NotPermitted(Exception):
-    """A plug-in of the cluster's own holds a pod back from its node."""
+    """A custom permit plugin rejected the pod."""
 
 
 _NOT_BOUND = (
@@ -62,6 +63,8 @@ def _tried(item: Queued, result: str) -> None:
 
 
 class Binder:
+    """Carries out scheduling decisions and requeues the pods that could not be bound."""
+
     def __init__(
         self,
         *,
@@ -77,7 +80,7 @@ class Binder:
         devices: DeviceBinder,
         extenders: Extenders,
     ) -> None:
-        """``permits``: plug-ins of each profile that may hold a pod back from its node."""
+        """Creates the binder. ``permits`` holds the permit plugins of each profile."""
         self.table = table
         self.queue = queue
         self.nominations = nominations
@@ -93,15 +96,15 @@ class Binder:
         self._assumed: dict[str, str] = {}
 
     def is_assumed(self, uid: str) -> bool:
-        """Whether the pod counts on a node that the API does not name yet."""
+        """Returns whether the pod is counted on a node before the API server has confirmed it."""
         return uid in self._assumed
 
     def confirmed(self, uid: str) -> str:
-        """The API names a pod's node, or the pod is gone: return where it was assumed."""
+        """Stops assuming a pod that was bound or deleted, and returns its assumed node."""
         return self._assumed.pop(uid, "")
 
     def assume(self, info: PodInfo, decision: Decision) -> None:
-        """From now on the pod counts on its node."""
+        """Counts the pod on its chosen node and reserves its volumes and devices."""
         self.table.add_pod(info, decision.node)
         self._assumed[info.uid] = decision.node
         if decision.plan is not None:
@@ -118,7 +121,7 @@ class Binder:
             self._devices.release(decision.devices)
 
     async def _bind_claims(self, info: PodInfo, decision: Decision) -> None:
-        """Volumes and devices may take minutes, in which other pods go on being bound."""
+        """Binds PVCs and ResourceClaims. This can take minutes, so it releases the binding slot."""
         node, plan, devices = decision.node, decision.plan, decision.devices
         arguments = self._profiles[info.scheduler_name].arguments
 
@@ -143,7 +146,7 @@ class Binder:
             raise VolumesNotBound(f'node "{node}" not found')
 
     async def _ask_permits(self, info: PodInfo, node: str) -> None:
-        """Plug-ins may take their time, in which other pods go on being bound.
+        """Runs the permit plugins. They can be slow, so this releases the binding slot.
 
         Raises: NotPermitted, PluginFault.
         """
@@ -183,7 +186,7 @@ class Binder:
         info = item.info
         if self._assumed.pop(info.uid, None) is not None:
             self.table.remove_pod(info.uid)
-            # Others may have been refused for the room that it does not take after all.
+            # Other pods may have been rejected because of the capacity that was just freed.
             self.queue.move_all()
         if isinstance(error, StatusError) and is_not_found(error):
             self.queue.delete(info.uid)
@@ -208,8 +211,11 @@ class Binder:
     async def reject(
         self, item: Queued, decision: Decision, moves: int, evicted: Awaitable[bool] | None = None
     ) -> None:
-        """A pod that goes nowhere: its victims are told to go, people are told why, and it waits for a change
-        (or, after an error, for its next try). ``evicted``: whether all its gang's victims were told."""
+        """Handles an unschedulable pod: evicts its victims, reports the reason and requeues it.
+
+        The pod waits for a cluster change, or backs off after an error. ``evicted`` resolves to whether all
+        of its gang's victims were evicted.
+        """
         info = item.info
         plugins = decision.result.plugins if decision.result is not None else _AFTER_NODE_ADDED
         if decision.reason == SCHEDULER_ERROR:
@@ -231,16 +237,19 @@ class Binder:
             await self.writer.rejected(info, decision.reason, decision.message)
         except (StatusError, Unavailable) as error:
             log.warning("pod %s/%s: %s", info.namespace, info.name, error)
-            # The next try tells people why it waits.
+            # Retry after a backoff so that the condition gets written.
             plugins = frozenset()
         finally:
             self.slots.release()
             self.queue.requeue(item, plugins, moves)
 
     async def _preempt(self, info: PodInfo, chosen: preemption.Candidate) -> None:
-        """Raises StatusError, Unavailable."""
+        """Clears lower-priority nominations on the chosen node and evicts the victims.
+
+        Raises: StatusError, Unavailable.
+        """
         for other in self.nominations.weaker(info, chosen.node):
-            # They may not fit there any more, and look for another place at once.
+            # These pods may no longer fit on the node, so they are retried immediately.
             self.nominations.put(other, "")
             await self.writer.nominated(other)
             if self.queue.get(other.uid) is not None:

@@ -1,7 +1,8 @@
-"""KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1) and the flags of kube-scheduler.
+"""Builds the scheduler's settings from its flags and KubeSchedulerConfiguration (v1).
 
-What a profile asks for that this scheduler does not have is refused by name; what has nothing to set here is
-taken, and told in the log. Source: k8s.io/kube-scheduler/config/v1, kubernetes/pkg/scheduler/apis/config.
+Unsupported plugins are rejected by name. Settings that have no effect here are accepted with a warning.
+
+Source: k8s.io/kube-scheduler/config/v1, kubernetes/pkg/scheduler/apis/config.
 """
 
 from __future__ import annotations
@@ -41,12 +42,14 @@ from control_plane.scheduler.plugins import (
 __all__ = ["FLAG_SET", "Settings", "profile_settings", "settings_of", "written"]
 
 API_VERSION = "kubescheduler.config.k8s.io/v1"
-#: Where a plug-in is switched on and off; at the other points it prepares or ends what it does at these, or
-#: there is no other one.
+#: The extension points at which plugins can be enabled and disabled. The others either prepare or finish the
+#: work of these, or have only one plugin.
 _SWITCHES = ("multi_point", "filter", "post_filter", "score", "permit")
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """The validated settings that the scheduler runs with. Durations are in seconds."""
+
     kubeconfig: str
     profiles: dict[str, ProfileSettings]
     leader_elect: bool
@@ -60,18 +63,20 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     max_unschedulable: float
     extenders: tuple[ExtenderConfig, ...] = ()
     profiling: bool = False
-    #: Of the feature gate GenericWorkload.
+    #: Whether the GenericWorkload feature gate is enabled.
     gangs: bool = False
-    #: One line for each setting that was given and changes nothing here, to be logged at start.
+    #: A warning for each specified setting that has no effect, logged at startup.
     warnings: tuple[str, ...] = ()
 
 
 def profile_settings(
     profile: Profile, ignored: Sequence[str] = (), *, gangs: bool = False
 ) -> ProfileSettings:
-    """``ignored``: resources that extenders look after; ``gangs``: there are PodGroups.
+    """Resolves a profile into its enabled plugins, weights and arguments.
 
-    Raises ``UsageError`` for what cannot be honoured.
+    ``ignored`` lists the resources that extenders manage. ``gangs`` says whether PodGroups are enabled.
+
+    Raises: UsageError for an unsupported configuration.
     """
     filters, scores, preempts = set(FILTERS), dict(SCORES), True
     plugins = profile.plugins
@@ -107,7 +112,10 @@ def profile_settings(
 
 
 def _own(profile: Profile) -> tuple[custom_plugins.OwnPlugin, ...]:
-    """Plug-ins of the cluster's own that a profile enables. Raises: UsageError."""
+    """Returns the custom plugins that a profile enables.
+
+    Raises: UsageError.
+    """
     known = {*FILTERS, *SCORES, *OTHERS, *ABSENT}
     enabled: dict[str, dict[str, int | None]] = {}
     disabled: dict[str, set[str]] = {}
@@ -127,7 +135,10 @@ def _own(profile: Profile) -> tuple[custom_plugins.OwnPlugin, ...]:
 
 
 def _check_names(profile: Profile, gangs: bool) -> None:
-    """Raises: UsageError."""
+    """Rejects unknown plugins, and GangScheduling settings that contradict the feature gate.
+
+    Raises: UsageError.
+    """
     known = {*FILTERS, *SCORES, *OTHERS, *custom_plugins.found()}
     where = f"profile {profile.name}"
     for point in msgspec.structs.fields(Plugins):
@@ -175,7 +186,7 @@ def _arguments(profile: Profile, ignored: Sequence[str]) -> Arguments:
 
 
 def _without_effect(config: KubeSchedulerConfiguration) -> Iterator[str]:
-    """Settings of upstream's that tune what this scheduler does in another way."""
+    """Yields a warning for each upstream tuning option that does not apply to this scheduler."""
     yield from configfile.without_effect(config.client_connection, ClientConnection())
     if config.parallelism != KubeSchedulerConfiguration().parallelism:
         yield "parallelism has no effect: all nodes are evaluated in one vectorized pass"
@@ -197,9 +208,9 @@ def _without_effect(config: KubeSchedulerConfiguration) -> Iterator[str]:
 
 
 def written(values: Values) -> str:
-    """The configuration as ``--write-config-to`` asks for it, if a scheduler could run with it.
+    """Validates the configuration and returns it as YAML for ``--write-config-to``.
 
-    Raises ``UsageError``.
+    Raises: UsageError.
     """
     custom_plugins.use(values.string("plugins"))
     config = configuration(values)
@@ -210,9 +221,9 @@ def written(values: Values) -> str:
 
 
 def configuration(values: Values) -> KubeSchedulerConfiguration:
-    """What the file says, with the flags that go before it, and every profile under its name.
+    """Loads the configuration file, applies flag overrides and fills in profile names.
 
-    Raises ``UsageError``.
+    Raises: UsageError.
     """
     config = KubeSchedulerConfiguration()
     if values.string("config"):
@@ -248,7 +259,10 @@ def configuration(values: Values) -> KubeSchedulerConfiguration:
 
 
 def settings_of(values: Values) -> Settings:
-    """Raises ``UsageError``."""
+    """Returns the validated settings for a parsed command line.
+
+    Raises: UsageError.
+    """
     leader_process.check(values)
     custom_plugins.use(values.string("plugins"))
     config = configuration(values)

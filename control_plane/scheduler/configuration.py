@@ -1,4 +1,4 @@
-"""The form of KubeSchedulerConfiguration, and what must hold in it beyond types.
+"""The schema of KubeSchedulerConfiguration and its validation rules.
 
 Source: k8s.io/kube-scheduler/config/v1 (types.go), k8s.io/kubernetes/pkg/scheduler/apis/config
 (v1/defaults.go, validation/validation.go), k8s.io/component-base/config/validation.
@@ -20,6 +20,8 @@ DEFAULT_NAME: Final = "default-scheduler"
 
 
 class ClientConnection(Strict, frozen=True):
+    """Settings for the connection to the API server."""
+
     kubeconfig: str = ""
     accept_content_types: str = ""
     content_type: str = ""
@@ -28,6 +30,8 @@ class ClientConnection(Strict, frozen=True):
 
 
 class LeaderElection(Strict, frozen=True):
+    """The Lease and the timing that scheduler instances use to elect a leader."""
+
     leader_elect: bool = True
     lease_duration: str = "15s"
     renew_deadline: str = "10s"
@@ -38,16 +42,22 @@ class LeaderElection(Strict, frozen=True):
 
 
 class Plugin(Strict, frozen=True):
+    """A plugin's name, with a weight if it is a score plugin."""
+
     name: str
     weight: int | None = None
 
 
 class PluginSet(Strict, frozen=True):
+    """The plugins to enable and disable at one extension point."""
+
     enabled: list[Plugin] = []
     disabled: list[Plugin] = []
 
 
 class Plugins(Strict, frozen=True):
+    """A profile's changes to the default plugins, by extension point."""
+
     multi_point: PluginSet = PluginSet()
     filter: PluginSet = PluginSet()
     post_filter: PluginSet = PluginSet()
@@ -67,12 +77,14 @@ class Plugins(Strict, frozen=True):
 
 
 class PluginConfig(Strict, frozen=True):
+    """The arguments of one plugin, before they are decoded."""
+
     name: str
     args: dict[str, Any] = {}
 
 
 class Profile(Strict, frozen=True):
-    """The only one needs no name."""
+    """A scheduling profile. The name is optional if there is only one profile."""
 
     scheduler_name: str | None = None
     plugins: Plugins = Plugins()
@@ -85,6 +97,8 @@ class Profile(Strict, frozen=True):
 
 
 class KubeSchedulerConfiguration(Strict, frozen=True):
+    """The top level of the file that ``--config`` names."""
+
     client_connection: ClientConnection = ClientConnection()
     leader_election: LeaderElection = LeaderElection()
     profiles: list[Profile] = []
@@ -99,7 +113,7 @@ class KubeSchedulerConfiguration(Strict, frozen=True):
 
 
 def problems(config: KubeSchedulerConfiguration) -> Iterator[str]:
-    """What keeps a scheduler from running with it, the plug-ins' arguments aside."""
+    """Yields the configuration's validation errors, except those in plugin arguments."""
     if config.client_connection.burst < 0:
         yield "clientConnection.burst: must be non-negative"
     yield from _of_election(config.leader_election)

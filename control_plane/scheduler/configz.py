@@ -1,4 +1,4 @@
-"""The scheduler's configuration as /configz shows it: upstream's form, with every default filled in.
+"""Renders the scheduler's configuration for /configz in upstream's format, with all defaults.
 
 Source: k8s.io/kube-scheduler/config/v1, k8s.io/kubernetes/pkg/scheduler/apis/config/v1 (defaults.go,
 default_plugins.go).
@@ -18,7 +18,7 @@ from control_plane.scheduler.arguments import KINDS, Arguments
 from control_plane.scheduler.configuration import Plugin, PluginSet, Profile
 from control_plane.scheduler.plugins import GANGS
 
-#: What is on where a profile says nothing, in upstream's order.
+#: The default plugins, in upstream's order.
 _USUAL: Final = (
     Plugin("SchedulingGates"),
     Plugin("PrioritySort"),
@@ -47,7 +47,10 @@ _DURATIONS: Final = frozenset(
 
 
 def shown(values: Values, settings: config.Settings) -> Object:
-    """``settings`` are those of ``values``. Raises: UsageError."""
+    """Returns the body of /configz. ``settings`` must have been built from ``values``.
+
+    Raises: UsageError.
+    """
     configuration = config.configuration(values)
     found: Object = msgspec.to_builtins(configuration)
     usual = (*_USUAL, Plugin(GANGS)) if settings.gangs else _USUAL
@@ -92,7 +95,7 @@ def _profile(profile: Profile, usual: tuple[Plugin, ...], arguments: Arguments) 
 
 
 def _merged(usual: tuple[Plugin, ...], chosen: PluginSet) -> PluginSet:
-    """A plug-in that is chosen again takes its old place, with the new weight."""
+    """Applies a plugin set to the defaults. A repeated default keeps its position, with the new weight."""
     off = {plugin.name for plugin in chosen.disabled}
     again = {plugin.name: plugin for plugin in chosen.enabled}
     kept = [again.pop(one.name, one) for one in usual if not off & {one.name, "*"}]
@@ -100,7 +103,7 @@ def _merged(usual: tuple[Plugin, ...], chosen: PluginSet) -> PluginSet:
 
 
 def _extender(extender: Object) -> Object:
-    """Without its private key: who may read this need not speak to extenders."""
+    """Returns an extender's settings without the private key, which /configz must not reveal."""
     found: Object = {name: value for name, value in extender.items() if value or name == "httpTimeout"}
     if "tlsConfig" in found:
         found["tlsConfig"] = {
@@ -110,7 +113,7 @@ def _extender(extender: Object) -> Object:
 
 
 def _without_empty(value: Any) -> Any:
-    """Optional fields are left out, as Go does; false and zero are told."""
+    """Omits empty optional fields as Go does, but keeps false and zero."""
     if isinstance(value, dict):
         kept = {name: _without_empty(item) for name, item in value.items()}
         return {name: item for name, item in kept.items() if item not in (None, [], {}, "")}

@@ -1,7 +1,7 @@
-"""Plug-ins of the cluster's own: Python packages with entry points of the group ``kubeforge.scheduler``.
+"""Finds and loads custom plugins from the entry point group ``kubeforge.scheduler``.
 
-What they get is in ``plugin_view.py``, which loads NumPy; this module finds and names them without it. A
-fault of theirs costs a pod its try, or a node its points, never the others their scheduler.
+The plugin API is in ``plugin_view.py``, which loads NumPy. This module works without it. A plugin error fails
+one scheduling attempt or discards the plugin's scores, but never stops the scheduler.
 
 Source: docs/scheduler-plugins.md.
 """
@@ -25,7 +25,7 @@ POINTS: Final[tuple[Point, ...]] = ("filter", "score", "permit")
 
 
 class OwnPlugin(msgspec.Struct, frozen=True):
-    """One that a profile enables. ``points``: where, as far as it has them."""
+    """A custom plugin that a profile enables. It runs at those ``points`` that it implements."""
 
     name: str
     points: frozenset[Point]
@@ -34,7 +34,7 @@ class OwnPlugin(msgspec.Struct, frozen=True):
 
 
 class PluginFault(Exception):
-    """A plug-in failed, or answered something that cannot be used."""
+    """A plugin raised an exception or returned an invalid result."""
 
     def __init__(self, name: str, point: str, problem: object) -> None:
         kind = f"{type(problem).__name__}: " if isinstance(problem, BaseException) else ""
@@ -42,23 +42,29 @@ class PluginFault(Exception):
 
 
 def use(path: str) -> None:
-    """Has Python look for packages in an archive or a folder too. Raises: UsageError."""
+    """Adds a plugin archive or directory to the import path.
+
+    Raises: UsageError.
+    """
     if not path:
         return
     if not os.access(path, os.R_OK):
         raise UsageError(f"cannot read {path} (--plugins)")
     if path not in sys.path:
-        # Last, so that nothing in it takes the place of a package of ours.
+        # Appended last so that it cannot shadow the scheduler's own packages.
         sys.path.append(path)
 
 
 def found() -> dict[str, importlib.metadata.EntryPoint]:
-    """All that are installed, by their names in KubeSchedulerConfiguration."""
+    """Returns the installed plugins by their names in KubeSchedulerConfiguration."""
     return {entry.name: entry for entry in importlib.metadata.entry_points(group=GROUP)}
 
 
 def load(plugin: OwnPlugin) -> Any:
-    """The plug-in's object. Raises: PluginFault."""
+    """Imports a plugin and instantiates it with its arguments.
+
+    Raises: PluginFault.
+    """
     try:
         return found()[plugin.name].load()(plugin.args)
     except (Exception, SystemExit) as error:
@@ -70,7 +76,11 @@ def selected(
     disabled: Mapping[str, Collection[str]],
     args: Mapping[str, dict[str, Any]],
 ) -> tuple[OwnPlugin, ...]:
-    """``enabled``: weights by point, ``multiPoint`` among them, and name; ``disabled``: names by point."""
+    """Resolves the extension points, weight and arguments of each enabled custom plugin.
+
+    ``enabled`` maps each extension point, including ``multiPoint``, to weights by plugin name. ``disabled``
+    maps each extension point to plugin names.
+    """
     everywhere = enabled.get("multiPoint", {})
     chosen = []
     for name in dict.fromkeys(name for at in enabled.values() for name in at):

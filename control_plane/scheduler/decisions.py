@@ -1,6 +1,6 @@
-"""Where a pod goes, or who has to make room for it: filters, scores, extenders, preemption, in this order.
+"""The scheduling cycle: chooses a pod's node with filters, scores, extenders and preemption.
 
-Deciding alone is pure and synchronous (``Decider.decide``); only extenders are waited for.
+``Decider.decide`` is synchronous and does no I/O. Only calls to extenders are awaited.
 
 Source: k8s.io/kubernetes/pkg/scheduler (schedule_one.go).
 """
@@ -47,14 +47,12 @@ VICTIMS = Histogram(
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """``node`` empty: the pod goes nowhere, and ``message`` says why.
+    """The outcome of a scheduling attempt. If ``node`` is empty, ``message`` says why.
 
-    Args:
-        result: what the filters found; none when it was not their doing.
-        plan: what the pod's claims of volumes get first.
-        devices: the same for its claims of devices.
-        preempted: pods that have to go, so that there is room on the pod's nominated node.
-        reason: of the pod's condition, when it goes nowhere.
+    - ``result`` is the filter result, or None if the decision was made without one.
+    - ``plan`` and ``devices`` say how to bind the pod's PVCs and ResourceClaims first.
+    - ``preempted`` holds the victims to evict from the pod's nominated node.
+    - ``reason`` is used in the PodScheduled condition if the pod has no node.
     """
 
     node: str
@@ -67,9 +65,13 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Decider:
-    """``nominations`` and the table are the scheduler's; ``budgets`` lists PodDisruptionBudgets; ``freed`` is
-    told when a pod is expected nowhere any more, so that its room is free for others; ``own``: plug-ins of
-    the cluster's own by profile, whose filters the profile lists; ``unit_of``: who has to go with a pod."""
+    """Chooses a node for a pod, or the victims to preempt if no node fits.
+
+    It shares ``table`` and ``nominations`` with the scheduler. ``budgets`` lists the PodDisruptionBudgets.
+    ``freed`` is called when a cleared nomination frees capacity. ``own`` holds the custom plugins of each
+    profile, whose filters the profile must list. ``unit_of`` returns the pods that must be evicted together
+    with a pod.
+    """
 
     def __init__(
         self,
@@ -91,7 +93,7 @@ class Decider:
         own = own or {}
         self.table = table
         self._profiles = profiles
-        #: By profile: each has arguments of its own.
+        #: One view for each profile, because profiles have different arguments.
         self._views = {
             name: View(
                 table,
@@ -124,7 +126,7 @@ class Decider:
         self._unit_of = unit_of
 
     async def attempt(self, info: PodInfo) -> Decision:
-        """A fault of ours costs the pod a try, not the others their scheduler."""
+        """Runs one scheduling attempt, with preemption. An internal error fails only this attempt."""
         try:
             if self._extenders.are_asked_about(info):
                 return await self._consult(info)
@@ -142,7 +144,7 @@ class Decider:
             return Decision("", f"running scheduling algorithm: {error}", reason=SCHEDULER_ERROR)
 
     async def alone(self, info: PodInfo) -> Decision:
-        """Where the pod goes if nobody else has to; a fault of ours costs it its try."""
+        """Runs one scheduling attempt without preemption. An internal error fails only this attempt."""
         try:
             return await self._asked(info) if self._extenders.are_asked_about(info) else self.decide(info)
         except (ExtenderError, Refused, PluginFault) as error:
@@ -152,16 +154,19 @@ class Decider:
             return Decision("", f"running scheduling algorithm: {error}", reason=SCHEDULER_ERROR)
 
     async def opinion(self, info: PodInfo) -> Verdict | None:
-        """What extenders say of all nodes, for a search that looks at them with other pods gone.
+        """Filters all nodes through the extenders, for use in a simulated preemption.
 
-        Raises ExtenderError.
+        Raises: ExtenderError.
         """
         if not self._extenders.are_asked_about(info):
             return None
         return await self._extenders.filter(info, self._nodes_of(self.table.alive))
 
     def decide(self, info: PodInfo, verdict: Verdict | None = None) -> Decision:
-        """Where the pod goes, or why nowhere. No I/O, nothing is changed. ``verdict``: of the extenders."""
+        """Returns the pod's node, or why it has none, without I/O or changes to the cluster state.
+
+        ``verdict`` is the combined result of the extenders.
+        """
         if not len(self.table):
             return Decision("", "no nodes available to schedule pods")
         profile, view = self._profiles[info.scheduler_name], self._views[info.scheduler_name]
@@ -181,13 +186,13 @@ class Decider:
             found = self._placers[info.scheduler_name].place(info, self._pick)
             if found >= 0:
                 return self._placed(info, found)
-        # What fits nowhere is told why, which takes all filters over all nodes.
+        # No node fits. The failure message requires running all filters on all nodes.
         result = filter_nodes(view, info, profile.filters, rivals)
         if verdict is not None:
             result = _restricted(result, verdict, self.table)
         if not result.fits.any():
             if TIMED_OUT in result.reasons:
-                # No change of the cluster is needed, only another try.
+                # A timeout needs only a retry, not a change in the cluster.
                 raise PluginFault(PLUGIN, "filter", TIMED_OUT)
             message = f"0/{len(self.table)} nodes are available: {_listed(result.reasons)}."
             return Decision("", message, result)
@@ -217,7 +222,7 @@ class Decider:
         return Decision(self.table.names[row], result=result, plan=plan, devices=devices)
 
     def _own_points(self, profile: str, info: PodInfo, fits: Mask) -> Ints:
-        """Nothing for nodes that do not fit."""
+        """Returns the weighted scores of the custom plugins, with zero for infeasible nodes."""
         total = np.zeros(len(fits), dtype=np.int64)
         for plugin in self._own_scores[profile]:
             total += plugin.score(self._views[profile], info, fits) * plugin.weight
@@ -227,7 +232,7 @@ class Decider:
         return int(rows[self._random.randrange(len(rows))])
 
     def _search(self, info: PodInfo, decision: Decision) -> preemption.Found | Decision:
-        """Who would have to go for a pod that fits nowhere; a decision if nobody does."""
+        """Finds preemption candidates, or returns the final decision if there are none."""
         result = decision.result
         profile, view = self._profiles[info.scheduler_name], self._views[info.scheduler_name]
         if result is None or not profile.preempts:
@@ -250,7 +255,7 @@ class Decider:
         )
         if found.candidates:
             return found
-        # What it waited for does not help it any more.
+        # The nominated node can no longer help this pod.
         self.withdraw(info)
         text = f"preemption: 0/{len(self.table)} nodes are available: {_listed(found.reasons)}."
         return msgspec.structs.replace(decision, message=f"{decision.message} {text}")
@@ -258,7 +263,7 @@ class Decider:
     def _nominate(
         self, info: PodInfo, decision: Decision, candidates: Sequence[preemption.Candidate]
     ) -> Decision:
-        """Nothing is written yet, but from now on the room is the pod's."""
+        """Picks the best candidate and nominates its node in memory, which reserves the capacity."""
         chosen = preemption.best(candidates)
         if chosen is None:
             return msgspec.structs.replace(
@@ -271,10 +276,11 @@ class Decider:
     # --- extenders
 
     async def _asked(self, info: PodInfo) -> Decision:
-        """``decide`` with extenders, which are asked about the nodes that pass the filters.
+        """Runs ``decide`` and consults the extenders about the feasible nodes.
 
-        Raises ExtenderError. The cluster may change while they think: what they said is applied to what there
-        is then.
+        The cluster can change during the calls, so their results are applied to the state afterwards.
+
+        Raises: ExtenderError.
         """
         decision = self.decide(info)
         if decision.node and decision.result is not None:
@@ -292,7 +298,10 @@ class Decider:
         return decision
 
     async def _consult(self, info: PodInfo) -> Decision:
-        """Where the pod goes or who makes room, with the extenders' consent. Raises ExtenderError."""
+        """Chooses a node or preemption victims, subject to the extenders' approval.
+
+        Raises: ExtenderError.
+        """
         decision = await self._asked(info)
         if decision.node:
             return decision
@@ -312,7 +321,10 @@ class Decider:
     async def _agreed(
         self, info: PodInfo, candidates: Sequence[preemption.Candidate]
     ) -> list[preemption.Candidate]:
-        """What extenders leave of the candidates. Raises ExtenderError."""
+        """Returns the preemption candidates as filtered and amended by the extenders.
+
+        Raises: ExtenderError.
+        """
         pods = {victim.uid: victim for candidate in candidates for victim in candidate.victims}
         proposed = {
             candidate.node: Victims(tuple(victim.uid for victim in candidate.victims), candidate.violations)
@@ -321,7 +333,7 @@ class Decider:
         left = []
         for node, chosen in (await self._extenders.preempt(info, proposed, pods)).items():
             victims = []
-            # Those that go together with one of the node's may be elsewhere.
+            # Pods that are evicted as a group may be on other nodes.
             together = proposed[node].uids if node in proposed else ()
             for uid in chosen.uids:
                 victim = self.table.info(uid)
@@ -335,14 +347,17 @@ class Decider:
         return left
 
     def withdraw(self, info: PodInfo) -> None:
-        """The pod is expected nowhere any more, and its room is free for others."""
+        """Clears the pod's nomination, which frees the capacity for other pods."""
         if info.nominated_node:
             self._nominations.put(info, "")
             self._freed()
 
 
 def _restricted(result: FilterResult, verdict: Verdict, table: NodeTable) -> FilterResult:
-    """What the filters found, less what extenders refused: for good, unless they say that room would help."""
+    """Removes the nodes that extenders rejected from a filter result.
+
+    A rejection is unresolvable unless the extender reports that preemption could help.
+    """
     allowed = np.zeros(len(table.alive), dtype=np.bool_)
     allowed[[table.index[name] for name in verdict.nodes if name in table.index]] = True
     refused = result.fits & ~allowed

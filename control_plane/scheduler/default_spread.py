@@ -1,5 +1,6 @@
-"""The spreading that every pod of a service or controller gets without asking: over nodes and zones, softly,
-or as the profile says.
+"""Default topology spread constraints for pods that belong to a Service or a controller.
+
+Unless the profile sets other defaults, pods are spread over nodes and zones on a best-effort basis.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/podtopologyspread (systemDefaultConstraints),
 plugins/helper/spread.go (DefaultSelector).
@@ -27,6 +28,8 @@ _KNOWN = 10_000
 
 
 class DefaultSpread:
+    """Derives and caches default constraints from the selectors of Services and controllers."""
+
     def __init__(self, informers: SharedInformerFactory) -> None:
         self._services: Informer[v1.Service] = informers.informer(SERVICES, transform=_slim)
         self._owners = {
@@ -47,7 +50,7 @@ class DefaultSpread:
             self._known.clear()
 
     def constraints(self, info: PodInfo, arguments: PodTopologySpreadArgs) -> tuple[Spread, ...]:
-        """Empty for a pod that belongs to nothing."""
+        """Returns the pod's default constraints, or none if it has no Service or controller."""
         owner = controller_of(info.pod)
         labels = tuple(sorted(info.labels.items()))
         key = (info.scheduler_name, info.namespace, owner["uid"] if owner else "", labels)
@@ -74,7 +77,7 @@ class DefaultSpread:
         )
 
     def _selector(self, info: PodInfo) -> v1.LabelSelector:
-        """What the services and the controller of the pod select, taken together."""
+        """Combines the selectors of the pod's Services and its controller."""
         labels: dict[str, str] = {}
         for service in self._services.lister.list(info.namespace):
             wanted = (service.get("spec") or {}).get("selector")
@@ -100,7 +103,7 @@ class DefaultSpread:
 
 
 def _slim(obj: Object) -> Object:
-    """Of a Service, ReplicaSet, ... only its selector is read."""
+    """Reduces a Service or controller to its identity and selector, to save memory."""
     meta = obj.get("metadata") or {}
     kept = {key: meta[key] for key in ("name", "namespace", "uid", "resourceVersion") if key in meta}
     return {"metadata": kept, "spec": {"selector": (obj.get("spec") or {}).get("selector")}}

@@ -1,7 +1,6 @@
-"""Scheduler extenders: web servers that have a say in filtering, scoring, preemption and binding.
+"""Calls scheduler extenders, the webhooks for filtering, scoring, preemption and binding.
 
-Their answers are read like Go reads them, whatever the case of the keys: old ones write ``nodenames``, new
-ones ``NodeNames``.
+Response keys are case-insensitive, as in Go. Old extenders send ``nodenames`` and new ones ``NodeNames``.
 
 Source: k8s.io/kubernetes/pkg/scheduler/extender.go, k8s.io/kube-scheduler/extender/v1.
 """
@@ -27,17 +26,21 @@ from control_plane.scheduler.pod_info import PodInfo, slim_pod
 log = logging.getLogger(__name__)
 
 _TIMEOUT = 5.0
-#: Extenders score from 0 to 10, plug-ins from 0 to 100.
+#: Extenders score from 0 to 10, and plugins from 0 to 100.
 _SCALE = 10
 _WHOLE = "whole"
 
 
 class ManagedResource(Strict, frozen=True):
+    """An extended resource that an extender manages."""
+
     name: str
     ignored_by_scheduler: bool = False
 
 
 class TLSConfig(Strict, frozen=True):
+    """The TLS settings for connections to an extender."""
+
     insecure: bool = False
     server_name: str = ""
     cert_file: str = ""
@@ -89,17 +92,20 @@ class ExtenderConfig(Strict, frozen=True):
             certificate_file="" if tls.cert_data else tls.cert_file,
             key_file="" if tls.key_data else tls.key_file,
             server_name=tls.server_name,
-            # Without a root certificate upstream's scheduler does not check the server's either.
+            # Like upstream, skip verification of the server certificate if no CA is configured.
             insecure=tls.insecure or (self.enable_https and not (tls.ca_file or tls.ca_data)),
         )
 
 
 class ExtenderError(Exception):
-    """An extender did not answer, or not as it should."""
+    """An extender failed, timed out or sent an invalid response."""
 
 
 class Verdict(msgspec.Struct):
-    """What the extenders say of some nodes. ``reasons`` and ``hopeless``: of those that they refuse."""
+    """The nodes that extenders accept, with their scores.
+
+    ``reasons`` explains each rejected node, and ``hopeless`` holds those where preemption cannot help.
+    """
 
     nodes: list[str]
     reasons: dict[str, str] = {}
@@ -108,19 +114,19 @@ class Verdict(msgspec.Struct):
 
 
 class Victims(msgspec.Struct, frozen=True):
-    """Pods that would go from a node, by UID, and how many of them break a budget."""
+    """The UIDs of the pods to preempt on a node, and the number of PDB violations."""
 
     uids: tuple[str, ...]
     violations: int
 
 
 def keep_whole(pod: v1.Pod) -> Object:
-    """For the pods' informer: extenders and plug-ins of one's own are given whole pods."""
+    """An informer transform that also keeps the full pod, for extenders and custom plugins."""
     return {**slim_pod(pod), _WHOLE: pod}
 
 
 def whole(info: PodInfo) -> v1.Pod:
-    """The pod as the API has it, where somebody needs that."""
+    """Returns the full pod if it was kept, or else the reduced one."""
     cached: Mapping[str, Any] = info.pod
     return cached.get(_WHOLE) or info.pod
 
@@ -132,6 +138,8 @@ def _fields(answer: Any) -> dict[str, Any]:
 
 
 class Extender:
+    """The HTTP client for one extender."""
+
     def __init__(self, config: ExtenderConfig) -> None:
         self.config = config
         self._client = Client(config.client(), "kube-scheduler")
@@ -142,7 +150,7 @@ class Extender:
         await self._client.close()
 
     def is_interested(self, info: PodInfo) -> bool:
-        """Whether the pod asks for a resource that the extender manages; without any, it has a say in all."""
+        """Returns whether the pod uses a managed resource. Without any, all pods are of interest."""
         if not self._managed:
             return True
         spec = whole(info).get("spec") or {}
@@ -178,7 +186,10 @@ class Extender:
         return {"Pod": whole(info), "Nodes": {"metadata": {}, "items": [*nodes.values()]}, "NodeNames": None}
 
     async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
-        """Raises ExtenderError."""
+        """Asks the extender which of the nodes can run the pod.
+
+        Raises: ExtenderError.
+        """
         if not self.config.filter_verb:
             return Verdict(list(nodes))
         answer = _fields(await self._ask(self.config.filter_verb, self._about(info, nodes)))
@@ -195,13 +206,19 @@ class Extender:
         return Verdict(names, {**(answer.get("failednodes") or {}), **final}, set(final))
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
-        """Points for nodes. Raises ExtenderError."""
+        """Returns the extender's weighted scores by node name.
+
+        Raises: ExtenderError.
+        """
         answer = await self._ask(self.config.prioritize_verb, self._about(info, nodes))
         found = [_fields(item) for item in answer or ()]
         return {str(item["host"]): int(item["score"]) * self.config.weight * _SCALE for item in found}
 
     async def bind(self, info: PodInfo, node: str) -> None:
-        """Raises ExtenderError."""
+        """Asks the extender to bind the pod to the node.
+
+        Raises: ExtenderError.
+        """
         question = {"PodName": info.name, "PodNamespace": info.namespace, "PodUID": info.uid, "Node": node}
         answer = _fields(await self._ask(self.config.bind_verb, question) or {})
         if answer.get("error"):
@@ -210,9 +227,9 @@ class Extender:
     async def preempt(
         self, info: PodInfo, victims: Mapping[str, Victims], pods: Mapping[str, PodInfo]
     ) -> dict[str, Victims]:
-        """Which of the nodes may be preempted on, and who has to go there. ``pods``: the victims by UID.
+        """Returns the nodes and victims that the extender accepts. ``pods`` holds the victims by UID.
 
-        Raises ExtenderError.
+        Raises: ExtenderError.
         """
         meta = self.config.node_cache_capable
         told = {
@@ -240,7 +257,7 @@ class Extender:
 
 
 class Extenders:
-    """All of them, in the order of the configuration."""
+    """Calls all configured extenders in order and combines their results."""
 
     def __init__(self, configs: Sequence[ExtenderConfig] = ()) -> None:
         self._all = [Extender(config) for config in configs]
@@ -260,11 +277,14 @@ class Extenders:
         ]
 
     def are_asked_about(self, info: PodInfo) -> bool:
-        """Whether any has a say in where the pod goes, or in who has to go for it."""
+        """Returns whether any extender filters, scores or preempts for this pod."""
         return any(self._for(info, verb) for verb in ("filter_verb", "prioritize_verb", "preempt_verb"))
 
     async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
-        """One after the other: each is asked about what the others left. Raises ExtenderError."""
+        """Calls each extender with the nodes that the previous ones accepted.
+
+        Raises: ExtenderError.
+        """
         total = Verdict(list(nodes))
         for extender in self._for(info, "filter_verb"):
             if not total.nodes:
@@ -280,7 +300,7 @@ class Extenders:
         return total
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
-        """The sum of all points. Those that do not answer give none."""
+        """Sums the scores of all extenders, skipping those that fail."""
         asked = self._for(info, "prioritize_verb")
         answers = await asyncio.gather(
             *(extender.prioritize(info, nodes) for extender in asked), return_exceptions=True
@@ -297,7 +317,10 @@ class Extenders:
         return total
 
     async def bind(self, info: PodInfo, node: str) -> bool:
-        """False when none binds this pod. Raises ExtenderError."""
+        """Binds the pod through an extender. Returns False if none does so.
+
+        Raises: ExtenderError.
+        """
         for extender in self._for(info, "bind_verb"):
             try:
                 await extender.bind(info, node)
@@ -312,7 +335,10 @@ class Extenders:
     async def preempt(
         self, info: PodInfo, victims: Mapping[str, Victims], pods: Mapping[str, PodInfo]
     ) -> Mapping[str, Victims]:
-        """Raises ExtenderError."""
+        """Passes the preemption candidates through each extender in turn.
+
+        Raises: ExtenderError.
+        """
         for extender in self._for(info, "preempt_verb"):
             if not victims:
                 break

@@ -1,7 +1,7 @@
-"""Filters: which nodes can run a pod. Each is one vector operation over all nodes; none has side effects.
+"""Filter plugins, which decide which nodes can run a pod.
 
-``FILTERS`` is the ordered table. A filter gives a mask of nodes that pass and, for the message about a pod
-that fits nowhere, the reason for each that does not.
+``FILTERS`` lists them in order. Each evaluates all nodes at once, has no side effects, and returns a mask of
+rejected nodes for each reason. The reasons make up the message for an unschedulable pod.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (nodename, nodeunschedulable, tainttoleration,
 nodeaffinity, nodeports, noderesources, podtopologyspread, interpodaffinity, nodedeclaredfeatures).
@@ -44,7 +44,7 @@ _NO_DOMAIN = "node(s) didn't match pod topology spread constraints (missing requ
 
 
 class StaticMasks(msgspec.Struct, frozen=True):
-    """Node constraints of one equivalence class of pods at one version of the nodes."""
+    """Cached node constraints for one equivalence class of pods and one version of the nodes."""
 
     version: int
     node_name: Mask
@@ -54,7 +54,7 @@ class StaticMasks(msgspec.Struct, frozen=True):
     added_affinity: Mask
     prefer_taints: Ints
     prefer_affinity: Ints
-    #: Whether ``affinity`` or ``taints`` leaves nodes out.
+    #: Whether ``affinity`` or ``taints`` excludes any node.
     has_affinity: bool
     has_taints: bool
     has_prefer_taints: bool
@@ -62,8 +62,10 @@ class StaticMasks(msgspec.Struct, frozen=True):
 
 
 class View:
-    """What filters and scores of a profile look at: the table, caches, labels of namespaces, volumes,
-    devices, and their arguments. ``own``: filters besides ``FILTERS``."""
+    """The cluster state and plugin arguments that one profile's filters and scores read.
+
+    ``own`` holds custom filters in addition to ``FILTERS``.
+    """
 
     def __init__(
         self,
@@ -74,7 +76,7 @@ class View:
         known_devices: Devices | None = None,
         own: Mapping[str, Filter] | None = None,
     ) -> None:
-        #: By name, in the order in which they are asked.
+        #: The filters by name, in evaluation order.
         self.filters: Mapping[str, Filter] = {**FILTERS, **(own or {})}
         self.own = frozenset(own or ())
         self.table = table
@@ -166,19 +168,19 @@ def resources(view: View, info: PodInfo) -> Reasons:
             reasons[f"Insufficient {name}"] = np.full(len(table.alive), name not in claimed)
         else:
             short = table.requested[name] + wanted > allocatable
-            # Of what a node does not have itself, DynamicResources says whether it can be claimed there.
+            # If a node lacks the resource, DynamicResources decides whether a device can provide it.
             reasons[f"Insufficient {name}"] = short & (allocatable > 0) if name in claimed else short
     return reasons
 
 
 def counted_requests(view: View, info: PodInfo) -> Resources:
-    """What a node must have free for the pod."""
+    """Returns the resources that must be free on a node for the pod to fit."""
     ignores = view.arguments.node_resources_fit.ignores
     return {name: wanted for name, wanted in info.requests.items() if wanted > 0 and not ignores(name)}
 
 
 def too_small(view: View, info: PodInfo) -> Mask:
-    """Nodes that could not have the pod if they were empty."""
+    """Returns the nodes that would be too small for the pod even if they were empty."""
     mask = np.zeros(len(view.table.alive), dtype=np.bool_)
     claimed = view.devices.claimed(info)
     for name, wanted in counted_requests(view, info).items():
@@ -188,7 +190,7 @@ def too_small(view: View, info: PodInfo) -> Mask:
 
 
 def spread_eligible(view: View, info: PodInfo, item: Spread) -> Mask | None:
-    """Nodes whose pods count for a constraint; None if all do."""
+    """Returns the nodes whose pods count toward a constraint, or None if all do."""
     static = view.static(info)
     eligible = static.affinity if item.honor_affinity and static.has_affinity else None
     if item.honor_taints and static.has_taints:
@@ -201,7 +203,7 @@ def spread_counter(view: View, info: PodInfo, item: Spread) -> Counter:
 
 
 def spread_totals(view: View, info: PodInfo, item: Spread, eligible: Mask | None) -> Ints:
-    """Pods in each domain of a constraint, on the nodes that count."""
+    """Counts the matching pods on eligible nodes in each topology domain."""
     counter = spread_counter(view, info, item)
     if eligible is None:
         return view.table.per_domain(counter, item.topology_key)
@@ -211,7 +213,7 @@ def spread_totals(view: View, info: PodInfo, item: Spread, eligible: Mask | None
 
 
 def inhabited(codes: Ints, known: int, among: Mask | None) -> Mask:
-    """Which domains have a node, of all or of some; the last place is for nodes without the label."""
+    """Returns which domains contain a node. The last element is for nodes without the label."""
     found = np.zeros(known + 1, dtype=np.bool_)
     found[codes if among is None else codes[among]] = True
     return found
@@ -236,7 +238,7 @@ def pod_topology_spread(view: View, info: PodInfo) -> Reasons:
         found = totals[inhabited(codes, known, eligible)[:-1]]
         least = int(found.min()) if len(found) >= max(item.min_domains, 1) else 0
         own = 1 if item.selector.matches(info.labels) else 0
-        # The last place is for nodes without the label, whose number is -1.
+        # The last element is for nodes without the label, whose code is -1.
         full = np.zeros(known + 1, dtype=np.bool_)
         full[:-1] = totals + own - least > item.max_skew
         skewed |= full[codes]
@@ -247,9 +249,9 @@ def pod_topology_spread(view: View, info: PodInfo) -> Reasons:
 
 
 def domain_totals(view: View, topology_key: str, counter: Counter | TermCounter) -> tuple[Ints, Ints]:
-    """(codes, total of the row's whole domain per row; 0 where the row has no such label)."""
+    """Returns each row's domain code and its domain's total, which is 0 without the label."""
     codes, _ = view.table.domains(topology_key)
-    # The last place is for rows without the label, whose number is -1.
+    # The last element is for rows without the label, whose code is -1.
     totals = np.append(view.table.per_domain(counter, topology_key), 0)
     return codes, totals[codes]
 
@@ -260,7 +262,10 @@ def term_counter(view: View, term: Term) -> Counter:
 
 
 def inter_pod_affinity(view: View, info: PodInfo) -> Reasons:
-    """A node is told the first of the reasons: pods that repel one another would have two."""
+    """Applies required pod affinity and anti-affinity.
+
+    Each node gets only its first reason, since mutual anti-affinity would otherwise report two.
+    """
     reasons: Reasons = {}
     if info.affinity:
         reasons[_NO_FRIENDS] = ~_attracted(view, info)
@@ -283,7 +288,7 @@ def _but_for(mask: Mask, told: Reasons) -> Mask:
 
 
 def _attracted(view: View, info: PodInfo) -> Mask:
-    """Nodes whose domains, for every term, have a pod that satisfies all terms."""
+    """Returns the nodes whose domain for each term has a pod that matches all terms."""
     key = "terms " + " ".join(term.key for term in info.affinity)
     selective = any(term.namespace_selector is not None for term in info.affinity)
     counter = view.table.counter(key, by_terms(info.affinity, view.namespace_labels), selective)
@@ -294,7 +299,7 @@ def _attracted(view: View, info: PodInfo) -> Mask:
         anywhere += int(view.table.per_domain(counter, term.topology_key).sum())
         attracted &= totals > 0
         labelled &= codes >= 0
-    # The first pod of a group that attracts itself may go anywhere the topology keys exist.
+    # The first pod of a group with affinity to itself may use any node with the topology keys.
     labels = view.namespace_labels(info.namespace)
     if anywhere == 0 and all(term.matches(info.namespace, info.labels, labels) for term in info.affinity):
         return labelled
@@ -302,7 +307,7 @@ def _attracted(view: View, info: PodInfo) -> Mask:
 
 
 def _existing_anti_affinity(view: View, info: PodInfo) -> Mask | None:
-    """Domains of pods that do not want this one near them."""
+    """Returns the nodes that the anti-affinity of existing pods forbids for this pod."""
     result: Mask | None = None
     labels = view.namespace_labels(info.namespace)
     for counter in view.table.anti_terms.values():
@@ -344,7 +349,7 @@ FILTERS: dict[str, Filter] = {
     "NodeDeclaredFeatures": node_declared_features,
 }
 
-#: Failures that no eviction of pods can mend.
+#: Plugins whose rejections preemption cannot resolve.
 UNRESOLVABLE = frozenset(
     (
         "NodeUnschedulable",
@@ -357,12 +362,15 @@ UNRESOLVABLE = frozenset(
         "NodeDeclaredFeatures",
     )
 )
-#: The same, of plug-ins whose other failures may be mended.
+#: Unresolvable reasons from plugins whose other rejections can be resolved.
 _UNRESOLVABLE_REASONS = frozenset((_NO_FRIENDS, _NO_DOMAIN))
 
 
 class FilterResult(msgspec.Struct, frozen=True):
-    """``fits``: nodes that passed everything. ``unresolvable``: nodes that preemption cannot help."""
+    """The feasible nodes (``fits``) and why the others were rejected.
+
+    ``unresolvable`` marks the nodes where preemption cannot help.
+    """
 
     fits: Mask
     reasons: dict[str, int]
@@ -371,9 +379,11 @@ class FilterResult(msgspec.Struct, frozen=True):
 
 
 def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | None = None) -> FilterResult:
-    """Every node is told the reasons of the first filter it fails, as upstream's per-node loop does.
+    """Runs the enabled filters on all nodes, or on those in ``only``.
 
-    ``only``: the nodes to look at, if not all. Raises PluginFault: the pod asks for something impossible.
+    As in upstream, a node reports the reasons of the first filter that it fails.
+
+    Raises: PluginFault if a plugin fails or the pod's request is invalid.
     """
     fits = view.table.alive.copy() if only is None else view.table.alive & only
     unresolvable = ~view.table.alive
@@ -392,7 +402,7 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
                 if name in UNRESOLVABLE or reason in _UNRESOLVABLE_REASONS or name in view.own:
                     unresolvable |= hit
         if failed_here.any():
-            # Nobody knows what a plug-in of one's own looks at: any change may change its mind.
+            # A custom plugin's inputs are unknown, so any cluster change must requeue the pod.
             plugins.add(EXTENDER if name in view.own else name)
             fits &= ~failed_here
             if not fits.any():

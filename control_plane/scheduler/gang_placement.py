@@ -1,4 +1,4 @@
-"""The pods of a gang get their nodes at once, at least ``minCount`` of them, or none does.
+"""Gang scheduling: places at least ``minCount`` pods of a PodGroup together, or none.
 
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one_podgroup.go.
 """
@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 
 
 class GangPlacer:
+    """Schedules a gang's pending pods in one cycle, and preempts for the gang if needed."""
+
     def __init__(
         self,
         gangs: Gangs,
@@ -43,7 +45,7 @@ class GangPlacer:
         budgets: Callable[[], Sequence[Object]],
         preempts: Callable[[PodInfo], bool],
     ) -> None:
-        """``preempts``: whether the profile of a pod may have others make room."""
+        """Creates the placer. ``preempts`` returns whether a pod may preempt others."""
         self._gangs = gangs
         self._binder = binder
         self._decider = decider
@@ -52,12 +54,12 @@ class GangPlacer:
         self._preempts = preempts
 
     async def _try(self, items: Sequence[Queued]) -> list[Decision]:
-        """Where each of its pods goes. Those that fit count on their nodes."""
+        """Returns a decision for each pod and assumes those that fit."""
         decisions = []
         for item in items:
             decision = await self._decider.alone(item.info)
             if self._binder.queue.get(item.info.uid) is not item:
-                # It was deleted, or somebody else bound it, while an extender was thinking.
+                # The pod was deleted or bound by someone else during an extender call.
                 decision = Decision("")
             decisions.append(decision)
             if decision.node:
@@ -65,7 +67,7 @@ class GangPlacer:
         return decisions
 
     async def place(self, gang: Gang, first: Queued, group: asyncio.TaskGroup) -> None:
-        """All pods of a gang that wait, at once: at least ``minCount`` get nodes, or none does."""
+        """Schedules all pending pods of a gang. Either it reaches ``minCount`` or none is bound."""
         moves, items = self._binder.queue.moves, self._gangs.take(gang, first)
         for item in items:
             item.tried = first.tried
@@ -83,7 +85,7 @@ class GangPlacer:
             chosen = await self._make_room(gang, items)
         ALGORITHM.observe(time.perf_counter() - first.tried)
         group.create_task(self._tell_group(self._gangs.get(gang.key), decisions, enough))
-        # Its pods wait for that: tried before, they would not know that their room is being made.
+        # The pods wait for the evictions. An earlier retry would not see that preemption is in progress.
         evicted = group.create_task(self._evict_for(first.info, chosen)) if chosen else None
         for item, decision in zip(items, decisions, strict=True):
             if self._binder.queue.get(item.info.uid) is not item:
@@ -99,12 +101,12 @@ class GangPlacer:
             group.create_task(self._binder.reject(item, decision, moves, evicted))
 
     async def _make_room(self, gang: Gang, items: Sequence[Queued]) -> tuple[PodInfo, ...]:
-        """Who has to go for a gang; its pods are expected where they would fit then."""
+        """Returns the victims to preempt for a gang, and nominates nodes for its pods."""
         if not all(self._preempts(item.info) for item in items):
             return ()
         nodes = {item.info.nominated_node for item in items} - {""}
         if any(info.deleting for node in nodes for info in self._binder.table.on(node)):
-            return ()  # Its room is still being made.
+            return ()  # Earlier victims are still terminating.
         try:
             opinions = [await self._decider.opinion(item.info) for item in items]
         except ExtenderError as error:
@@ -136,7 +138,7 @@ class GangPlacer:
         return found
 
     async def tell_group_of(self, info: PodInfo, decision: Decision) -> None:
-        """What became of a pod in a group without ``minCount``: its first place is the group's."""
+        """Updates a PodGroup without ``minCount``, which counts as scheduled once any pod is."""
         await self._tell_group(self._gangs.get(key_of_group(info)), [decision], bool(decision.node))
 
     async def _tell_group(self, group: Object, decisions: Sequence[Decision], enough: bool) -> None:
@@ -148,7 +150,7 @@ class GangPlacer:
             log.warning("PodGroup %s: %s", key_of(group), error)
 
     async def _evict_for(self, info: PodInfo, chosen: Sequence[PodInfo]) -> bool:
-        """Whether all were told to go."""
+        """Evicts the victims and returns whether all requests succeeded."""
         told = True
         for victim in chosen:
             try:
@@ -160,7 +162,7 @@ class GangPlacer:
 
 
 def _for_any_change(decision: Decision) -> FilterResult:
-    """Of a pod that fits, whose gang does not."""
+    """Builds a result that retries a pod on any change, for when it fits but its gang does not."""
     if decision.result is not None:
         return msgspec.structs.replace(decision.result, plugins=frozenset({EXTENDER}))
     nowhere = np.zeros(0, dtype=np.bool_)

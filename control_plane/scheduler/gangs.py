@@ -1,8 +1,7 @@
-"""Pods that are placed together or not at all: who is in which PodGroup, and who has to go for a group.
+"""Tracks PodGroup membership and selects preemption victims for gangs.
 
-A group with the policy ``gang`` waits until it has ``minCount`` pods. Then places are looked for all of them
-at once; if fewer than ``minCount`` fit, none gets one. All of this is only there where the feature
-GenericWorkload is on.
+A group with the ``gang`` policy waits until it has ``minCount`` pods, which are then scheduled together. If
+fewer fit, none is bound. This requires the GenericWorkload feature gate.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/gangscheduling, schedule_one_podgroup.go,
 framework/preemption/podgrouppreemption.go.
@@ -37,11 +36,13 @@ from control_plane.scheduler.queue import Queued, SchedulingQueue
 TOO_FEW: Final = "waiting for minCount pods from a gang to be scheduled"
 _SCHEDULED: Final = "PodGroupInitiallyScheduled"
 _ALL: Final = "all pods in a single pod group"
-#: Seconds that are spent on sparing victims one by one.
+#: The time limit in seconds for reprieving victims one by one.
 _SPARING: Final = 0.5
 
 
 class Gang(msgspec.Struct, frozen=True):
+    """A PodGroup with the ``gang`` scheduling policy."""
+
     key: ObjectKey
     min_count: int
     priority: int
@@ -54,7 +55,7 @@ def key_of_group(info: PodInfo) -> ObjectKey:
 def condition_of(
     group: Object, decisions: Sequence[Decision], now: datetime, *, enough: bool
 ) -> Object | None:
-    """What the PodGroup is to say of a try; None if it says so, or was placed before."""
+    """Returns the PodGroup's new condition, or None if it is unchanged or already true."""
     current = get_condition(group, _SCHEDULED) or {}
     failed = any(one.reason == SCHEDULER_ERROR for one in decisions if not one.node)
     wanted = {
@@ -70,12 +71,12 @@ def condition_of(
 
 
 def goes_together(group: Object | None) -> bool:
-    """Whether its pods are disrupted together."""
+    """Returns whether the group's pods must be disrupted together."""
     return (((group or {}).get("spec") or {}).get("disruptionMode") or {}).get("all") is not None
 
 
 class Gangs:
-    """What is known of groups and their pods."""
+    """Tracks the members of PodGroups and holds pods in the queue until their gang is complete."""
 
     def __init__(self, groups: Informer, queue: SchedulingQueue, table: NodeTable) -> None:
         self._groups = groups
@@ -87,7 +88,7 @@ class Gangs:
         groups.on_change(lambda group: self._wake(key_of(group)))
 
     def notice(self, uid: str, key: ObjectKey) -> None:
-        """A pod of a group is there."""
+        """Registers a pod as a member of a group."""
         if uid not in self._group_of:
             self._group_of[uid] = key
             self._members[key].add(uid)
@@ -104,7 +105,7 @@ class Gangs:
         return self._groups.lister.by_key(key) or {}
 
     def of(self, info: PodInfo) -> Gang | None:
-        """The gang that a pod is in; None for groups whose pods are placed one by one."""
+        """Returns the pod's gang, or None if the pod is scheduled individually."""
         group = self._groups.lister.by_key(key_of_group(info)) if info.group else None
         spec = (group or {}).get("spec") or {}
         policy = (spec.get("schedulingPolicy") or {}).get("gang")
@@ -113,7 +114,7 @@ class Gangs:
         return Gang(key_of_group(info), int(policy["minCount"]), int(spec.get("priority") or 0))
 
     def _is_held(self, info: PodInfo) -> bool:
-        """Whether a pod is not to be tried yet: its group is missing, or has too few pods."""
+        """Returns whether the pod must wait because its group is missing or has too few pods."""
         if not info.group:
             return False
         if self._groups.lister.by_key(key_of_group(info)) is None:
@@ -126,24 +127,24 @@ class Gangs:
             self._queue.release(uid)
 
     def take(self, gang: Gang, first: Queued) -> list[Queued]:
-        """All of its pods that wait for a node, the most important first, out of the queue."""
+        """Takes the gang's pending pods from the queue, highest priority first."""
         others = (self._queue.take(uid) for uid in self._members.get(gang.key, ()) if uid != first.info.uid)
         found = [first, *(item for item in others if item is not None)]
         return sorted(found, key=lambda item: (-item.info.priority, item.added, item.info.name))
 
     def placed(self, gang: Gang) -> int:
-        """How many of its pods have a node."""
+        """Counts the gang's pods that have a node."""
         return sum(bool(self._table.where(uid)) for uid in self._members.get(gang.key, ()))
 
     def unit_of(self, info: PodInfo) -> Unit:
-        """A pod that has a node, and those that have to go with it."""
+        """Returns a scheduled pod and the pods that must be evicted with it."""
         if not info.group or not goes_together(self._groups.lister.by_key(key_of_group(info))):
             return (info,)
         others = (self._table.info(uid) for uid in self._members.get(key_of_group(info), ()))
         return tuple(sorted((other for other in others if other is not None), key=importance)) or (info,)
 
     def units(self, gang: Gang, budgets: Sequence[Budget]) -> list[Unit]:
-        """Pods of lower priority that could go, the least important first, and those that no budget holds."""
+        """Returns the possible victims: those without PDB protection first, then by rising importance."""
         table = self._table
         weaker = [
             info
@@ -160,7 +161,7 @@ class Gangs:
         )
 
     def contradiction(self, gang: Gang, items: Sequence[Queued]) -> str:
-        """In what the pods of a gang do not agree; empty if they do."""
+        """Returns how the gang's pods are inconsistent, or an empty string."""
         placed = (self._table.info(uid) for uid in self._members.get(gang.key, ()))
         first = items[0].info
         for info in (*(item.info for item in items), *(info for info in placed if info is not None)):
@@ -177,9 +178,10 @@ class Gangs:
 
 
 def victims(table: NodeTable, units: Sequence[Unit], fits: Callable[[], bool]) -> tuple[PodInfo, ...]:
-    """Who has to go so that a group fits; nobody if that would not help. The table is left as it was.
+    """Returns the pods to evict so that a gang fits, or none if that would not help.
 
-    The fewest of the least important are found by halves; then those that are in nobody's way stay.
+    A binary search finds the shortest sufficient prefix of ``units``, and unnecessary victims are then
+    reprieved. The table is restored afterwards.
     """
     nodes = {info.uid: table.where(info.uid) for unit in units for info in unit}
 

@@ -1,4 +1,4 @@
-"""The scheduler's figures, under upstream's names.
+"""The scheduler's Prometheus metrics, with upstream's names.
 
 Source: k8s.io/kubernetes/pkg/scheduler/metrics.
 """

@@ -1,8 +1,8 @@
-"""Which nodes satisfy a pod's node selector, node affinity and tolerations? Pure, for all of them at once, as
-masks over the label columns of the table.
+"""Evaluates node selectors, node affinity and tolerations for all nodes at once.
 
-The masks look at each distinct label value or set of taints once, so that their cost hardly depends on the
-number of nodes; they are cached per equivalence class of pods until the nodes change.
+Each distinct label value or set of taints is checked once, so the cost barely depends on the number of nodes.
+The resulting masks are cached for each equivalence class of pods until the nodes change.
+
 Source: k8s.io/component-helpers/scheduling/corev1 (nodeaffinity, helpers.go).
 """
 
@@ -50,7 +50,7 @@ def tolerates_unschedulable(info: PodInfo) -> bool:
 
 def expression_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
     column = table.column(expression["key"])
-    # The last place is for nodes without the label, whose number is -1.
+    # The last element is for nodes without the label, whose code is -1.
     hit = np.zeros(len(column.numbers) + 1, dtype=np.bool_)
     if expression["operator"] in ("In", "NotIn"):
         for value in expression.get("values") or ():
@@ -68,7 +68,7 @@ def expression_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) ->
 
 
 def field_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
-    """Only ``metadata.name`` can be asked for."""
+    """Evaluates a ``matchFields`` requirement. The only supported field is ``metadata.name``."""
     mask = np.zeros(len(table.alive), dtype=np.bool_)
     for value in expression.get("values") or ():
         row = table.index.get(value)
@@ -78,7 +78,7 @@ def field_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask
 
 
 def term_mask(term: v1.NodeSelectorTerm, table: NodeTable) -> Mask:
-    """A NodeSelectorTerm; an empty one matches nothing."""
+    """Evaluates a NodeSelectorTerm. An empty term matches no node."""
     expressions, fields = term.get("matchExpressions") or (), term.get("matchFields") or ()
     mask = np.full(len(table.alive), bool(expressions or fields), dtype=np.bool_)
     for item in expressions:
@@ -89,7 +89,7 @@ def term_mask(term: v1.NodeSelectorTerm, table: NodeTable) -> Mask:
 
 
 def required_mask(affinity: v1.NodeAffinity, table: NodeTable) -> Mask:
-    """Required node affinity."""
+    """Returns the nodes that satisfy the required node affinity."""
     required = affinity.get(REQUIRED)
     mask = np.full(len(table.alive), required is None, dtype=np.bool_)
     for term in (required or {}).get("nodeSelectorTerms") or ():
@@ -98,7 +98,7 @@ def required_mask(affinity: v1.NodeAffinity, table: NodeTable) -> Mask:
 
 
 def node_mask(info: PodInfo, table: NodeTable) -> Mask:
-    """Node selector and required node affinity."""
+    """Returns the nodes that satisfy both the node selector and the required node affinity."""
     mask = required_mask(info.node_affinity, table)
     for key, value in info.node_selector.items():
         mask &= expression_mask({"key": key, "operator": "In", "values": [value]}, table)
@@ -118,7 +118,7 @@ def preferences(affinity: v1.NodeAffinity, table: NodeTable) -> Ints:
 
 
 def taint_masks(info: PodInfo, table: NodeTable) -> tuple[Mask, Ints]:
-    """(nodes whose taints are tolerated, number of PreferNoSchedule taints that are not)."""
+    """Returns the tolerated nodes, and each node's count of untolerated PreferNoSchedule taints."""
     tolerated = np.array(
         [untolerated_of(info, taints) is None for taints in table.taint_sets], dtype=np.bool_
     )

@@ -1,11 +1,10 @@
-"""Nodes as columns: one row a node, one NumPy array a property, so that a filter or score is one vector
-operation.
+"""Stores nodes in columns, so that a filter or score is a single vector operation.
 
-Rows are reused through a free list; ``alive`` tells which count. Everything that pods add up to (requests,
-ports, counts per selector and per affinity term) is kept up to date as pods come and go, never recomputed per
-decision.
+Each node is a row and each property is a NumPy array. Rows are reused through a free list, and ``alive``
+marks those in use. Totals over pods (requests, ports, selector and affinity counts) are updated incrementally
+and never recomputed for a decision.
 
-Source: DESIGN (columns); semantics of k8s.io/kubernetes/pkg/scheduler/framework/types.go (NodeInfo).
+Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (NodeInfo).
 """
 
 from __future__ import annotations
@@ -36,16 +35,16 @@ _CHANGES = 10_000
 
 
 class Domains(msgspec.Struct, eq=False):
-    """Sums of a counter over the domains of topology keys, as of one state of the nodes' labels."""
+    """Caches a counter's totals by topology domain for one version of the node labels."""
 
     state: tuple[int, int] = (-1, -1)
     totals: dict[str, Any] = {}
 
 
 class Counter(msgspec.Struct, eq=False):
-    """How many pods of each node satisfy ``matches``; kept up to date by the table.
+    """The number of pods on each node that satisfy ``matches``. The table keeps it current.
 
-    ``by_namespace``: the condition also asks for the labels of the pod's namespace.
+    ``by_namespace`` means that the predicate also depends on namespace labels.
     """
 
     matches: Callable[[PodInfo], bool]
@@ -55,7 +54,7 @@ class Counter(msgspec.Struct, eq=False):
 
 
 class TermCounter(msgspec.Struct, eq=False):
-    """How many pods of each node *carry* an affinity term."""
+    """The number of pods on each node that specify a given affinity term."""
 
     term: Term
     counts: Any
@@ -64,7 +63,7 @@ class TermCounter(msgspec.Struct, eq=False):
 
 
 class Column(msgspec.Struct, eq=False):
-    """One label of the nodes: the number of each row's value (-1: none), and the number of each value."""
+    """One node label, encoded as an integer for each row. The code is -1 if the label is absent."""
 
     codes: Any
     numbers: dict[str, int]
@@ -74,6 +73,8 @@ class Column(msgspec.Struct, eq=False):
 
 
 class NodeTable:
+    """The scheduler's cache of nodes and of the pods that are bound or assumed on them."""
+
     def __init__(self) -> None:
         self._rows = _FIRST_ROWS
         self._free = list(range(_FIRST_ROWS - 1, -1, -1))
@@ -92,11 +93,11 @@ class NodeTable:
         self._where: dict[str, tuple[int, PodInfo]] = {}
         #: How many pods there are of each priority.
         self.priorities: dict[int, int] = {}
-        #: Pods on nodes that are not known (yet), by node, and their nodes.
+        #: Pods whose node is not known, indexed by node name and by pod UID.
         self._orphans: dict[str, dict[str, PodInfo]] = {}
         self._orphan_nodes: dict[str, str] = {}
         self._columns: dict[str, Column] = {}
-        #: Each row's number in ``taint_sets``.
+        #: Each row's index in ``taint_sets``.
         self.taint_codes: Ints = self._zeros()
         self.taint_sets: list[list[v1.Taint]] = [[]]
         self._taint_numbers: dict[bytes, int] = {b"[]": 0}
@@ -104,12 +105,13 @@ class NodeTable:
         self.anti_terms: dict[str, TermCounter] = {}
         self.affinity_terms: dict[str, TermCounter] = {}
         self.preferred_terms: dict[str, TermCounter] = {}
-        #: Moves when labels, taints, the set of nodes or that of resources change: what caches depend on.
+        #: Incremented when labels, taints, the set of nodes or the set of resources change, to invalidate
+        #: caches.
         self.static_version = 0
         self._columns_dropped = 0
-        #: Moves, by image, when a node gets or loses it.
+        #: Incremented for an image when a node gains or loses it.
         self.image_versions: dict[str, int] = {}
-        #: Rows whose resources or pods changed, the latest last, from change number ``changes_from`` on.
+        #: A log of the rows whose resources or pods changed. It starts at change ``changes_from``.
         self.changes: list[int] = []
         self.changes_from = 0
         self.changes_kept = _CHANGES
@@ -155,7 +157,7 @@ class NodeTable:
         if static:
             self._set_static(row, node)
         if new:
-            # Pods may have been told before their node.
+            # Events for pods can arrive before the event for their node.
             for info in list(self._orphans.get(name, {}).values()):
                 self.add_pod(info, name)
         return changed
@@ -263,7 +265,7 @@ class NodeTable:
         self.static_version += 1
 
     def column(self, key: str) -> Column:
-        """A label of all nodes; made once, then kept up to date."""
+        """Returns a label's column, which is built on first use and then kept current."""
         column = self._columns.get(key)
         if column is None:
             if len(self._columns) >= _COLUMNS:
@@ -275,30 +277,29 @@ class NodeTable:
         return column
 
     def domains(self, topology_key: str) -> tuple[Ints, int]:
-        """For a topology key: each row's domain number (-1: the node lacks the label), and how many numbers
-        there are."""
+        """Returns each row's domain code (-1 without the label) and the number of codes."""
         column = self.column(topology_key)
         return column.codes, len(column.numbers)
 
     # --- pods
 
     def info(self, uid: str) -> PodInfo | None:
-        """A pod as it is counted."""
+        """Returns the cached information about a pod that is on a known node."""
         found = self._where.get(uid)
         return found[1] if found is not None else None
 
     def where(self, uid: str) -> str:
-        """Name of the node that a pod counts on; empty for none."""
+        """Returns the name of the pod's node, or an empty string."""
         found = self._where.get(uid)
         return self.names[found[0]] if found is not None else ""
 
     def on(self, node: str) -> list[PodInfo]:
-        """The pods that count on a node."""
+        """Returns the pods that are bound or assumed on a node."""
         row = self.index.get(node)
         return [] if row is None else list(self.pods[row].values())
 
     def add_pod(self, info: PodInfo, node_name: str) -> bool:
-        """Counts a pod on a node (again, if it moved or changed). False when the node is not known (yet)."""
+        """Adds, updates or moves a pod. Returns False if its node is not known yet."""
         row = self.index.get(node_name)
         self.remove_pod(info.uid)
         if row is None:
@@ -370,7 +371,7 @@ class NodeTable:
                     totals[code] += sign
 
     def per_domain(self, counter: Counter | TermCounter, topology_key: str) -> Ints:
-        """A counter's sum for each domain of a topology key; added up once, then kept up to date."""
+        """Returns a counter's total for each topology domain, computed once and then kept current."""
         codes, known = self.domains(topology_key)
         domains, state = counter.domains, (self.static_version, self._columns_dropped)
         if domains.state != state:
@@ -383,7 +384,7 @@ class NodeTable:
         return totals
 
     def counter(self, key: str, matches: Callable[[PodInfo], bool], by_namespace: bool = False) -> Counter:
-        """Pods per node that satisfy a condition; counted once over all pods, then kept up to date."""
+        """Returns the counter for a pod predicate, computed once and then kept current."""
         counter = self.counters.get(key)
         if counter is None:
             if len(self.counters) >= 500:
@@ -396,7 +397,7 @@ class NodeTable:
         return counter
 
     def forget_namespaces(self) -> None:
-        """The labels of a namespace changed: what asks for them is counted anew when it is next needed."""
+        """Drops the counters that depend on namespace labels, so that they are rebuilt on next use."""
         self.counters = {key: counter for key, counter in self.counters.items() if not counter.by_namespace}
 
 
@@ -421,7 +422,7 @@ def declared_features(node: v1.Node | None) -> list[str]:
 
 
 def in_namespace(namespace: str, selector: LabelSelector) -> Callable[[PodInfo], bool]:
-    """Condition for a counter: pods of one namespace that match a selector and are not going away."""
+    """Returns a predicate for the non-terminating pods of a namespace that match a selector."""
 
     def matches(info: PodInfo) -> bool:
         return info.namespace == namespace and not info.deleting and bool(selector.matches(info.labels))
@@ -430,12 +431,12 @@ def in_namespace(namespace: str, selector: LabelSelector) -> Callable[[PodInfo],
 
 
 def by_claim(namespace: str, claim: str) -> Callable[[PodInfo], bool]:
-    """Condition for a counter: pods that have a PersistentVolumeClaim."""
+    """Returns a predicate for the pods that use a PVC."""
     return lambda info: info.namespace == namespace and claim in info.claims
 
 
 def by_term(term: Term, namespace_labels: Callable[[str], Mapping[str, str]]) -> Callable[[PodInfo], bool]:
-    """Condition for a counter: pods that an affinity term selects."""
+    """Returns a predicate for the pods that match an affinity term."""
 
     def matches(info: PodInfo) -> bool:
         return term.matches(info.namespace, info.labels, namespace_labels(info.namespace))
@@ -446,7 +447,7 @@ def by_term(term: Term, namespace_labels: Callable[[str], Mapping[str, str]]) ->
 def by_terms(
     terms: tuple[Term, ...], namespace_labels: Callable[[str], Mapping[str, str]]
 ) -> Callable[[PodInfo], bool]:
-    """Condition for a counter: pods that every one of some affinity terms selects."""
+    """Returns a predicate for the pods that match all of the affinity terms."""
 
     def matches(info: PodInfo) -> bool:
         labels = namespace_labels(info.namespace)

@@ -1,6 +1,7 @@
-"""Pods that are expected on a node and not there yet: their victims are still going, or others said so.
+"""Tracks nominated pods, which are expected to run on a node but are not bound yet.
 
-Their room is not free for pods of lower or equal priority, in decisions as in the search for victims.
+A nomination comes from preemption or from another component. It reserves capacity against pods of lower or
+equal priority, during both filtering and preemption.
 
 Source: k8s.io/kubernetes/pkg/scheduler/backend/queue/nominator.go, framework/runtime/framework.go
 (RunFilterPluginsWithNominatedPods).
@@ -18,12 +19,14 @@ from control_plane.scheduler.pod_info import PodInfo
 
 
 class Nominations:
+    """The pending pods that have a nominated node."""
+
     def __init__(self, table: NodeTable) -> None:
         self._table = table
         self._pods: dict[str, PodInfo] = {}
 
     def put(self, info: PodInfo, node: str) -> None:
-        """From now on the pod is expected on a node, or on none."""
+        """Nominates a node for the pod. An empty name clears the nomination."""
         info.nominated_node = node
         if node:
             self._pods[info.uid] = info
@@ -31,15 +34,15 @@ class Nominations:
             self.drop(info.uid)
 
     def drop(self, uid: str) -> bool:
-        """The pod has a node, or is gone. Tells whether it was expected somewhere."""
+        """Forgets a bound or deleted pod, and returns whether it had a nomination."""
         return self._pods.pop(uid, None) is not None
 
     def on(self, node: str) -> list[str]:
-        """UIDs of the pods that are expected on a node."""
+        """Returns the UIDs of the pods that are nominated for a node."""
         return [uid for uid, info in self._pods.items() if info.nominated_node == node]
 
     def rivals(self, info: PodInfo) -> list[PodInfo]:
-        """Whose room a pod must leave alone."""
+        """Returns the nominated pods of equal or higher priority, whose capacity this pod must not use."""
         return [
             other
             for uid, other in self._pods.items()
@@ -50,7 +53,7 @@ class Nominations:
         ]
 
     def weaker(self, info: PodInfo, node: str) -> list[PodInfo]:
-        """Pods of lower priority that are expected on a node."""
+        """Returns the lower-priority pods that are nominated for a node."""
         return [
             other
             for other in self._pods.values()
@@ -61,9 +64,9 @@ class Nominations:
 def filter_nodes(
     view: View, info: PodInfo, enabled: Sequence[str], rivals: Sequence[PodInfo], only: Mask | None = None
 ) -> FilterResult:
-    """``run_filters`` with other pods where they are expected.
+    """Runs the filters as if the nominated pods were already on their nodes.
 
-    A pod that needs others near it has to fit without them as well, since they may never come.
+    A pod with affinity or spread constraints must also fit without them, because they may never be bound.
     """
     if not rivals:
         return run_filters(view, info, enabled, only)

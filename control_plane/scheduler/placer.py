@@ -1,9 +1,9 @@
-"""Where a pod goes, quickly: what was found for one pod is kept for all that ask for the same.
+"""The fast path for choosing a node, which reuses results across equivalent pods.
 
-Of what filters and scores say, most hangs on a node's own resources, labels, taints and images. It is kept by
-kind of pod, and only the rows that changed since are looked at again, by the same functions. The rest (ports,
-volumes, spreading, affinity between pods) is asked for anew each time, and costs nothing where it does not
-matter. ``Placer`` decides as ``run_filters`` and ``run_scores`` do.
+Most filters and scores depend only on a node's own resources, labels, taints and images. Their results are
+cached for each equivalence class of pods, and only changed rows are evaluated again. The other plugins
+(ports, volumes, spreading, pod affinity) always run, and return early if they do not apply. The outcome is
+the same as with ``run_filters`` and ``run_scores``.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.scores import SCORES, best_row
 
-#: Filters that look at the node alone; the first four only at what ``static_version`` stands for.
+#: Filters that depend on a single node. The first four change only with ``static_version``.
 _LOCAL_FILTERS = frozenset(
     ("NodeUnschedulable", "NodeName", "TaintToleration", "NodeAffinity", "NodeResourcesFit")
 )
 _LOCAL_SCORES = frozenset(("NodeResourcesFit", "NodeResourcesBalancedAllocation", "ImageLocality"))
-#: Weighted points of plug-ins of one's own.
+#: Returns the weighted scores of the custom plugins.
 OwnScores = Callable[[PodInfo, Mask], Ints]
 _KINDS = 100
 _JUDGED = 10_000
-#: So many rows are quicker looked at one by one: pods of a DaemonSet have one each.
+#: Up to this many rows are faster to evaluate one by one. A DaemonSet pod has just one.
 _FEW = 4
 
 
 class _Known(msgspec.Struct, eq=False):
-    """Of one kind of pod: the rows that fit, their scores (-1 for the others), and as of when.
+    """The cached feasible rows and scores (-1 if infeasible) for one equivalence class of pods.
 
-    ``allowed`` and ``images`` are the parts that do not change with a node's pods; ``columns`` is what the
-    rest is made of, and ``judged`` what became of rows by what stood in them: nodes are often alike.
+    ``allowed`` and ``images`` do not depend on a node's pods. ``columns`` holds the inputs of a row's result,
+    and ``judged`` memoizes results by those inputs, because many nodes are identical.
     """
 
     static_version: int
@@ -56,7 +56,7 @@ class _Known(msgspec.Struct, eq=False):
 
 
 class _Rows(msgspec.Struct):
-    """Some rows of the table, for functions that read nothing else of it."""
+    """A slice of the node table with only the resource columns."""
 
     alive: Mask
     allocatable: Mapping[str, Ints]
@@ -72,7 +72,7 @@ class _Part(msgspec.Struct):
 
 
 class Placer:
-    """For one profile."""
+    """Chooses nodes for the pods of one profile, using cached results."""
 
     def __init__(self, view: View, profile: ProfileSettings, own: OwnScores | None = None) -> None:
         self._view = view
@@ -83,7 +83,7 @@ class Placer:
         self._known: dict[object, _Known] = {}
 
     def place(self, info: PodInfo, pick: Callable[[Ints], int]) -> int:
-        """The row of the node that the pod gets; -1 if none fits. ``pick`` chooses among equals."""
+        """Returns the row of the best node, or -1 if none fits. ``pick`` breaks ties."""
         known = self._look_up(info)
         fits = known.fits
         for name in self._filters:
@@ -162,7 +162,7 @@ class Placer:
         return known
 
     def _catch_up(self, known: _Known, info: PodInfo) -> None:
-        """Looks again at the rows that changed."""
+        """Re-evaluates the rows that have changed."""
         table = self._view.table
         if len(known.judged) > _JUDGED:
             known.judged.clear()
@@ -184,7 +184,7 @@ class Placer:
         return bool(fits[0]), int(totals[0])
 
     def _judge(self, view: View, info: PodInfo, allowed: Mask, images: Ints | int) -> tuple[Mask, Ints]:
-        """(which rows fit, their scores) as far as both hang on the nodes alone."""
+        """Returns the feasible rows and their scores according to the node-local plugins."""
         fits = allowed.copy()
         if "NodeResourcesFit" in self._profile.filters:
             for failed in filters.resources(view, info).values():
@@ -200,7 +200,7 @@ class Placer:
 
 
 def _names(info: PodInfo) -> set[str]:
-    """Resources that matter to a pod."""
+    """Returns the names of the resources that affect the pod's placement."""
     return {"cpu", "memory", "ephemeral-storage", "pods", *info.requests}
 
 

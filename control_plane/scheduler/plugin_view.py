@@ -1,4 +1,4 @@
-"""What plug-ins of the cluster's own see and may answer: a pod, and all nodes as read-only columns.
+"""The API for custom plugins, which receive a pod and read-only columns for all nodes.
 
 Source: docs/scheduler-plugins.md.
 """
@@ -27,12 +27,16 @@ from control_plane.scheduler.pod_info import PodInfo
 log = logging.getLogger(__name__)
 
 _MOST: Final = 100
-#: Seconds that a plug-in may hold a pod back at most. Source: upstream's framework/runtime (maxTimeout).
+#: The timeout of a permit plugin in seconds. Source: upstream's framework/runtime (maxTimeout).
 PERMIT_SECONDS: Final = 15 * 60.0
 
 
 class Pod(msgspec.Struct, frozen=True):
-    """``requests``: cpu in thousandths, all others whole; ``object``: all of it, not to be changed."""
+    """The pod that is being scheduled.
+
+    ``requests`` has CPU in millicores and other resources in whole units. ``object`` is the full Pod and must
+    not be modified.
+    """
 
     name: str
     namespace: str
@@ -45,8 +49,7 @@ class Pod(msgspec.Struct, frozen=True):
 
 
 class Nodes:
-    """One row a node. Rows without a node are among them: they have no name, and what is said of them does
-    not count."""
+    """All nodes, one in each row. Unused rows have an empty name, and their results are ignored."""
 
     def __init__(self, table: NodeTable) -> None:
         self._table = table
@@ -59,35 +62,35 @@ class Nodes:
         return tuple(self._table.names)
 
     def allocatable(self, resource: str) -> Ints:
-        """What each node has for pods."""
+        """Returns each node's allocatable amount of a resource."""
         return self._column(self._table.allocatable, resource)
 
     def requested(self, resource: str) -> Ints:
-        """What its pods ask for."""
+        """Returns how much of a resource the pods on each node request."""
         return self._column(self._table.requested, resource)
 
     def free(self, resource: str) -> Ints:
         return self.allocatable(resource) - self.requested(resource)
 
     def has(self, label: str, value: str | None = None) -> Mask:
-        """Nodes with a label, or with this value of it."""
+        """Returns the nodes that have a label, optionally with a specific value."""
         column = self._table.column(label)
         if value is None:
             return np.asarray(column.codes >= 0)
         return np.asarray(column.codes == column.numbers.get(value, -2))
 
     def groups(self, label: str) -> Ints:
-        """A number for each value of a label; -1 for nodes that lack it."""
+        """Returns a code for each node's value of a label, or -1 if the node lacks it."""
         return _read_only(self._table.column(label).codes)
 
     def pods(self, namespace: str, labels: Mapping[str, str]) -> Ints:
-        """How many pods of a namespace with these labels each node has."""
+        """Counts the pods on each node that are in the namespace and have the labels."""
         key = f"own {namespace} {msgspec.json.encode(dict(labels), order='sorted').decode()}"
         selector = from_object({"matchLabels": dict(labels)})
         return _read_only(self._table.counter(key, in_namespace(namespace, selector)).counts)
 
     def node(self, row: int) -> v1.Node:
-        """The whole Node, not to be changed. Slow for many."""
+        """Returns the full Node, which must not be modified. Calling this for many rows is slow."""
         return self._table.nodes[row] or {}
 
     def _column(self, columns: Mapping[str, Ints], resource: str) -> Ints:
@@ -116,7 +119,7 @@ def pod_of(info: PodInfo) -> Pod:
 
 
 class Running:
-    """A plug-in of a profile at work. One that cannot be loaded fails whatever it is asked."""
+    """Calls a custom plugin and validates its results. If loading failed, every call fails."""
 
     def __init__(self, plugin: OwnPlugin) -> None:
         self.name = plugin.name
@@ -132,7 +135,10 @@ class Running:
         self.filters, self.scores, self.permits = (name in has for name in ("filter", "score", "permit"))
 
     def reasons(self, view: View, info: PodInfo) -> Reasons:
-        """A filter like the others. Raises: PluginFault."""
+        """Runs the plugin's filter and returns the result in the format of the built-in filters.
+
+        Raises: PluginFault.
+        """
         fits = np.asarray(self._ask("filter", info, Nodes(view.table)))
         if fits.dtype != np.bool_ or fits.shape != view.table.alive.shape:
             raise PluginFault(self.name, "filter", "the result is not one boolean for each row")
@@ -140,7 +146,7 @@ class Running:
         return {str(reason): ~fits}
 
     def score(self, view: View, info: PodInfo, fits: Mask) -> Ints | int:
-        """0 to 100 for each row. A fault is told, and gives no node any points."""
+        """Returns a score from 0 to 100 for each row. After an error, it logs and returns zero."""
         try:
             points = np.asarray(self._ask("score", info, Nodes(view.table)))
             if points.shape not in ((), fits.shape) or points.dtype.kind not in "iufb":
@@ -156,7 +162,10 @@ class Running:
             return 0
 
     async def permit(self, info: PodInfo, node: str) -> str:
-        """Empty, or why the pod must not go to this node now. Raises: PluginFault."""
+        """Returns why the pod may not be bound to the node now, or an empty string.
+
+        Raises: PluginFault.
+        """
         try:
             answer = self._ask("permit", info, node)
             if inspect.isawaitable(answer):

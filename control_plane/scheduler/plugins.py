@@ -1,5 +1,7 @@
-"""Names and weights of the plug-ins, apart from their code: a scheduler that waits for the lease reads its
-configuration without loading NumPy, which is a quarter of its memory.
+"""The names and default weights of the built-in plugins.
+
+They are separate from the implementations so that a standby scheduler can read its configuration without
+loading NumPy, which accounts for a quarter of its memory.
 
 Source: k8s.io/kubernetes/pkg/scheduler/apis/config/v1/default_plugins.go.
 """
@@ -43,11 +45,11 @@ SCORES = {
 }
 
 PREEMPTION = "DefaultPreemption"
-#: Plug-ins that do neither; all but preemption are always on.
+#: Plugins that neither filter nor score. All except preemption are always enabled.
 OTHERS = ("DefaultBinder", PREEMPTION, "PrioritySort", "SchedulingGates")
-#: Of the feature GenericWorkload.
+#: Requires the GenericWorkload feature gate.
 GANGS = "GangScheduling"
-#: Upstream's others, of features that are off and of earlier releases: one may be switched off all the same.
+#: Upstream plugins from disabled features and earlier releases. A profile may still disable them.
 ABSENT = (
     GANGS,
     "AzureDiskLimits",
@@ -61,8 +63,10 @@ ABSENT = (
 
 
 class ProfileSettings(msgspec.Struct, frozen=True):
-    """Enabled filters in order, scores with their weights, whether others may have to go, arguments, and
-    plug-ins of one's own, which come after the others."""
+    """A resolved profile: ordered filters, score weights, preemption and plugin arguments.
+
+    ``own`` holds the custom plugins, which run after the built-in ones.
+    """
 
     filters: tuple[str, ...]
     scores: dict[str, int]

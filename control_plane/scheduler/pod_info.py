@@ -1,4 +1,4 @@
-"""What the scheduler reads of a pod, parsed once: requests, constraints, tolerations, ports.
+"""Parses a pod's requests, constraints, tolerations and ports once for the scheduler.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/types.go (PodInfo).
 """
@@ -26,8 +26,7 @@ from control_plane.scheduler.requests import Resources, amount, nonzero, pod_req
 
 
 class Term(msgspec.Struct, frozen=True):
-    """An inter-pod (anti-)affinity term. ``key`` identifies equal terms; empty ``namespaces`` with
-    ``all_namespaces`` means every one."""
+    """A pod affinity or anti-affinity term. Equal terms have the same ``key``."""
 
     key: str
     selector: LabelSelector
@@ -48,8 +47,11 @@ class Term(msgspec.Struct, frozen=True):
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """One topology spread constraint. ``hard``: DoNotSchedule; ``default``: not the pod's own wish, so nodes
-    without the topology key are welcome too."""
+    """A topology spread constraint.
+
+    ``hard`` means DoNotSchedule. ``default`` marks a system default, which also accepts nodes without the
+    topology key.
+    """
 
     key: str
     selector: LabelSelector
@@ -63,6 +65,8 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class Port(msgspec.Struct, frozen=True):
+    """A host port that a pod uses."""
+
     ip: str
     protocol: str
     port: int
@@ -74,13 +78,13 @@ class Port(msgspec.Struct, frozen=True):
 
 
 class PodInfo(msgspec.Struct, eq=False):
-    """``static_key``: equal for pods whose node constraints (selector, affinity, tolerations, name) are
-    equal. ``kind``: equal for those that also ask for the same resources and images. ``claims`` are those of
-    volumes, by name; ``resource_claims`` the pod's entries for claims of devices. ``extended``: resources
-    that a claim may stand for. ``gated``: there is a scheduling gate, or a claim that is still to be made out
-    of its template.
+    """The scheduling properties of a pod. CPU is in millicores, other resources in whole units.
 
-    Requests are in base units: cpu in milli, all others whole.
+    - ``static_key`` is equal for pods with the same node selector, affinity, tolerations and node name.
+    - ``kind`` is equal if they also have the same requests and images.
+    - ``claims`` holds PVC names, and ``resource_claims`` the entries of ``spec.resourceClaims``.
+    - ``extended`` lists the extended resources that a ResourceClaim could provide.
+    - ``gated`` means that the pod has a scheduling gate or waits for a claim from a template.
     """
 
     uid: str
@@ -114,7 +118,7 @@ class PodInfo(msgspec.Struct, eq=False):
     pod: v1.Pod
     #: Name of its PodGroup.
     group: str = ""
-    #: Targets of iSCSI disks that it names itself, and whether it only reads them.
+    #: The target of each inline iSCSI volume, and whether it is read-only.
     disks: tuple[tuple[str, bool], ...] = ()
     #: ``status.startTime``, or a text that sorts after every timestamp. Preemption reads it for many pods.
     started: str = ""
@@ -165,7 +169,7 @@ _CONTAINER = ("image", "ports", "resources", "restartPolicy", "restartPolicyRule
 
 
 def slim_pod(pod: v1.Pod) -> v1.Pod:
-    """Only what the scheduler reads: a tenth of a pod, of which it keeps every one in memory."""
+    """Keeps only the fields that the scheduler reads, about a tenth, because it caches every pod."""
     meta, spec, status = pod.get("metadata") or {}, pod.get("spec") or {}, pod.get("status") or {}
     kept: v1.PodSpec = _some(spec, _SPEC)
     for key, statuses in _CONTAINER_LISTS:
@@ -187,18 +191,18 @@ def slim_pod(pod: v1.Pod) -> v1.Pod:
 def _slim_container(container: v1.Container) -> v1.Container:
     kept = _some(container, _CONTAINER)
     if any("/" in name for name in (container.get("resources") or {}).get("requests") or ()):
-        # What a claim may stand for: it tells whose devices are whose.
+        # The name is needed to map the devices of extended resources to containers.
         kept["name"] = container["name"]
     return kept
 
 
 def nominated_node_of(pod: v1.Pod) -> str:
-    """Where the pod is expected to go, as its status says."""
+    """Returns ``status.nominatedNodeName``, or an empty string."""
     return str((pod.get("status") or {}).get("nominatedNodeName") or "")
 
 
 def is_preempted(info: PodInfo) -> bool:
-    """Whether a scheduler has told the pod to go, and it is going."""
+    """Returns whether the pod is terminating because a scheduler preempted it."""
     condition = get_condition(info.pod, _DISRUPTION) or {}
     return info.deleting and condition.get("status") == "True" and condition.get("reason") == _PREEMPTED
 
@@ -209,8 +213,9 @@ def _count_resize(
     status: v1.PodStatus,
     statuses: list[v1.ContainerStatus],
 ) -> None:
-    """While a container's resources change it counts with the most of what it asks for, has been allocated
-    and has; what it asks for is left out when its node can never have it.
+    """Counts each resizing container at the maximum of its desired, allocated and actual requests.
+
+    The desired requests are ignored if the resize is infeasible.
 
     Source: k8s.io/component-helpers/resource/helpers.go (PodRequests, UseStatusResources).
     """
@@ -310,7 +315,7 @@ def parse(pod: v1.Pod) -> PodInfo:
 
 
 def _features(containers: Iterable[v1.Container]) -> Iterable[str]:
-    """What the pod asks of its node's kubelet.
+    """Yields the declared node features that the pod requires.
 
     Source: k8s.io/component-helpers/nodedeclaredfeatures/features (those that are on by default).
     """
@@ -331,7 +336,7 @@ def _ports(spec: v1.PodSpec) -> Iterable[Port]:
 def _merged_selector(
     selector: v1.LabelSelector, keys: Iterable[str], labels: Mapping[str, str], operator: str
 ) -> v1.LabelSelector:
-    """``matchLabelKeys`` and ``mismatchLabelKeys``: the incoming pod's own values, added as requirements."""
+    """Adds the pod's values for ``matchLabelKeys`` or ``mismatchLabelKeys`` to a selector."""
     base = selector.copy()
     extra: list[v1.LabelSelectorRequirement] = [
         {"key": key, "operator": operator, "values": [labels[key]]} for key in keys if key in labels
@@ -390,7 +395,7 @@ def _pod_affinity(
 def spread_of(
     item: v1.TopologySpreadConstraint, namespace: str, labels: Mapping[str, str], *, default: bool = False
 ) -> Spread:
-    """A topology spread constraint as a pod with these labels means it."""
+    """Parses a topology spread constraint for a pod with the given labels."""
     selector = _merged_selector(
         item.get("labelSelector") or {}, item.get("matchLabelKeys") or (), labels, "In"
     )

@@ -1,4 +1,6 @@
-"""What pods ask for, as /metrics/resources shows it; while a container is resized, what it counts with.
+"""Exports pod requests and limits at /metrics/resources.
+
+During a resize, a container reports the requests that the scheduler accounts for.
 
 Source: k8s.io/kubernetes/pkg/scheduler/metrics/resources.
 """
@@ -24,7 +26,7 @@ _MEANING: Final = (
 
 
 class PodResources:
-    """Of the pods of a scheduler that leads; of none while it waits for the lease."""
+    """Collects metrics from the pod cache. A standby scheduler has no cache and reports none."""
 
     PATH: Final = "/metrics/resources"
 
@@ -36,7 +38,7 @@ class PodResources:
 
 
 def figures(pods: Sequence[v1.Pod]) -> Iterable[GaugeMetricFamily]:
-    """``pods``: those that have not ended."""
+    """Yields the request and limit metrics. ``pods`` must not include terminated pods."""
     for name, of, meaning in (
         ("kube_pod_resource_request", pod_requests, "Resources requested by workloads on the cluster"),
         ("kube_pod_resource_limit", pod_limits, "Resources limit for workloads on the cluster"),

@@ -1,4 +1,4 @@
-"""What the scheduler writes to pods and says about them: conditions, nominations, evictions, events.
+"""The scheduler's API writes: bindings, conditions, nominations, evictions and Events.
 
 Source: k8s.io/kubernetes/pkg/scheduler/schedule_one.go (handleSchedulingFailure), framework/preemption
 (executor.go).
@@ -22,6 +22,8 @@ SCHEDULER_ERROR = "SchedulerError"
 
 
 class PodWriter:
+    """Writes scheduling outcomes to pods and PodGroups."""
+
     def __init__(
         self,
         client: Client,
@@ -29,7 +31,7 @@ class PodWriter:
         clock: Clock,
         recorders: Mapping[str, EventRecorder] | None = None,
     ) -> None:
-        """``recorders``: of profiles that have one of their own; events say who wrote them."""
+        """Creates the writer. ``recorders`` lets each profile be the source of its own Events."""
         self._client = client
         self._recorder = recorder
         self._recorders = recorders or {}
@@ -40,7 +42,10 @@ class PodWriter:
         recorder.event({"apiVersion": "v1", "kind": "Pod", **info.pod}, kind, reason, message)
 
     async def bind(self, info: PodInfo, node: str) -> None:
-        """Raises StatusError, Unavailable."""
+        """Binds the pod to the node through the ``binding`` subresource.
+
+        Raises: StatusError, Unavailable.
+        """
         binding = {
             "apiVersion": "v1",
             "kind": "Binding",
@@ -50,7 +55,10 @@ class PodWriter:
         await self._client.create(PODS, binding, info.namespace, name=info.name, subresource="binding")
 
     async def evict(self, victim: PodInfo, preemptor: PodInfo, node: str) -> None:
-        """Raises StatusError, Unavailable. A victim that is gone already is no error."""
+        """Marks a victim as preempted and deletes it. A pod that no longer exists is ignored.
+
+        Raises: StatusError, Unavailable.
+        """
         condition: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
@@ -71,9 +79,9 @@ class PodWriter:
         self.event(victim, "Normal", "Preempted", f"Preempted by pod {preemptor.uid} on node {node}")
 
     async def rejected(self, info: PodInfo, reason: str, message: str) -> None:
-        """Writes the PodScheduled condition and where the pod is expected, unless the pod says so already.
+        """Writes the PodScheduled condition and the nominated node if they have changed.
 
-        Raises StatusError, Unavailable.
+        Raises: StatusError, Unavailable.
         """
         current = get_condition(info.pod, "PodScheduled") or {}
         status: Object = {}
@@ -96,7 +104,10 @@ class PodWriter:
         await self._patch(info, {**status, **_nomination(info)})
 
     async def group_tried(self, group: Object, condition: Object) -> None:
-        """Writes what became of a gang. Raises StatusError, Unavailable."""
+        """Writes the outcome of a scheduling attempt to the PodGroup's status.
+
+        Raises: StatusError, Unavailable.
+        """
         patch = {"metadata": {"uid": uid_of(group)}, "status": {"conditions": [condition]}}
         try:
             await self._client.patch(
@@ -112,13 +123,16 @@ class PodWriter:
                 raise
 
     async def nominated(self, info: PodInfo) -> None:
-        """Writes where the pod is expected, and nothing else. Raises StatusError, Unavailable."""
+        """Writes only the pod's nominated node.
+
+        Raises: StatusError, Unavailable.
+        """
         await self._patch(info, _nomination(info))
 
     async def _patch(self, info: PodInfo, status: Object) -> None:
         if not status:
             return
-        # The UID keeps a pod that was made anew under the name from getting this.
+        # The UID prevents patching a pod that was recreated with the same name.
         patch = {"metadata": {"uid": info.uid}, "status": status}
         try:
             await self._client.patch(
@@ -130,7 +144,7 @@ class PodWriter:
 
 
 def _is_gone(error: StatusError) -> bool:
-    """The pod is not there any more, or another one has its name."""
+    """Returns whether the object was deleted or replaced by another with the same name."""
     return is_not_found(error) or is_conflict(error)
 
 

@@ -1,7 +1,8 @@
-"""Preemption: which pods of lower priority would have to go for a pod that fits nowhere. Pure.
+"""Selects the lower-priority pods to evict for an unschedulable pod. It does no I/O.
 
-For each candidate node all lower-priority pods are taken away; if the pod fits then, as many as possible are
-put back, disruption budgets first, highest priority first. The node that hurts least wins.
+On each candidate node, it simulates removing all lower-priority pods. If the pod then fits, as many as
+possible are reprieved: first those that a PDB protects, then by descending priority. The node with the least
+disruption wins.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/preemption, plugins/defaultpreemption.
 """
@@ -26,12 +27,12 @@ _NOT_HELPFUL = "Preemption is not helpful for scheduling"
 _ABOVE_ZERO = 1 << 31
 
 
-#: Pods that only go together, the most important first. Most are alone.
+#: Pods that must be evicted together, the most important first. Usually a single pod.
 Unit = tuple[PodInfo, ...]
 
 
 class Budget(msgspec.Struct):
-    """A PodDisruptionBudget, how many disruptions it still allows, and pods it has counted as gone."""
+    """A PodDisruptionBudget with its remaining disruptions and its already disrupted pods."""
 
     namespace: str
     selector: LabelSelector
@@ -48,7 +49,7 @@ class Budget(msgspec.Struct):
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """``victims``: the most important first."""
+    """A node where preemption would work, with its victims in descending importance."""
 
     node: str
     victims: tuple[PodInfo, ...]
@@ -56,8 +57,11 @@ class Candidate(msgspec.Struct, frozen=True):
 
     @property
     def cost(self) -> tuple[object, ...]:
-        """Fewest violated budgets, lowest highest priority, lowest sum, fewest victims, latest start of the
-        first of the highest priority."""
+        """The sort key for choosing among candidates, where lower is better.
+
+        It compares PDB violations, the highest victim priority, the sum of priorities and the number of
+        victims. The latest start time of the most important victim breaks ties.
+        """
         highest = self.victims[0].priority
         return (
             self.violations,
@@ -69,7 +73,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """``reasons``: why the nodes that are no candidates are none, with their number."""
+    """The preemption candidates, and the number of other nodes for each rejection reason."""
 
     candidates: tuple[Candidate, ...]
     reasons: dict[str, int]
@@ -80,12 +84,12 @@ def _descending(text: str) -> tuple[int, ...]:
 
 
 def importance(info: PodInfo) -> tuple[int, str, str]:
-    """Sorts pods by falling priority, and the longest running first."""
+    """Sorts pods by descending priority, then the longest-running first."""
     return -info.priority, info.started, info.uid
 
 
 def importance_of_unit(unit: Unit) -> tuple[object, ...]:
-    """The same for pods that go together: groups are more important than single pods, large ones most."""
+    """Sorts eviction units by priority, then groups before single pods, then larger groups first."""
     return -unit[0].priority, not unit[0].group, -len(unit), unit[0].started, unit[0].uid
 
 
@@ -98,7 +102,7 @@ def alone(info: PodInfo) -> Unit:
 
 
 def budgets_of(objects: Sequence[Object]) -> list[Budget]:
-    """Those without a selector, or with an empty one, hold nothing back here."""
+    """Parses PodDisruptionBudgets. A missing or empty selector protects no pods here."""
     return [
         Budget(
             namespace_of(item),
@@ -111,15 +115,17 @@ def budgets_of(objects: Sequence[Object]) -> list[Budget]:
 
 
 def _helpless(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> Mask:
-    """Nodes that cannot have the pod whoever leaves them."""
+    """Returns the nodes where no eviction can make the pod fit."""
     if "NodeResourcesFit" not in enabled:
         return result.unresolvable
     return result.unresolvable | filters.too_small(view, info)
 
 
 def not_eligible(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> str:
-    """Why the pod may not preempt: its policy, or earlier victims on its nominated node are still going.
-    Empty when it may."""
+    """Returns why the pod may not preempt, or an empty string.
+
+    Either its policy forbids it, or earlier victims on its nominated node are still terminating.
+    """
     if preemption_policy(info) == "Never":
         return "not eligible due to preemptionPolicy=Never."
     row = view.table.index.get(info.nominated_node, -1)
@@ -142,14 +148,13 @@ def find(
     unit_of: Callable[[PodInfo], Unit] = alone,
     only_best: bool = False,
 ) -> Found:
-    """Nodes where room could be made. The table is the same afterwards.
+    """Finds the nodes where preemption would make the pod fit. The table is left unchanged.
 
-    Args:
-        result: where the pod does not fit, and where nothing can help it.
-        rivals: pods of at least its priority that are expected somewhere.
-        offset: which of the nodes to begin with.
-        unit_of: a pod and those that have to go with it, wherever they are.
-        only_best: skips the nodes that cannot be better than a candidate that was already found.
+    - ``result`` is the pod's failed filter result.
+    - ``rivals`` are the nominated pods of equal or higher priority.
+    - ``offset`` selects the node to start with.
+    - ``unit_of`` returns a pod and the pods that must be evicted with it, on any node.
+    - ``only_best`` skips the nodes that cannot be better than a candidate that was already found.
     """
     table = view.table
     rows = list(rows_of(table.alive & ~_helpless(view, info, result, enabled)))
@@ -219,7 +224,7 @@ def best(candidates: Sequence[Candidate]) -> Candidate | None:
 def _on_node(
     room: Room, node: str, units: Sequence[Unit], budgets: Sequence[Budget]
 ) -> Candidate | Sequence[str]:
-    """Who has to go, or why that does not help."""
+    """Returns the victims on one node, or the reasons why preemption does not help there."""
     for unit in units:
         room.take(unit)
     problems = room.problems()
@@ -239,7 +244,7 @@ def _on_node(
 
 
 def held_back(pods: Sequence[PodInfo], budgets: Sequence[Budget]) -> set[str]:
-    """UIDs of pods whose eviction would break a budget, if they went in this order."""
+    """Returns the UIDs of the pods whose eviction, in this order, would violate a PDB."""
     left = [msgspec.structs.replace(budget) for budget in budgets]
     held = set()
     for info in pods:

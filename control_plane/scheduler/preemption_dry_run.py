@@ -1,8 +1,8 @@
-"""Taking pods away from a node for trial: would another one fit then?
+"""Simulates removing pods from a node to see whether a preemptor would fit.
 
-Most pods matter to others by their resources and ports alone, which is counted on paper. What filters that
-look beyond the node say is asked for once for all nodes, and again only when a pod comes or goes that matters
-to them too: it is then taken out of the table, where they see it, and put back at the end.
+Most victims matter only through their resources and ports, which are tracked without changing the node table.
+The other filters run once for all nodes, and again only for a victim that affects them. Such a victim is
+removed from the table and restored at the end.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ _ON_PAPER = ("NodePorts", "NodeResourcesFit")
 
 
 class Trials:
-    """For one pod. ``rivals``: pods that are expected somewhere, whose room it must leave alone."""
+    """The state that one preemptor's dry runs share across nodes.
+
+    ``rivals`` are the nominated pods whose capacity it must not use.
+    """
 
     def __init__(
         self, view: View, info: PodInfo, enabled: Sequence[str], rivals: Sequence[PodInfo] = ()
@@ -30,8 +33,10 @@ class Trials:
         self.at_first = list(self.look())
 
     def look(self) -> Iterator[Reasons]:
-        """What each filter that looks beyond the node says now, with the rivals in place; and without them,
-        where the pod may depend on others that never come."""
+        """Runs all filters except those for resources and ports, with the nominated pods in place.
+
+        If the pod could depend on them, the filters also run without them, because they may never be bound.
+        """
         table = self.view.table
         for other in self.rivals:
             table.add_pod(other, other.nominated_node)
@@ -45,7 +50,7 @@ class Trials:
             yield from (self.view.filters[name](self.view, self.info) for name in self._beyond)
 
     def matters(self, other: PodInfo) -> bool:
-        """Whether a pod matters to this one by more than its resources and ports."""
+        """Returns whether another pod affects the preemptor beyond resources and ports."""
         info, labels_of = self.info, self.view.namespace_labels
         if (info.claims and other.claims) or (info.disks and other.disks):
             return True
@@ -66,7 +71,7 @@ class Trials:
 
 
 def _first_reasons(found: Iterable[Reasons], row: int) -> Sequence[str]:
-    """Why the first filter that refuses a node does so."""
+    """Returns the reasons of the first filter that rejects a node."""
     for reasons in found:
         here = [reason for reason, failed in reasons.items() if failed[row]]
         if here:
@@ -75,7 +80,7 @@ def _first_reasons(found: Iterable[Reasons], row: int) -> Sequence[str]:
 
 
 class Room:
-    """One node, on which pods are taken away and put back. ``restore`` has to be called at the end."""
+    """Simulates removing and re-adding pods on one node. Call ``restore`` when done."""
 
     def __init__(self, trials: Trials, row: int) -> None:
         self._trials, self._row = trials, row
@@ -89,16 +94,16 @@ class Room:
         self._free = {name: int(table.allocatable[name][row] - table.requested[name][row]) for name in wanted}
         self._ports = info.ports if trials.has_ports else ()
         self._used = dict(table.ports[row]) if self._ports else {}
-        #: What filters that look beyond the node say of it, until that may have changed.
+        #: The cached reasons of the other filters, or None if they must run again.
         self._said: Sequence[str] | None = _first_reasons(trials.at_first, row)
-        #: Out of the table, with their nodes.
+        #: The pods that were removed from the table, with their nodes.
         self._taken: dict[str, tuple[PodInfo, str]] = {}
         for other in trials.rivals:
             if other.nominated_node == self._node:
                 self._count(other, -1)
 
     def take(self, pods: Iterable[PodInfo]) -> None:
-        """Some may be on other nodes."""
+        """Simulates evicting pods, which may be on other nodes."""
         table = self._trials.view.table
         for other in pods:
             node = table.where(other.uid)
@@ -126,7 +131,7 @@ class Room:
                 self._used[port] = self._used.get(port, 0) - sign
 
     def problems(self) -> Sequence[str]:
-        """Why the pod does not fit as it is now: the reasons of the first filter that it fails."""
+        """Returns the reasons of the first filter that the preemptor currently fails."""
         if self._ports:
             used = [port for port, count in self._used.items() if count > 0]
             if any(mine.clashes(port) for port in used for mine in self._ports):

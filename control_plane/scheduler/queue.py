@@ -1,7 +1,9 @@
-"""The scheduling queue: pods to try now, pods that back off, pods that wait for the cluster to change.
+"""The scheduling queue, with its active, backoff and unschedulable pods.
 
-Source: k8s.io/kubernetes/pkg/scheduler/backend/queue (scheduling_queue.go, active_queue.go): 1 s to 10 s
-back-off, which ends early when nobody else is there; five minutes at most in the unschedulable pool.
+By default, backoff grows from 1 to 10 seconds and ends early when the scheduler is idle. An unschedulable pod
+waits for a cluster change, but for at most five minutes.
+
+Source: k8s.io/kubernetes/pkg/scheduler/backend/queue (scheduling_queue.go, active_queue.go).
 """
 
 from __future__ import annotations
@@ -23,14 +25,17 @@ _MAX_UNSCHEDULABLE = 300.0
 _LATEST = 1000
 
 
-#: Stands among the plug-ins that rejected a pod for extenders and plug-ins of one's own, whose minds any
-#: change may change.
+#: The plugin name recorded for rejections by extenders and custom plugins. Any cluster change requeues such a
+#: pod.
 EXTENDER = "Extender"
 
 
 class Queued(msgspec.Struct, eq=False):
-    """A pod in the queue. ``plugins``: which filters rejected it last; ``tried``: when its last try began;
-    ``hurried``: it is to be tried again as soon as this try has ended."""
+    """A pending pod and its scheduling history.
+
+    ``plugins`` rejected it in its last attempt, which began at ``tried``. ``hurried`` requests a retry as
+    soon as the current attempt ends.
+    """
 
     info: PodInfo
     attempts: int = 0
@@ -42,11 +47,13 @@ class Queued(msgspec.Struct, eq=False):
 
 
 def _helps(item: Queued, plugins: frozenset[str] | None) -> bool:
-    """Whether a change may help a pod that waits: one that concerns these plug-ins, or all."""
+    """Returns whether a change that affects these plugins (None for all) could help the pod."""
     return plugins is None or bool(item.plugins & plugins) or EXTENDER in item.plugins
 
 
 class SchedulingQueue:
+    """Hands out pending pods by priority and decides when failed pods are retried."""
+
     def __init__(
         self,
         clock: Clock,
@@ -60,7 +67,7 @@ class SchedulingQueue:
         self._max_backoff = max_backoff
         self._max_unschedulable = max_unschedulable
         self._active: list[tuple[int, float, int, str]] = []
-        #: Those that were rejected, and those that met an error.
+        #: Backoff heaps for rejected pods and for pods whose attempt ended in an error.
         self._backoff: list[tuple[float, int, str]] = []
         self._errors: list[tuple[float, int, str]] = []
         self._pods: dict[str, Queued] = {}
@@ -70,9 +77,9 @@ class SchedulingQueue:
         self._wake = asyncio.Event()
         self._flying: set[str] = set()
         self._moves = 0
-        #: Whom the latest moves were for, the last one last.
+        #: The plugins that each recent cluster event affects, oldest first.
         self._latest: deque[frozenset[str] | None] = deque(maxlen=_LATEST)
-        #: Whether a pod is not to be tried yet, besides its scheduling gates.
+        #: An additional gate: a pod is not scheduled while this returns True.
         self.held: Callable[[PodInfo], bool] = lambda info: False
 
     def __len__(self) -> int:
@@ -88,11 +95,11 @@ class SchedulingQueue:
 
     @property
     def moves(self) -> int:
-        """Counts cluster events: a pod that failed while one happened is not put aside, but tried again."""
+        """Counts cluster events, so that a pod is retried if one occurred during its attempt."""
         return self._moves
 
     def add(self, info: PodInfo) -> None:
-        """A new pending pod, or a changed one."""
+        """Adds or updates a pending pod."""
         known = self._pods.get(info.uid)
         if known is not None:
             known.info = info
@@ -120,7 +127,7 @@ class SchedulingQueue:
         self._land(uid)
 
     def _fly(self, uid: str) -> Queued:
-        """The pod is being tried from now on."""
+        """Marks the pod as in flight and counts the attempt."""
         self._state[uid] = "in-flight"
         self._flying.add(uid)
         item = self._pods[uid]
@@ -144,7 +151,7 @@ class SchedulingQueue:
         return None
 
     def _try_pop_early(self) -> Queued | None:
-        """With nothing else to do there is no reason to let a pod that was rejected back off."""
+        """Ends a rejected pod's backoff early if no other pod is in flight."""
         while self._backoff and not self._flying:
             _, _, uid = heapq.heappop(self._backoff)
             if self._state.get(uid) == "backoff":
@@ -152,12 +159,12 @@ class SchedulingQueue:
         return None
 
     def release(self, uid: str) -> None:
-        """What ``held`` says of a pod may have changed."""
+        """Re-evaluates ``held`` for a gated pod."""
         if self._state.get(uid) == "gated":
             self._activate(self._pods[uid])
 
     def take(self, uid: str) -> Queued | None:
-        """A pod that is to be tried now, whatever it waits for; None if it is being tried already."""
+        """Takes a pod out of turn. Returns None if it is in flight, gated or unknown."""
         if self._state.get(uid) not in ("active", "backoff", "unschedulable"):
             return None
         self._unschedulable.pop(uid, None)
@@ -172,11 +179,11 @@ class SchedulingQueue:
             await self._wake.wait()
 
     def done(self, uid: str) -> None:
-        """The pod is bound: forget it."""
+        """Removes a pod that has been bound."""
         self.delete(uid)
 
     def requeue(self, item: Queued, plugins: frozenset[str], moves_before: int) -> None:
-        """A pod that fits nowhere waits for the cluster to change; one that met an error backs off."""
+        """Requeues a failed pod. It waits for a cluster change if unschedulable, or else backs off."""
         uid = item.info.uid
         if uid not in self._pods:
             return
@@ -193,7 +200,7 @@ class SchedulingQueue:
         self._land(uid)
 
     def _may_have_helped(self, item: Queued, moves: int) -> bool:
-        """Whether one of so many latest moves was for the pod."""
+        """Returns whether any of the last ``moves`` cluster events could help the pod."""
         latest = itertools.islice(reversed(self._latest), moves)
         return moves > len(self._latest) or any(_helps(item, plugins) for plugins in latest)
 
@@ -211,7 +218,7 @@ class SchedulingQueue:
             self._wake.set()
 
     def hurry(self, uid: str) -> None:
-        """What the pod waits for has happened, or never will: it is tried without backing off."""
+        """Retries a pod without backoff, because it has nothing left to wait for."""
         state = self._state.get(uid)
         if state in ("unschedulable", "backoff"):
             self._activate(self._pods[uid])
@@ -219,7 +226,7 @@ class SchedulingQueue:
             self._pods[uid].hurried = True
 
     def move_all(self, plugins: frozenset[str] | None = None) -> None:
-        """Something changed that may help: pods rejected by one of ``plugins`` (or all) try again."""
+        """Requeues the pods that one of ``plugins`` rejected, or all unschedulable pods if None."""
         self._moves += 1
         self._latest.append(plugins)
         for item in list(self._unschedulable.values()):
@@ -227,7 +234,7 @@ class SchedulingQueue:
                 self._back_off(item)
 
     async def run(self) -> None:
-        """Moves pods on when their time has come."""
+        """Activates pods when their backoff or their time as unschedulable expires."""
         while True:
             await self._clock.sleep(0.1 if self._backoff or self._errors else 0.5)
             now = self._clock.monotonic()

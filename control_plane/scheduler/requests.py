@@ -1,4 +1,4 @@
-"""What a pod asks of its node, in base units: cpu in milli, all others whole.
+"""Computes a pod's requests and limits, with CPU in millicores and the rest in whole units.
 
 Source: k8s.io/component-helpers/resource (PodRequests, PodLimits), pkg/scheduler/util/pod_resources.go.
 """
@@ -49,14 +49,14 @@ def _max(total: Resources, other: Mapping[str, int]) -> None:
 def pod_requests(
     spec: v1.PodSpec, container_requests: Callable[[v1.Container], Resources] = _container
 ) -> Resources:
-    """What a pod needs: containers and sidecars together, or the largest init step, plus overhead."""
+    """Returns the larger of the running containers' and the init phase's requests, plus overhead."""
     total = _together(spec, container_requests, "requests")
     _add(total, _amounts(spec.get("overhead")))
     return total
 
 
 def pod_limits(spec: v1.PodSpec) -> Resources:
-    """What a pod may use; overhead counts where there is a limit."""
+    """Returns the pod's limits. Overhead is added only to resources that have a limit."""
     total = _together(spec, _limits, "limits")
     overhead = _amounts(spec.get("overhead"))
     _add(total, {name: value for name, value in overhead.items() if total.get(name)})
@@ -66,7 +66,7 @@ def pod_limits(spec: v1.PodSpec) -> Resources:
 def _together(
     spec: v1.PodSpec, read: Callable[[v1.Container], Resources], of: Literal["requests", "limits"]
 ) -> Resources:
-    """``read``: what one container counts with; what the pod says as a whole under ``of`` goes before."""
+    """Aggregates ``read`` over the containers. Pod-level resources take precedence."""
     total: Resources = {}
     for container in spec.get("containers") or ():
         _add(total, read(container))
@@ -86,7 +86,7 @@ def _together(
 
 
 def nonzero(container: v1.Container) -> Resources:
-    """What a container counts with in scores."""
+    """Returns a container's CPU and memory requests for scoring, with defaults for missing ones."""
     requests = (container.get("resources") or {}).get("requests") or {}
     return {
         "cpu": quantity.milli_value(str(requests["cpu"])) if "cpu" in requests else DEFAULT_MILLI_CPU,

@@ -1,4 +1,4 @@
-"""Scores by what nodes have and what is asked of them: by strategy, and by balance. Vectors over all nodes.
+"""The NodeResourcesFit and NodeResourcesBalancedAllocation scores, for all nodes at once.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/noderesources (resource_allocation.go,
 least_allocated.go, most_allocated.go, requested_to_capacity_ratio.go, balanced_allocation.go).
@@ -23,7 +23,7 @@ Floats = NDArray[np.float64]
 
 @cache
 def curve(shape: Shape) -> Ints:
-    """The score for each percent of use, by straight lines between the points."""
+    """Returns the score for each utilization percentage by linear interpolation."""
     points = [(point.utilization, point.score * 10) for point in shape]
     scores = []
     for percent in range(101):
@@ -32,7 +32,7 @@ def curve(shape: Shape) -> Ints:
             scores.append(points[min(after, len(points) - 1)][1])
             continue
         (left, low), (right, high) = points[after - 1], points[after]
-        # Cut off towards zero, as Go divides.
+        # Truncate toward zero, like integer division in Go.
         scores.append(low + int((high - low) * (percent - left) / (right - left)))
     return np.array(scores, dtype=np.int64)
 
@@ -40,9 +40,9 @@ def curve(shape: Shape) -> Ints:
 def _uses(
     view: View, info: PodInfo, resources: Sequence[ResourceSpec], *, assumed: bool
 ) -> Iterator[tuple[Ints, Ints, int, int]]:
-    """(what nodes have, what is taken, what the pod adds, weight) of each resource that matters to the pod.
+    """Yields the allocatable amounts, requested amounts, pod request and weight of each resource.
 
-    ``assumed``: containers that ask for no cpu or memory count with what they usually need.
+    With ``assumed``, containers without CPU or memory requests count with default values.
     """
     table = view.table
     for resource in resources:
@@ -60,7 +60,7 @@ def _uses(
 
 
 def fit(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """By the profile's strategy: free space, full nodes, or a curve of one's own."""
+    """Scores nodes by LeastAllocated, MostAllocated or RequestedToCapacityRatio."""
     strategy = view.arguments.node_resources_fit.scoring_strategy
     total = np.zeros(len(fits), dtype=np.int64)
     weights = np.zeros(len(fits), dtype=np.int64)
@@ -68,7 +68,7 @@ def fit(view: View, info: PodInfo, fits: Mask) -> Ints | int:
     for capacity, taken, wanted, weight in _uses(
         view, info, strategy.resources or CPU_AND_MEMORY, assumed=True
     ):
-        # True division is several times faster than that of integers, and exact enough to be cut off.
+        # Float division is several times faster than integer division, and precise enough to truncate.
         whole = np.maximum(capacity, 1)
         if strategy.type == "LeastAllocated":
             share = np.maximum((capacity - taken - wanted) * MAX / whole, 0).astype(np.int64)
@@ -85,7 +85,7 @@ def fit(view: View, info: PodInfo, fits: Mask) -> Ints | int:
 
 
 def balanced_allocation(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """High where the pod makes the use of resources more even: 75 when it changes nothing."""
+    """Favors nodes whose resource usage the pod would balance. No change scores 75."""
     resources = view.arguments.node_resources_balanced_allocation.resources or CPU_AND_MEMORY
     if not any(info.requests.get(resource.name) for resource in resources):
         return 0
@@ -96,8 +96,10 @@ def balanced_allocation(view: View, info: PodInfo, fits: Mask) -> Ints | int:
 
 
 def _evenness(uses: Sequence[tuple[Ints, Ints]]) -> Ints | int:
-    """100 less the standard deviation of the used shares, in percent; resources that a node lacks do not
-    count."""
+    """Returns 100 minus the standard deviation of the utilization percentages.
+
+    Resources that a node lacks are ignored.
+    """
     if len(uses) < 2:
         return MAX
     has = [capacity > 0 for capacity, _ in uses]

@@ -1,7 +1,7 @@
-"""The scheduling loop: pop a pod, decide over all nodes at once, assume it there, bind in the background.
+"""The main scheduling loop and the informer event handlers that feed it.
 
-``decisions.py`` decides; everything that waits (``binding.py``: binding, preemption's deletions, conditions)
-happens in tasks beside the loop.
+The loop pops a pod, chooses a node with ``decisions.py`` and assumes the pod there. Bindings, evictions and
+status updates (``binding.py``) run in background tasks.
 
 Source: k8s.io/kubernetes/pkg/scheduler (schedule_one.go, eventhandlers.go).
 """
@@ -56,13 +56,15 @@ from control_plane.scheduler.pod_writer import PodWriter
 from control_plane.scheduler.queue import SchedulingQueue
 from control_plane.scheduler.volume_binder import VolumeBinder
 
-#: Decisions in a row before other tasks get a turn.
+#: The number of decisions after which the loop yields to other tasks.
 _DECISIONS_PER_TURN = 32
-#: What a pod that found its place may make possible for others.
+#: The plugins whose rejections a newly bound pod can resolve.
 _AFTER_POD_ADDED = frozenset({"InterPodAffinity", "PodTopologySpread"})
 
 
 class Scheduler:
+    """Connects the informers, node table, queue and binder, and runs the scheduling loop."""
+
     def __init__(
         self,
         client: Client,
@@ -79,8 +81,7 @@ class Scheduler:
         gangs: bool = False,
         recorders: Mapping[str, EventRecorder] | None = None,
     ) -> None:
-        """``gangs``: PodGroups are served, and pods may be in them; ``recorders``: of profiles that have one
-        of their own."""
+        """Creates the scheduler. ``gangs`` enables PodGroups, and ``recorders`` is keyed by profile."""
         writer = PodWriter(client, recorder, clock, recorders)
         self._clock = clock
         extenders = extenders or Extenders()
@@ -178,7 +179,7 @@ class Scheduler:
     def _may_preempt(self, info: PodInfo) -> bool:
         return self._profiles[info.scheduler_name].preempts and preemption.preemption_policy(info) != "Never"
 
-    # --- what the cluster tells
+    # --- event handlers
 
     def _namespace_labels(self, name: str) -> Mapping[str, str]:
         return labels_of(self._namespaces.lister.get(name) or {})
@@ -195,7 +196,7 @@ class Scheduler:
 
     def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
         if uid_of(old) != uid_of(new):
-            # Deleted and made anew while the watch was interrupted.
+            # The pod was deleted and recreated while the watch was interrupted.
             self._on_pod_deleted(old)
         self._on_pod(new)
 
@@ -216,7 +217,7 @@ class Scheduler:
         known = self.queue.get(uid)
         expected = nominated_node_of(pod)
         if known is not None and expected == nominated_node_of(known.info.pod):
-            # What was decided here may not be written yet.
+            # The scheduler's own nomination may not have been written yet.
             expected = known.info.nominated_node
         if known is not None and _same_for_scheduling(known.info.pod, pod):
             known.info.refresh(pod)
@@ -227,7 +228,7 @@ class Scheduler:
         self._nominations.put(info, expected)
         self.queue.add(info)
         if known is not None and _claims_made(known_pod) != _claims_made(pod):
-            # It waits for nothing else, and may be on its way to those that wait.
+            # The pod's claims now exist, but an attempt in flight could still mark it as unschedulable.
             self.queue.hurry(uid)
 
     def _on_bound_pod(self, pod: v1.Pod, uid: str, node: str) -> None:
@@ -243,7 +244,7 @@ class Scheduler:
             self.queue.move_all(_AFTER_POD_ADDED)
         elif not _same_for_scheduling(known.pod, pod):
             self.table.add_pod(parse(pod), node)
-            # It may want less than before, or be what others look for.
+            # The pod may request less than before, or now match another pod's affinity.
             self.queue.move_all()
         elif known.deleting != is_deleting(pod):
             known.refresh(pod)
@@ -260,7 +261,7 @@ class Scheduler:
         expected = self._nominations.drop(uid)
         self._binder.confirmed(uid)
         counted = self.table.where(uid)
-        # One whose node is gone is forgotten too: a node may come back under the name.
+        # Also remove a pod whose node was deleted, because a node with that name may return.
         self.table.remove_pod(uid)
         if counted or expected:
             self.queue.move_all()
@@ -310,7 +311,7 @@ class Scheduler:
             decision = await self._decider.attempt(item.info)
             ALGORITHM.observe(time.perf_counter() - started)
             if self.queue.get(item.info.uid) is not item:
-                # It was deleted, or somebody else bound it, while an extender was thinking.
+                # The pod was deleted or bound by someone else during an extender call.
                 self._nominations.drop(item.info.uid)
                 self._binder.slots.release()
                 continue
@@ -327,8 +328,10 @@ class Scheduler:
 
 
 def _same_for_scheduling(old: v1.Pod, new: v1.Pod) -> bool:
-    """Changes of status (our own condition, mostly) do not call for another try, and change no count; but a
-    claim that was made for the pod does."""
+    """Returns whether two versions of a pod are equivalent for scheduling.
+
+    Status changes, mostly the scheduler's own condition, are ignored unless they name a new ResourceClaim.
+    """
     return (
         labels_of(old) == labels_of(new)
         and key_of(old) == key_of(new)

@@ -1,4 +1,4 @@
-"""Scores: how good a node is for a pod, 0 to 100 per plug-in, weighted and added. Vectors over all nodes.
+"""Score plugins, which rate all nodes at once from 0 to 100 for a weighted total.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (imagelocality, tainttoleration, nodeaffinity,
 podtopologyspread/scoring.go, interpodaffinity/scoring.go, dynamicresources, volumebinding/scorer.go).
@@ -25,7 +25,10 @@ _MAX_IMAGE = 1000 * 1024 * 1024
 
 
 def normalize(raw: Ints, fits: Mask, *, reverse: bool = False) -> Ints | int:
-    """Scaled so that the best fitting node has 100. Source: helper.DefaultNormalizeScore."""
+    """Scales scores so that the best feasible node gets 100.
+
+    Source: helper.DefaultNormalizeScore.
+    """
     highest = int(raw.max(where=fits, initial=0))
     if highest == 0:
         return MAX if reverse else 0
@@ -34,7 +37,7 @@ def normalize(raw: Ints, fits: Mask, *, reverse: bool = False) -> Ints | int:
 
 
 def image_locality(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """Nodes that already have the images, more for large ones and for ones that many nodes have."""
+    """Favors nodes that already have the pod's images, especially large and widespread ones."""
     if not any(normalized_image(image) in view.table.images for image in info.images):
         return 0
     size = np.zeros(len(fits), dtype=np.float64)
@@ -63,7 +66,7 @@ def node_affinity(view: View, info: PodInfo, fits: Mask) -> Ints | int:
 
 
 def pod_topology_spread(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """Fewer matching pods in the domain is better, for the soft constraints."""
+    """Favors the domains with fewer matching pods, for ScheduleAnyway constraints."""
     soft = [item for item in info.spread if not item.hard]
     if not soft:
         return 0
@@ -88,7 +91,7 @@ def pod_topology_spread(view: View, info: PodInfo, fits: Mask) -> Ints | int:
         if lacking is not None:
             eligible = table.alive & ~lacking if eligible is None else eligible & ~lacking
         totals = filters.spread_totals(view, info, item, eligible)
-        # Nodes without the label are a domain, too, and have the last place.
+        # Nodes without the label count as one more domain, in the last element.
         domains = np.count_nonzero(filters.inhabited(codes, known, scored))
         points = np.zeros(known + 1)
         points[:-1] = totals * math.log(domains + 2) + (item.max_skew - 1)
@@ -98,13 +101,13 @@ def pod_topology_spread(view: View, info: PodInfo, fits: Mask) -> Ints | int:
     high = np.maximum.reduce(values, where=scored, initial=0)
     if high == 0:
         return MAX if lacking is None else np.where(lacking, 0, MAX).astype(np.int64)
-    # Exact enough to be cut off, and several times faster than division of integers.
+    # Float division is several times faster than integer division, and precise enough to truncate.
     result: Ints = ((high + low - values) * MAX / high).astype(np.int64)
     return result if lacking is None else np.where(lacking, 0, result)
 
 
 def inter_pod_affinity(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """Wishes of this pod about others, and of others about this one."""
+    """Scores by the pod's preferred affinity terms and by existing pods' terms that match it."""
     arguments = view.arguments.inter_pod_affinity
     if not info.preferred and (
         arguments.ignore_preferred_terms_of_existing_pods
@@ -137,7 +140,7 @@ def inter_pod_affinity(view: View, info: PodInfo, fits: Mask) -> Ints | int:
 
 
 def volume_binding(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """More where unbound claims leave more of the storage free that they would get (KEP-4049)."""
+    """Scores nodes by how much storage the pod's unbound PVCs would leave free (KEP-4049)."""
     if not info.claims:
         return 0
     offers = view.volumes.offers(info, view.table)
@@ -151,8 +154,10 @@ def volume_binding(view: View, info: PodInfo, fits: Mask) -> Ints | int:
 
 
 def _storage_left(row: int, offers: Sequence[Offer], points: Ints) -> int:
-    """``points`` for the used percentage, averaged over storage classes. Free volumes count, and only without
-    any the driver's room."""
+    """Returns a node's storage utilization score, averaged over StorageClasses.
+
+    It uses the existing PVs that would be bound, or the CSI driver's capacity if there are none.
+    """
     plan = plan_on(row, offers)
     if plan is None:
         return 0
@@ -176,14 +181,14 @@ def _storage_left(row: int, offers: Sequence[Offer], points: Ints) -> int:
 
 
 def dynamic_resources(view: View, info: PodInfo, fits: Mask) -> Ints | int:
-    """More where the claims of the pod get what stands first among their alternatives."""
+    """Favors the nodes where the pod's ResourceClaims get their preferred alternatives."""
     if not info.resource_claims:
         return 0
     args = view.arguments.dynamic_resources
     return normalize(view.devices.preferences(info, view.table, fits, args), fits)
 
 
-#: A number stands for the same score of every node.
+#: A plain integer means that all nodes have the same score.
 Score = Callable[[View, PodInfo, Mask], Ints | int]
 
 SCORES: dict[str, Score] = {
@@ -200,7 +205,7 @@ SCORES: dict[str, Score] = {
 
 
 def run_scores(view: View, info: PodInfo, fits: Mask, weights: Mapping[str, int]) -> Ints:
-    """Weighted totals; rows that do not fit get -1."""
+    """Returns each node's weighted total score, or -1 if it is infeasible."""
     total = np.zeros(len(fits), dtype=np.int64)
     for name, weight in weights.items():
         score = SCORES[name](view, info, fits)
@@ -211,6 +216,6 @@ def run_scores(view: View, info: PodInfo, fits: Mask, weights: Mapping[str, int]
 
 
 def best_row(totals: Ints, random_choice: Callable[[Ints], int]) -> int:
-    """One of the best nodes, at random among equals."""
+    """Returns the row with the highest score, breaking ties at random."""
     best = np.flatnonzero(totals == totals.max())
     return int(best[0]) if len(best) == 1 else random_choice(best)

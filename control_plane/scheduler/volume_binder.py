@@ -1,4 +1,4 @@
-"""Carries out what was decided about a pod's claims, and waits until they are bound.
+"""Binds or provisions the volumes for a scheduled pod's PVCs, and waits until they are bound.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (BindPodVolumes).
 """
@@ -24,7 +24,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.scheduler.volumes import Plan, Volumes, is_bound
 
-#: Which plug-ins' rejected pods a change of a resource may help.
+#: For each resource, the plugins whose rejections a change can resolve.
 _HELPS: Final = {
     PERSISTENT_VOLUME_CLAIMS: frozenset({"VolumeBinding", "VolumeRestrictions"}),
     PERSISTENT_VOLUMES: frozenset({"VolumeBinding", "VolumeZone"}),
@@ -37,11 +37,14 @@ _HELPS: Final = {
 
 
 class VolumesNotBound(Exception):
-    """The claims of a pod were not bound, and its node has to be chosen anew."""
+    """The pod's PVCs could not be bound, so it must be scheduled again."""
 
 
 class VolumeBinder:
-    """``known`` is what filters look at; ``move`` lets pods that some plug-ins rejected try again."""
+    """Watches storage objects and carries out volume binding plans.
+
+    ``known`` is the state that filters read. ``move`` requeues the pods that the given plugins rejected.
+    """
 
     def __init__(
         self, client: Client, informers: SharedInformerFactory, move: Callable[[frozenset[str]], None]
@@ -66,11 +69,11 @@ class VolumeBinder:
         )
 
     def wake(self) -> None:
-        """A pod has gone: whoever waits for its claims looks again."""
+        """Wakes pending bindings so that they notice a deleted pod."""
         self._changed.set()
 
     def reserve(self, plan: Plan, node: str) -> None:
-        """From now on no other pod gets these volumes, or these claims on another node."""
+        """Reserves the planned PVs in memory, and pins the PVCs to be provisioned to the node."""
         self.known.reserved.update(name_of(volume) for _, volume in plan.bindings)
         self.known.promised.update({key_of(claim): node for claim in plan.provisions})
 
@@ -80,7 +83,10 @@ class VolumeBinder:
             self.known.promised.pop(key_of(claim), None)
 
     async def bind(self, plan: Plan, node: str, still_wanted: Callable[[], bool], timeout: float) -> None:
-        """Raises VolumesNotBound, StatusError, Unavailable."""
+        """Writes the plan to the PVs and PVCs, then waits until all PVCs are bound.
+
+        Raises: VolumesNotBound, StatusError, Unavailable.
+        """
         for claim, volume in plan.bindings:
             body = pvc_matching.bound_volume(volume, claim)
             self._volumes.learn(await self._client.update(PERSISTENT_VOLUMES, body))
@@ -107,7 +113,7 @@ class VolumeBinder:
         if is_bound(present):
             return True
         if claim in plan.provisions and annotations_of(present).get(pvc_matching.SELECTED_NODE) != node:
-            # The provisioner gives a node back where it cannot make the volume.
+            # A provisioner removes the selected node if it cannot create the volume there.
             raise VolumesNotBound(f'binding volumes: provisioning failed for PVC "{name_of(claim)}"')
         return False
 

@@ -1,4 +1,4 @@
-"""Filters that look at a pod's volumes: may it have them, can the node reach them, has it room for more.
+"""Filter plugins for volumes: access conflicts, attach limits, binding and zones.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins (volumerestrictions, nodevolumelimits,
 volumebinding, volumezone).
@@ -35,8 +35,7 @@ class VolumeView(Protocol):
 
 
 def volume_restrictions(view: VolumeView, info: PodInfo) -> Reasons:
-    """A claim of the mode ReadWriteOncePod has one pod in the whole cluster, and an iSCSI disk that anybody
-    writes has one on each node."""
+    """Allows one pod per ReadWriteOncePod PVC, and one pod per node for a writable iSCSI disk."""
     reasons = {"node(s) had no available disk": _taken_disks(view, info)} if info.disks else {}
     return reasons | _taken_claims(view, info) if info.claims else reasons
 
@@ -66,7 +65,7 @@ def _taken_claims(view: VolumeView, info: PodInfo) -> Reasons:
 
 
 def node_volume_limits(view: VolumeView, info: PodInfo) -> Reasons:
-    """How many volumes of each driver a node can have, as its CSINode says."""
+    """Enforces the volume limit for each driver in a node's CSINode."""
     wanted = dict(_driver_volumes(view.volumes, info))
     if not wanted:
         return {}
@@ -99,7 +98,7 @@ def _drivers_of(csi_node: Object | None) -> list[Object]:
 
 
 def _driver_volumes(volumes: Volumes, info: PodInfo) -> Iterator[tuple[str, str]]:
-    """(a name of the volume, its driver) for every claim of a pod; those not made yet go by their claim."""
+    """Yields a volume ID and driver for each PVC. An unprovisioned volume is identified by its PVC."""
     for claim in volumes.claims_of(info):
         volume = volumes.volume(str(claim["spec"].get("volumeName") or "")) if is_bound(claim) else None
         if volume is not None:
@@ -114,7 +113,7 @@ def _driver_volumes(volumes: Volumes, info: PodInfo) -> Iterator[tuple[str, str]
 
 
 def _attached(view: VolumeView, node: str, row: int) -> Iterator[tuple[str, str]]:
-    """Volumes that count on a node: of its pods, and those that are still attached."""
+    """Yields the volumes that a node's pods use or that are still attached to it."""
     for other in view.table.pods[row].values():
         if other.claims:
             yield from _driver_volumes(view.volumes, other)
@@ -126,7 +125,7 @@ def _attached(view: VolumeView, node: str, row: int) -> Iterator[tuple[str, str]
 
 
 def volume_binding(view: VolumeView, info: PodInfo) -> Reasons:
-    """Bound volumes must be reachable; unbound claims must find, or get made, a volume for the node."""
+    """Requires that bound PVs are accessible and unbound PVCs can be matched or provisioned."""
     table, volumes = view.table, view.volumes
     if not info.claims:
         return {}
@@ -160,7 +159,7 @@ def volume_binding(view: VolumeView, info: PodInfo) -> Reasons:
 
 
 def volume_zone(view: VolumeView, info: PodInfo) -> Reasons:
-    """Volumes with a zone in their labels can be used there only."""
+    """Restricts a pod to the zones and regions in the labels of its PVs."""
     if not info.claims:
         return {}
     away: Mask = np.zeros(len(view.table.alive), dtype=np.bool_)

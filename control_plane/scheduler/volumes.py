@@ -1,8 +1,8 @@
-"""What the scheduler knows of volumes, and what a pod's unbound claims would get on each node. Pure.
+"""Works out how a pod's unbound PVCs could be satisfied on each node. It does no I/O.
 
-A claim of a class with ``WaitForFirstConsumer`` is bound where its pod goes: to a free volume that the node
-can reach, or to one that the class's provisioner makes for that node. What was promised to a pod and is not
-written yet is kept in ``reserved`` and ``promised``, so that the next decision sees it.
+A ``WaitForFirstConsumer`` PVC is bound to an available PV that the chosen node can access, or to one that is
+provisioned for that node. Choices that are not written yet are kept in ``reserved`` and ``promised``, so that
+the next decision accounts for them.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding (binder.go, volume_binding.go).
 """
@@ -38,18 +38,18 @@ def _none() -> Sequence[Object]:
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What has to be written before a pod may be bound to a node."""
+    """The volume changes to write before a pod can be bound to a node."""
 
     bindings: tuple[tuple[Object, Object], ...] = ()
-    """Claims with the free volumes they get."""
+    """Each PVC with the available PV that it will be bound to."""
     provisions: tuple[Object, ...] = ()
-    """Claims whose volumes are to be made for the node."""
+    """The PVCs whose volumes must be provisioned for the node."""
 
 
 class Offer(msgspec.Struct):
-    """What one unbound claim could get: free volumes by row, and rows where a volume can be made.
+    """The options for one unbound PVC: available PVs by row, and rows that allow provisioning.
 
-    ``capacity``: bytes that the driver has on each row, 0 where it does not say.
+    ``capacity`` is the driver's capacity in bytes for each row, or 0 if it reports none.
     """
 
     claim: Object
@@ -60,7 +60,7 @@ class Offer(msgspec.Struct):
 
 
 class Volumes:
-    """Look-ups by name and namespace, and lists; empty by default."""
+    """The scheduler's view of storage objects. The lookup functions find nothing by default."""
 
     def __init__(
         self,
@@ -82,13 +82,13 @@ class Volumes:
         self.all_volumes = all_volumes
         self.capacities = capacities
         self.attachments = attachments
-        #: Names of volumes that claims are about to get, and nodes for which claims' volumes are to be made.
+        #: The PVs that are about to be bound, and the selected node of each PVC to be provisioned.
         self.reserved: set[str] = set()
         self.promised: dict[ObjectKey, str] = {}
 
     # ---- claims
     def problem(self, info: PodInfo) -> str:
-        """Why no node can take the pod; empty when its claims are bound or can be, with the pod."""
+        """Returns why the pod's PVCs prevent it from running on any node, or an empty string."""
         for name in info.claims:
             found = self.claim(name, info.namespace)
             if found is None:
@@ -120,9 +120,9 @@ class Volumes:
         found = (self.claim(name, info.namespace) for name in info.claims)
         return [claim for claim in found if claim is not None]
 
-    # ---- what unbound claims could get
+    # ---- options for unbound PVCs
     def offers(self, info: PodInfo, table: NodeTable) -> list[Offer]:
-        """For every unbound claim, the largest first: small ones then take what is left."""
+        """Returns the options for each unbound PVC, the largest request first."""
         unbound = [claim for claim in self.claims_of(info) if not is_bound(claim)]
         unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested(claim)), reverse=True)
         return [self._offer(claim, table) for claim in unbound]
@@ -132,7 +132,7 @@ class Volumes:
         roomy, capacity = self._room(claim, storage_class, table)
         chosen = self.promised.get(key_of(claim)) or annotations_of(claim).get(pvc_matching.SELECTED_NODE)
         if chosen:
-            # Its volume is being made for that node.
+            # The volume is already being provisioned for that node.
             only = np.zeros(len(table.alive), dtype=np.bool_)
             if chosen in table.index:
                 only[table.index[chosen]] = True
@@ -148,9 +148,9 @@ class Volumes:
         return Offer(claim, free, makeable, roomy, capacity)
 
     def _room(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
-        """Where the driver says it has room for the claim, and how much it has there.
+        """Returns the nodes with enough CSIStorageCapacity for the PVC, and their capacities.
 
-        It is everywhere when the driver does not say.
+        All nodes qualify if the driver does not report capacity.
         """
         everywhere = np.ones(len(table.alive), dtype=np.bool_)
         capacity = np.zeros(len(table.alive), dtype=np.int64)
@@ -172,11 +172,11 @@ class Volumes:
 
 
 def plan_on(row: int, offers: Sequence[Offer]) -> Plan | None:
-    """What the claims get on one node; None when one gets nothing there."""
+    """Returns the plan for one node, or None if some PVC cannot be satisfied there."""
     taken: set[str] = set()
     bindings: list[tuple[Object, Object]] = []
     provisions: list[Object] = []
-    # Free volumes go to the smallest claims first, each the smallest that fits.
+    # The smallest PVC chooses first, and each takes the smallest PV that fits.
     for offer in reversed(offers):
         volume = next((one for one in offer.free.get(row, ()) if name_of(one) not in taken), None)
         if volume is not None:
@@ -210,7 +210,7 @@ def reachable(volume: Object, table: NodeTable) -> Mask:
 
 
 def topology_mask(terms: Sequence[Object], table: NodeTable) -> Mask:
-    """``allowedTopologies`` of a storage class; none allow every node."""
+    """Returns the nodes in a StorageClass's ``allowedTopologies``. An empty list allows all."""
     mask = np.full(len(table.alive), not terms, dtype=np.bool_)
     for term in terms:
         expressions: list[v1.NodeSelectorRequirement] = [
@@ -222,7 +222,7 @@ def topology_mask(terms: Sequence[Object], table: NodeTable) -> Mask:
 
 
 def selector_mask(selector: v1.LabelSelector | None, table: NodeTable) -> Mask:
-    """Nodes whose labels a label selector matches; none matches nothing, an empty one everything."""
+    """Returns the nodes that match a label selector. None matches no node, and an empty one all."""
     mask = np.full(len(table.alive), selector is not None, dtype=np.bool_)
     equal = ((selector or {}).get("matchLabels") or {}).items()
     expressions: list[v1.NodeSelectorRequirement] = [

@@ -1,1 +1,1 @@
-"""Controllers of identities: service accounts, tokens, root CA, CSRs, aggregated roles."""
+"""Identity controllers: ServiceAccounts, tokens, the root CA, CSRs and aggregated roles."""

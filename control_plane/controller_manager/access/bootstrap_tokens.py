@@ -1,6 +1,6 @@
-"""Bootstrap tokens: expired ones are deleted, and ``cluster-info`` is signed with the others.
+"""Deletes expired bootstrap tokens and signs ``cluster-info`` with the valid ones.
 
-A joining machine that knows a token can check with it that ``kube-public/cluster-info`` is the cluster's own.
+A joining machine uses its token to verify that ``kube-public/cluster-info`` is authentic.
 
 Source: k8s.io/kubernetes/pkg/controller/bootstrap (tokencleaner.go, bootstrapsigner.go, jws.go).
 """
@@ -31,7 +31,7 @@ _BY_TYPE = f"type={SECRET_TYPE}"
 
 
 def field(secret: Object, name: str) -> str:
-    """A decoded entry of a secret's data; empty if missing or no text."""
+    """Returns a decoded Secret value, or an empty string if it is missing or not text."""
     try:
         return base64.b64decode((secret.get("data") or {}).get(name) or "").decode()
     except ValueError:
@@ -39,7 +39,7 @@ def field(secret: Object, name: str) -> str:
 
 
 def seconds_left(secret: Object, now: datetime) -> float | None:
-    """Until the token expires: None for never; 0 or less when it has, or its date cannot be read."""
+    """Returns the seconds until a token expires, or None for never. An invalid date counts as expired."""
     text = field(secret, "expiration")
     if not text:
         return None
@@ -61,7 +61,7 @@ def detached_signature(content: str, token_id: str, token_secret: str) -> str:
 
 
 def signing_tokens(secrets: list[Object], now: datetime) -> dict[str, str]:
-    """Token secrets by token ID, of the valid ones that may sign."""
+    """Returns the secret of each valid signing token, by token ID."""
     found: dict[str, str] = {}
     for secret in secrets:
         token_id, token_secret = field(secret, "token-id"), field(secret, "token-secret")
@@ -78,7 +78,7 @@ def signing_tokens(secrets: list[Object], now: datetime) -> dict[str, str]:
 
 
 def signed(config_map: Object, tokens: dict[str, str]) -> Object:
-    """The data of ``cluster-info`` with a signature for each token and no others."""
+    """Returns the data of ``cluster-info`` with exactly one signature for each token."""
     data = {
         key: value
         for key, value in (config_map.get("data") or {}).items()
@@ -92,7 +92,7 @@ def signed(config_map: Object, tokens: dict[str, str]) -> Object:
 
 
 class TokenCleaner:
-    """Keys are secrets."""
+    """Deletes bootstrap token Secrets when they expire."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -124,7 +124,7 @@ class TokenCleaner:
 
 
 class BootstrapSigner:
-    """One key: the ConfigMap."""
+    """Keeps the signatures in the ``cluster-info`` ConfigMap in sync with the bootstrap tokens."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

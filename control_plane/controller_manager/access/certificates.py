@@ -1,11 +1,11 @@
-"""Certificate signing requests: approve what kubelets may ask for, sign what is approved, clean up what is
-old.
+"""The controllers that approve, sign and clean up CertificateSigningRequests.
 
-Three controllers over one informer, as upstream's. Beyond upstream, serving certificates of kubelets
-(``kubernetes.io/kubelet-serving``) are approved when they come from the node itself and name nothing but its
-machine, see ``node_names``: upstream leaves this to each installer. So are those with which kube-proxy,
-kube-network, node-storage and gateway on a node are clients of the API: the node renews them, see
-``control_plane.node.certificate_renewal``.
+Two kinds of requests are approved in addition to upstream's:
+
+- ``kubernetes.io/kubelet-serving`` certificates, if the node itself requests them and lists only its own
+  names (see ``node_names``). Upstream leaves this to installers.
+- Client certificates that a node renews for its services, such as kube-proxy, kube-network, node-storage and
+  the gateway (see ``control_plane.node.certificate_renewal``).
 
 Source: k8s.io/kubernetes/pkg/controller/certificates (approver, signer, cleaner).
 """
@@ -85,7 +85,10 @@ def is_approved(csr: Object) -> bool:
 
 
 def parse_request(csr: Object) -> x509.CertificateSigningRequest:
-    """Raises ValueError if the request is malformed or its subject is ambiguous."""
+    """Parses the PKCS#10 request in a CSR.
+
+    Raises: ValueError if the request is malformed or its subject is ambiguous.
+    """
     return certificate_names.parse_request(csr["spec"])
 
 
@@ -102,7 +105,10 @@ def _subject(request: x509.CertificateSigningRequest) -> tuple[str, list[str]]:
 
 
 def why_not_client(usages: set[str]) -> str:
-    """Empty when the client signer may grant these usages. Source: validAPIServerClientUsages."""
+    """Returns why these usages are invalid for a client certificate, or an empty string.
+
+    Source: validAPIServerClientUsages.
+    """
     invalid = sorted(usages - {"digital signature", "key encipherment", "client auth"})
     if invalid:
         return f"invalid usage for client certificate: {invalid[0]}"
@@ -110,7 +116,10 @@ def why_not_client(usages: set[str]) -> str:
 
 
 def why_not_kubelet_client(request: x509.CertificateSigningRequest, usages: set[str]) -> str:
-    """Empty when the request is a well-formed kubelet client one. Source: IsKubeletClientCSR."""
+    """Returns why this is not a valid kubelet client request, or an empty string.
+
+    Source: IsKubeletClientCSR.
+    """
     common, organizations = _subject(request)
     if organizations != ["system:nodes"]:
         return 'subject organization is not "system:nodes"'
@@ -122,7 +131,10 @@ def why_not_kubelet_client(request: x509.CertificateSigningRequest, usages: set[
 
 
 def why_not_kubelet_serving(request: x509.CertificateSigningRequest, usages: set[str]) -> str:
-    """Source: IsKubeletServingCSR."""
+    """Returns why this is not a valid kubelet serving request, or an empty string.
+
+    Source: IsKubeletServingCSR.
+    """
     common, organizations = _subject(request)
     if organizations != ["system:nodes"]:
         return 'subject organization is not "system:nodes"'
@@ -141,7 +153,7 @@ def why_not_kubelet_serving(request: x509.CertificateSigningRequest, usages: set
 
 
 def is_of_own_service(request: x509.CertificateSigningRequest, spec: Object) -> bool:
-    """Does a node ask for what its kube-proxy or another service of ours has already?"""
+    """Returns whether a node is requesting the client identity of one of its own services."""
     node = str(spec.get("username") or "").removeprefix("system:node:")
     if spec.get("username") != f"system:node:{node}" or "system:nodes" not in (spec.get("groups") or ()):
         return False
@@ -163,7 +175,7 @@ def _node_of(request: x509.CertificateSigningRequest) -> str:
 
 
 class CsrApprover:
-    """Approves kubelets' client certificates after asking whether the requestor may have one."""
+    """Approves nodes' CSRs. Kubelet client certificates require a SubjectAccessReview."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -236,7 +248,7 @@ class CsrApprover:
         return bool((answer.get("status") or {}).get("allowed"))
 
     async def _names_only_its_node(self, spec: Object, request: x509.CertificateSigningRequest) -> bool:
-        """The requestor is the node, and every name and address asked for is its machine's."""
+        """Returns whether the requester is the node and all requested SANs belong to that node."""
         common, _ = _subject(request)
         if spec.get("username") != common:
             return False
@@ -254,7 +266,8 @@ class CsrApprover:
         try:
             found = await self._client.get(CONFIG_MAPS, node_names.RECORD, "kube-system")
         except StatusError as error:
-            if error.code not in (403, 404):  # without the record nobody may be allowed to read it either
+            # If the ConfigMap was never created, the permission to read it may be missing too.
+            if error.code not in (403, 404):
                 raise
             return node_names.Record()
         return node_names.read(found)
@@ -276,7 +289,7 @@ class CsrApprover:
 
 
 class CsrSigner:
-    """Signs approved requests of the built-in signers with the cluster's CA, or one of the signer's own."""
+    """Signs approved CSRs for the built-in signers, with the cluster CA or a per-signer CA."""
 
     def __init__(self, context: ControllerContext) -> None:
         options = context.options
@@ -286,7 +299,7 @@ class CsrSigner:
         general = options.cluster_signing_cert_file, options.cluster_signing_key_file
         files = {signer: options.signers.get(signer, general) for signer in SIGNERS}
         loaded = {pair: load_ca(*pair) for pair in set(files.values()) if pair[0]}
-        #: By signer; those that have none are left to others.
+        #: The CA of each signer. Requests for a signer without a CA are left to an external signer.
         self._authorities = {signer: loaded[pair] for signer, pair in files.items() if pair in loaded}
         self._controller: Controller[str] = Controller(
             "csrsigning", self.reconcile, workers=3, clock=context.clock
@@ -349,7 +362,7 @@ class CsrSigner:
 
 
 class CsrCleaner:
-    """Deletes requests that are long decided, long pending, or whose certificate has expired."""
+    """Deletes old CSRs and those whose certificate has expired."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -370,7 +383,10 @@ class CsrCleaner:
 
 
 def is_stale(csr: Object, now: dt.datetime) -> bool:
-    """Source: pkg/controller/certificates/cleaner."""
+    """Returns whether a CSR has outlived its retention period or its certificate.
+
+    Source: pkg/controller/certificates/cleaner.
+    """
     issued = (csr.get("status") or {}).get("certificate")
     if issued:
         try:
@@ -392,9 +408,9 @@ def is_stale(csr: Object, now: dt.datetime) -> bool:
 def load_ca(
     certificate_file: str, key_file: str
 ) -> tuple[x509.Certificate, CertificateIssuerPrivateKeyTypes]:
-    """Of several certificates in the file, the key's own is the CA.
+    """Loads a signing CA. If the file has several certificates, the one for the key is used.
 
-    Raises ``UsageError`` naming the files that cannot be used.
+    Raises: UsageError naming the files that cannot be used.
     """
     pair = certificates.Pair(
         read_file(certificate_file, "cluster-signing-cert-file"),
@@ -414,7 +430,7 @@ def sign(
     now: dt.datetime,
     duration: float,
 ) -> bytes:
-    """A PEM certificate for an approved request; never outlives the CA.
+    """Issues a PEM certificate for an approved CSR. It never outlives the CA.
 
     Source: pkg/controller/certificates/authority/policies.go.
     """

@@ -14,7 +14,7 @@ from control_plane.controller_manager.context import ControllerContext
 
 
 class ClusterRoleAggregationController:
-    """Keys are names of aggregated roles; any role's change is looked at for all of them."""
+    """Recomputes the rules of every aggregated ClusterRole when any ClusterRole changes."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

@@ -1,8 +1,9 @@
-"""Which names and addresses a kubelet's serving certificate may have. Pure.
+"""Decides which SANs a kubelet's serving certificate may have.
 
-A kubelet writes its own Node object, addresses included: what stands there proves nothing. The installer
-records each machine's addresses and the API's in a ConfigMap that no kubelet may write. Nodes that are not
-recorded there, such as those of another installer, get what they say, but never what is somebody else's.
+A kubelet writes its own Node's addresses, so they cannot be trusted. The installer therefore records the
+addresses of each machine and of the API server in a ConfigMap that kubelets cannot modify. An unrecorded
+node, such as one from another installer, may use the addresses that it reports unless they belong to another
+node or the API server.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 from control_plane.api import v1
 from control_plane.api.meta import Object, name_of
 
-#: Where the record lies: kube-system, and this name.
+#: The name of the ConfigMap in kube-system.
 RECORD = "kubeforge-machines"
 _API = frozenset(("kubernetes", "localhost", "127.0.0.1", "::1"))
 _TOKEN_USER = "system:bootstrap:"
@@ -23,8 +24,11 @@ _API_PREFIX = "kubernetes.default"
 
 
 class Record(msgspec.Struct, frozen=True):
-    """``machines``: names with their addresses; ``api``: names and addresses of the API; ``joining``: for the
-    IDs of bootstrap tokens, which nodes they are for."""
+    """The installer's record of the cluster's machines.
+
+    ``machines`` maps node names to addresses, ``api`` lists the API server's names and addresses, and
+    ``joining`` maps bootstrap token IDs to the nodes that may use them.
+    """
 
     machines: dict[str, list[str]] = {}
     api: list[str] = []
@@ -32,7 +36,10 @@ class Record(msgspec.Struct, frozen=True):
 
 
 def read(config_map: Object | None) -> Record:
-    """Raises msgspec.DecodeError."""
+    """Parses the record from its ConfigMap.
+
+    Raises: msgspec.DecodeError.
+    """
     data = (config_map or {}).get("data") or {}
     return Record(
         msgspec.json.decode(data.get("machines") or "{}", type=dict[str, list[str]]),
@@ -42,8 +49,7 @@ def read(config_map: Object | None) -> Record:
 
 
 def may_join(user: str, node: str, record: Record) -> bool:
-    """Whether a bootstrap token's user may get a certificate for the node; tokens that are not recorded are
-    for any."""
+    """Returns whether a bootstrap token may be used for this node. Unrecorded tokens allow any node."""
     awaited = record.joining.get(user.removeprefix(_TOKEN_USER))
     return not user.startswith(_TOKEN_USER) or awaited is None or node in awaited
 
@@ -70,7 +76,7 @@ def permitted(node: v1.Node, nodes: Iterable[v1.Node], record: Record) -> set[st
     others = {item for other in nodes if name_of(other) != name for item in addresses_of(other)}
     recorded = {item for machine, addresses in record.machines.items() for item in (machine, *addresses)}
     taken = others | {canonical(item) for item in (*recorded, *record.api)} | _API
-    # A wildcard would match names that are taken.
+    # A wildcard could match other hosts' names.
     return {
         item for item in addresses_of(node) - taken if "*" not in item and not item.startswith(_API_PREFIX)
     }

@@ -1,5 +1,4 @@
-"""What certificates of pods need of the cluster: old requests go, and the API server's authority is published
-where volumes can take it from.
+"""Cleans up PodCertificateRequests and publishes the API server's CA for projected volumes.
 
 Source: kubernetes pkg/controller/certificates/{cleaner/pcrcleaner.go,clustertrustbundlepublisher}.
 """
@@ -25,7 +24,7 @@ _EVERY_SECONDS: Final = 5 * 60.0
 
 
 class PodCertificateRequestCleaner:
-    """Deletes requests that are older than any signer takes; kubelets have kept what came of them."""
+    """Deletes requests after 15 minutes, by which time the kubelet has stored any certificate."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -52,7 +51,7 @@ class PodCertificateRequestCleaner:
 
 
 class ServingBundlePublisher:
-    """Keeps one ClusterTrustBundle of the signer of API servers' certificates, named by its content."""
+    """Publishes the API server's serving CA as one ClusterTrustBundle, named by its hash."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

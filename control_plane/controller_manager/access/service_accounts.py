@@ -1,4 +1,4 @@
-"""Service accounts: a ``default`` one in every namespace, and the cluster's CA beside it.
+"""Gives every namespace a ``default`` ServiceAccount and a ConfigMap with the cluster's CA.
 
 Source: k8s.io/kubernetes/pkg/controller/serviceaccount/serviceaccounts_controller.go,
 pkg/controller/certificates/rootcacertpublisher.
@@ -25,12 +25,12 @@ _DESCRIPTION = (
 
 
 def _gone(error: StatusError) -> bool:
-    """The namespace went away or is going: nothing left to do there."""
+    """Returns whether the object already exists, or its namespace is terminating or gone."""
     return is_not_found(error) or is_already_exists(error) or is_namespace_terminating(error)
 
 
 class ServiceAccountsController:
-    """Keys are namespace names."""
+    """Creates the ``default`` ServiceAccount in each namespace, and recreates it if deleted."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

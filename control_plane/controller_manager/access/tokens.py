@@ -1,6 +1,7 @@
-"""Service-account token Secrets: filled in when somebody makes one, removed with their service account.
+"""Populates ServiceAccount token Secrets and deletes them with their ServiceAccount.
 
-Such tokens do not expire; Kubernetes makes none by itself any more, but manifests that ask for one work.
+These legacy tokens do not expire. Kubernetes no longer creates them automatically, but manifests can still
+request one.
 
 Source: k8s.io/kubernetes/pkg/controller/serviceaccount/tokens_controller.go, pkg/serviceaccount/legacy.go.
 """
@@ -33,7 +34,10 @@ class Signer:
     """Signs legacy tokens with the cluster's service-account key."""
 
     def __init__(self, pem: bytes) -> None:
-        """Raises ValueError: no RSA or EC private key."""
+        """Loads the signing key.
+
+        Raises: ValueError if it is not an RSA or ECDSA private key.
+        """
         key = serialization.load_pem_private_key(pem, None)
         if isinstance(key, rsa.RSAPrivateKey):
             self._algorithm = "RS256"
@@ -61,13 +65,13 @@ class Signer:
 
 
 def belongs_to(secret: Object, account: Object | None) -> bool:
-    """The account exists and is the one the secret was made for (its UID, once it is filled in)."""
+    """Returns whether the ServiceAccount exists and matches the Secret's UID annotation, if set."""
     uid = annotations_of(secret).get(UID_ANNOTATION)
     return account is not None and (not uid or uid == uid_of(account))
 
 
 def filled(secret: Object, account: Object, ca: bytes, signer: Signer) -> Object:
-    """The secret with what is missing in it; the same object if nothing is."""
+    """Returns the Secret with all fields populated, or the same object if nothing was missing."""
     data = dict(secret.get("data") or {})
     annotations = dict(annotations_of(secret))
     if ca:
@@ -83,7 +87,7 @@ def filled(secret: Object, account: Object, ca: bytes, signer: Signer) -> Object
 
 
 class TokensController:
-    """Keys are secrets."""
+    """Reconciles Secrets of the type ``kubernetes.io/service-account-token``."""
 
     def __init__(self, context: ControllerContext) -> None:
         options = context.options
@@ -122,7 +126,7 @@ class TokensController:
             return None
         account = self._accounts.lister.get(account_name, key.namespace)
         if not belongs_to(secret, account):
-            # The cache may lag behind a new account: a token is only thrown away on the live word.
+            # The cache may lack a new ServiceAccount, so check the API server before deleting the token.
             account = await self._live(account_name, key.namespace)
             if not belongs_to(secret, account):
                 await self._delete(secret)

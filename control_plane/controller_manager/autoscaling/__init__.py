@@ -1,1 +1,1 @@
-"""HorizontalPodAutoscalers: as many pods as their load needs."""
+"""The HorizontalPodAutoscaler (HPA) controller, which scales workloads by their metrics."""

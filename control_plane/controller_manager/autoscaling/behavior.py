@@ -1,4 +1,4 @@
-"""From a proposal to what is set now: stabilized over time, no faster than allowed, within the bounds. Pure.
+"""Applies stabilization windows, rate limits and replica bounds to an HPA recommendation.
 
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go (normalizeDesiredReplicas…); KEP-853.
 """
@@ -29,14 +29,14 @@ _DOWN_STABLE = (
 
 
 class Change(msgspec.Struct, frozen=True):
-    """At ``at`` (monotonic seconds): a recommended number of pods, or how many were added or removed."""
+    """A recommended replica count or the size of a scaling step, at a monotonic time in seconds."""
 
     at: float
     count: int
 
 
 class History(msgspec.Struct):
-    """What one autoscaler remembers."""
+    """The recent recommendations and scaling steps of one HPA."""
 
     recommendations: list[Change] = []
     added: list[Change] = []
@@ -44,12 +44,14 @@ class History(msgspec.Struct):
 
 
 class Bounds(msgspec.Struct, frozen=True):
+    """An HPA's ``minReplicas`` and ``maxReplicas``."""
+
     least: int
     most: int
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """``able`` and ``limited``: (reason, message) of the conditions AbleToScale and ScalingLimited."""
+    """The replica count to set, with the reason and message for AbleToScale and ScalingLimited."""
 
     replicas: int
     able: tuple[str, str]
@@ -66,8 +68,9 @@ def decide(
     now: float,
     window: float,
 ) -> Decision:
-    """Notes the proposal in the history. ``window``: seconds over which scaling down is stabilized by
-    default.
+    """Records a recommendation in the history and returns the replica count to set.
+
+    ``window`` is the default scale-down stabilization window in seconds.
     """
     if behavior is None:
         recent = [item for item in history.recommendations if item.at > now - window]
@@ -89,10 +92,10 @@ def decide(
 def _stabilized(
     history: History, current: int, proposed: int, up_window: float, down_window: float, now: float
 ) -> tuple[int, tuple[str, str]]:
-    """The proposal nearest to the present size that recent ones agree on.
+    """Returns the count closest to the current one that all recent recommendations support.
 
-    Going up, none of the last ``up_window`` seconds may have asked for less; going down, none of the last
-    ``down_window`` seconds for more.
+    Scaling up uses the lowest recommendation within ``up_window`` seconds, and scaling down uses the highest
+    within ``down_window``.
     """
     up = [item.count for item in history.recommendations if item.at > now - up_window]
     down = [item.count for item in history.recommendations if item.at > now - down_window]
@@ -108,7 +111,7 @@ def _stabilized(
 
 
 def _bounded_simply(current: int, wanted: int, bounds: Bounds) -> tuple[int, tuple[str, str]]:
-    """Without a behavior: at most twice as many pods at once, or four."""
+    """Limits an HPA without ``behavior`` to twice its replicas or four, whichever is more."""
     limit = max(2 * current, 4)
     if wanted < bounds.least:
         return bounds.least, _TOO_FEW
@@ -141,7 +144,7 @@ def _up_limit(current: int, rules: Object, history: History, now: float) -> int:
     choose = min if rules.get("selectPolicy") == "Min" else max
     limits = []
     for policy in rules["policies"]:
-        # What was removed meanwhile counts too: the period began with that many pods.
+        # Add back the removed pods to get the count at the start of the period.
         start = (
             current
             - _recent(history.added, policy["periodSeconds"], now)
@@ -169,7 +172,7 @@ def _down_limit(current: int, rules: Object, history: History, now: float) -> in
 
 
 def remember(history: History, behavior: Object | None, before: int, after: int, now: float) -> None:
-    """Notes a change that was made, as long as a policy may ask for it."""
+    """Records a scaling step and drops those older than the longest policy period."""
     if behavior is None:
         return
     policies: Sequence[Object] = [

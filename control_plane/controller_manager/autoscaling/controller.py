@@ -1,4 +1,4 @@
-"""The horizontal-pod-autoscaler controller: looks at each autoscaler every 15 seconds and scales its target.
+"""Evaluates each HorizontalPodAutoscaler periodically (15 seconds by default) and scales its target.
 
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go.
 """
@@ -35,14 +35,12 @@ _NO_SCALE = "the HPA controller was unable to get the target's current scale: "
 
 
 class _Failed(Exception):
-    """The autoscaler cannot do its work now; a condition and an event tell why. It is looked at again in
-    time.
-    """
+    """An HPA sync failed. It is reported in a condition and an Event, and retried next period."""
 
     def __init__(
         self, condition: str, reason: str, message: str, *, event: tuple[str, str] | None = None
     ) -> None:
-        """``event``: its reason and message, where they are not the condition's."""
+        """Creates the error. ``event`` overrides the reason and message for the Event."""
         super().__init__(message)
         self.condition = condition
         self.reason = reason
@@ -50,7 +48,7 @@ class _Failed(Exception):
 
 
 class HorizontalPodAutoscalerController:
-    """Keys are autoscalers."""
+    """Sets each HPA target's replica count through its ``scale`` subresource."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -76,7 +74,7 @@ class HorizontalPodAutoscalerController:
         self._controller.enqueue(key_of(autoscaler))
 
     def _on_update(self, old: Object, new: Object) -> None:
-        # Its own status is no reason to look again before the time.
+        # A status update must not trigger a sync before the next period.
         if old.get("spec") != new.get("spec"):
             self._enqueue(new)
 
@@ -112,7 +110,10 @@ class HorizontalPodAutoscalerController:
         status["conditions"] = set_condition(status.get("conditions") or (), condition, self._clock.now())
 
     async def _scale(self, key: ObjectKey, autoscaler: Object, status: Object) -> None:
-        """Changes the target where it must be, and the status in place. Raises: _Failed."""
+        """Scales the target if needed, and updates ``status`` in place.
+
+        Raises: _Failed.
+        """
         spec = autoscaler["spec"]
         resource, scale = await self._target(key.namespace, spec["scaleTargetRef"])
         self._condition(
@@ -130,7 +131,7 @@ class HorizontalPodAutoscalerController:
         status.setdefault("desiredReplicas", 0)
         wanted, why = current, ""
         to_zero = any(metric["type"] in ("Object", "External") for metric in spec.get("metrics") or ())
-        # Who scales to zero by hand wants it to stay so.
+        # A target that was manually scaled to zero stays there.
         from_zero = current == 0 and is_condition_true(autoscaler, _SCALED_TO_ZERO)
         if current == 0 and not (from_zero and (to_zero or bounds.least)):
             text = "scaling is disabled since the replica count of the target is zero"
@@ -169,7 +170,10 @@ class HorizontalPodAutoscalerController:
         status["desiredReplicas"] = wanted
 
     async def _target(self, namespace: str, reference: Object) -> tuple[GroupVersionResource, Object]:
-        """The scaled resource and its Scale. Raises: _Failed."""
+        """Returns the target's resource and its Scale object.
+
+        Raises: _Failed.
+        """
         group, _, version = str(reference.get("apiVersion") or "v1").rpartition("/")
         try:
             resource = await discovery.of_kind(self._client, group, version, reference["kind"])
@@ -184,7 +188,10 @@ class HorizontalPodAutoscalerController:
             raise _Failed("AbleToScale", "FailedGetScale", f"{_NO_SCALE}{error}", event=event) from error
 
     async def _resize(self, resource: GroupVersionResource, scale: Object, wanted: int, why: str) -> None:
-        """Raises: _Failed."""
+        """Writes the new replica count, retrying on conflicts.
+
+        Raises: _Failed.
+        """
         try:
             for _ in range(_CONFLICTS):
                 try:
@@ -193,7 +200,7 @@ class HorizontalPodAutoscalerController:
                 except StatusError as error:
                     if not is_conflict(error):
                         raise
-                # The target's own controller writes its status all the time.
+                # Conflicts are common because the target's controller keeps updating its status.
                 scale = await self._client.get(
                     resource, name_of(scale), namespace_of(scale), subresource="scale"
                 )
@@ -208,7 +215,10 @@ class HorizontalPodAutoscalerController:
         await self._client.update(resource, changed, subresource="scale")
 
     def _pods_of(self, key: ObjectKey, scale: Object) -> Target:
-        """The target's pods, which no other autoscaler may scale too. Raises: _Failed."""
+        """Finds the target's pods and checks that no other HPA selects them.
+
+        Raises: _Failed.
+        """
         text = str((scale.get("status") or {}).get("selector") or "")
         if not text:
             message = "the HPA target's scale is missing a selector"
@@ -235,7 +245,10 @@ class HorizontalPodAutoscalerController:
         return Target(key.namespace, wanted, present, pods, text)
 
     async def _propose(self, key: ObjectKey, autoscaler: Object, scale: Object, status: Object) -> Proposed:
-        """The largest proposal of all metrics. One that fails holds back scaling down. Raises: _Failed."""
+        """Returns the highest recommendation of all metrics. A failed metric blocks scaling down.
+
+        Raises: _Failed.
+        """
         target, settings = self._pods_of(key, scale), self._settings(autoscaler)
         found: list[Proposed] = []
         failures: list[MetricFailed] = []
@@ -260,7 +273,7 @@ class HorizontalPodAutoscalerController:
         return best
 
     def _settings(self, autoscaler: Object) -> replicas.Settings:
-        """The flags' settings, with the tolerances that the autoscaler sets itself."""
+        """Returns the settings from the flags, overridden by the HPA's own tolerances."""
         rules = autoscaler["spec"].get("behavior") or {}
         usual = self._options.horizontal_pod_autoscaler_tolerance
 

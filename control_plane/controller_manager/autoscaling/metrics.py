@@ -1,7 +1,6 @@
-"""Reads the three metrics APIs: resources of pods, custom metrics of objects, external ones.
+"""A client for the resource, custom and external metrics APIs. Values are in milli-units.
 
-Values are in thousandths. Source: k8s.io/kubernetes/pkg/controller/podautoscaler/metrics/client.go;
-k8s.io/metrics/pkg/client.
+Source: k8s.io/kubernetes/pkg/controller/podautoscaler/metrics/client.go; k8s.io/metrics/pkg/client.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from control_plane.lib.duration import parse_duration
 _RESOURCE = "/apis/metrics.k8s.io/v1beta1"
 _CUSTOM = "/apis/custom.metrics.k8s.io/v1beta2"
 _EXTERNAL = "/apis/external.metrics.k8s.io/v1beta1"
-#: Seconds that a custom metric covers when it does not say.
+#: The window in seconds for a custom metric that specifies none.
 _WINDOW = 60.0
 
 
@@ -60,7 +59,7 @@ class _Answer(msgspec.Struct, Generic[T], frozen=True):
 
 @contextlib.contextmanager
 def _from(api: str) -> Iterator[None]:
-    """Anybody may serve metrics: what cannot be had or read is missing, and the others count.
+    """Treats a failed or malformed response as a missing metric, so that other metrics still apply.
 
     Raises: NoProposal.
     """
@@ -71,7 +70,7 @@ def _from(api: str) -> Iterator[None]:
 
 
 class MetricsClient:
-    """Every question raises NoProposal where there is no answer."""
+    """Fetches the metrics for HPAs. Each method raises NoProposal if its metric is unavailable."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -88,7 +87,7 @@ class MetricsClient:
     async def resource(
         self, resource: str, namespace: str, selector: str, container: str = ""
     ) -> dict[str, Sample]:
-        """By pod; of one container where it is named. A pod without the resource is left out."""
+        """Returns usage by pod, optionally for one container. Pods without the resource are omitted."""
         path = f"{_RESOURCE}/namespaces/{namespace}/pods"
         found: dict[str, Sample] = {}
         try:
@@ -123,7 +122,7 @@ class MetricsClient:
     async def of_object(
         self, metric: str, namespace: str, kind: GroupVersionResource, name: str, metric_selector: str
     ) -> int:
-        """Of one object; of a Namespace, always the autoscaler's own."""
+        """Returns a custom metric of one object. For a Namespace, it always uses the HPA's own."""
         resource = f"{kind.resource}.{kind.group}" if kind.group else kind.resource
         place = f"namespaces/{namespace}/{resource}/{name}"
         if resource == "namespaces":

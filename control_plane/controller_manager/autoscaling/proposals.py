@@ -1,4 +1,4 @@
-"""What each metric of an autoscaler proposes, and what the status tells of it.
+"""Computes a replica recommendation and a status entry for each metric of an HPA.
 
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go (computeReplicasForMetric).
 """
@@ -21,7 +21,7 @@ from control_plane.controller_manager.autoscaling.metrics import MetricsClient
 
 
 class Target(msgspec.Struct, frozen=True):
-    """What is scaled: how many pods are asked for and there, which they are, and their selector's text."""
+    """The scaled workload, with its desired and current replicas, its pods and its selector."""
 
     namespace: str
     wanted: int
@@ -31,7 +31,7 @@ class Target(msgspec.Struct, frozen=True):
 
 
 class Proposed(NamedTuple):
-    """``metric`` names it in messages; ``status`` is its entry in ``currentMetrics``."""
+    """One metric's recommendation, its name for messages and its entry in ``currentMetrics``."""
 
     replicas: int
     metric: str
@@ -39,7 +39,7 @@ class Proposed(NamedTuple):
 
 
 class MetricFailed(Exception):
-    """``reason`` is the event's and the condition's."""
+    """A metric could not be evaluated. ``reason`` is used for the Event and the condition."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -51,6 +51,8 @@ def _text(value: int) -> str:
 
 
 class Proposals:
+    """Fetches each type of metric and passes it to the matching replica calculation."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
         self._metrics = MetricsClient(client)
@@ -65,7 +67,10 @@ class Proposals:
     async def of(
         self, metric: Object, target: Target, settings: replicas.Settings, now: datetime
     ) -> Proposed:
-        """Raises: MetricFailed."""
+        """Returns the recommendation for one entry of ``spec.metrics``.
+
+        Raises: MetricFailed.
+        """
         kind = str(metric["type"])
         source = self._sources.get(kind)
         if source is None:
@@ -157,7 +162,7 @@ def _selector(metric: Object) -> str:
 def _of_total(
     value: int, wanted: Object, target: Target, settings: replicas.Settings
 ) -> tuple[replicas.Proposal, Object]:
-    """A value that is not of pods, against a target for each pod or for all together."""
+    """Evaluates an Object or External metric against an ``averageValue`` or ``value`` target."""
     if wanted.get("averageValue") is not None:
         found = replicas.by_share(
             target.present, value, quantity.milli_value(wanted["averageValue"]), settings

@@ -1,7 +1,7 @@
-"""From measurements to a number of pods. Pure; values are in thousandths, as upstream computes them.
+"""Calculates replica counts from metric values, which are in milli-units as in upstream.
 
-Pods that cannot be judged are filled in on the careful side: those without metrics count as fully used when
-the others ask for fewer pods and as idle when they ask for more; those that are starting count as idle.
+Unknown usage is estimated conservatively. Pods without metrics count as fully used when scaling down and as
+idle when scaling up. Pods that are still starting count as idle.
 
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/replica_calculator.go, metrics/utilization.go.
 """
@@ -18,16 +18,16 @@ from control_plane.api import quantity, v1
 from control_plane.api.meta import get_condition, is_deleting, name_of, parse_time
 from control_plane.controller_manager.pods import is_pod_ready, phase_of
 
-#: The ratio of use to target, from pods' values.
+#: Computes the ratio of usage to target from the pods' values.
 Ratio = Callable[[Mapping[str, int]], float]
 
 
 class NoProposal(Exception):
-    """The number of pods cannot be told; the message is upstream's."""
+    """No replica count can be calculated. The message matches upstream's."""
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """One pod's value (thousandths) over ``window`` seconds up to ``taken``."""
+    """One pod's metric in milli-units, measured over the ``window`` seconds before ``taken``."""
 
     value: int
     taken: datetime
@@ -35,7 +35,10 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """Seconds; a usage ratio between 1 - ``scale_down`` and 1 + ``scale_up`` changes nothing."""
+    """The tolerances, and the startup periods in seconds, for replica calculations.
+
+    A usage ratio between 1 - ``scale_down`` and 1 + ``scale_up`` causes no scaling.
+    """
 
     scale_up: float = 0.1
     scale_down: float = 0.1
@@ -47,7 +50,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """``value``: the mean use of a pod in thousandths; ``utilization``: in percent of what pods request."""
+    """A replica count, with the metric's value in milli-units and as a percentage of requests."""
 
     replicas: int
     value: int
@@ -55,7 +58,10 @@ class Proposal(msgspec.Struct, frozen=True):
 
 
 class Groups(msgspec.Struct, frozen=True):
-    """``ignored``: still starting; ``ending``: failed or being deleted, whose use is nobody's load."""
+    """A target's pods, classified by whether their metrics can be used.
+
+    ``ignored`` pods are still starting, and ``ending`` pods have failed or are terminating.
+    """
 
     ready: int
     ignored: frozenset[str]
@@ -66,7 +72,7 @@ class Groups(msgspec.Struct, frozen=True):
 def group(
     pods: Iterable[v1.Pod], samples: Mapping[str, Sample], resource: str, settings: Settings, now: datetime
 ) -> Groups:
-    """Which pods count, which are still starting, and which have no metrics."""
+    """Classifies pods as ready, starting, missing metrics or terminating."""
     ready, ignored, missing, ending = 0, set(), set(), set()
     for pod in pods:
         name, phase = name_of(pod), phase_of(pod)
@@ -84,7 +90,7 @@ def group(
 
 
 def _is_starting(pod: v1.Pod, sample: Sample, settings: Settings, now: datetime) -> bool:
-    """Whether the pod's CPU tells of its start and not of its load."""
+    """Returns whether the pod's CPU sample reflects its startup rather than its load."""
     condition, started = get_condition(pod, "Ready"), (pod.get("status") or {}).get("startTime")
     if condition is None or not started:
         return True
@@ -96,7 +102,10 @@ def _is_starting(pod: v1.Pod, sample: Sample, settings: Settings, now: datetime)
 
 
 def requests_of(pods: Iterable[v1.Pod], resource: str, container: str = "") -> dict[str, int]:
-    """What each pod requests (thousandths), of one container where it is named. Raises: NoProposal."""
+    """Returns each pod's request in milli-units, optionally for one container.
+
+    Raises: NoProposal.
+    """
     found: dict[str, int] = {}
     for pod in pods:
         spec = pod["spec"]
@@ -128,7 +137,10 @@ def by_utilization(
     groups: Groups,
     settings: Settings,
 ) -> Proposal:
-    """For a target in percent of the requests. Raises: NoProposal."""
+    """Calculates replicas for a target that is a percentage of the requests.
+
+    Raises: NoProposal.
+    """
     values = _judged(samples, groups)
 
     def ratio(of: Mapping[str, int]) -> tuple[float, int]:
@@ -140,7 +152,7 @@ def by_utilization(
         return percent / target, percent
 
     first, percent = ratio(values)
-    # A pod that is to use more than it requests is full when it does.
+    # If the target is above 100%, a fully used pod is one that is at the target.
     full = {name: request * max(100, target) // 100 for name, request in requests.items()}
     replicas = _settled(current, first, values, full, groups, settings, lambda of: ratio(of)[0])
     return Proposal(replicas, sum(values.values()) // len(values), percent)
@@ -149,7 +161,10 @@ def by_utilization(
 def by_value(
     current: int, target: int, samples: Mapping[str, Sample], groups: Groups, settings: Settings
 ) -> Proposal:
-    """For a target that is the mean of pods (thousandths). Raises: NoProposal."""
+    """Calculates replicas for a target average value in milli-units.
+
+    Raises: NoProposal.
+    """
     values = _judged(samples, groups)
 
     def ratio(of: Mapping[str, int]) -> float:
@@ -177,8 +192,9 @@ def _settled(
     settings: Settings,
     again: Ratio,
 ) -> int:
-    """The number of pods, after those that could not be judged are filled in. ``full``: a pod's whole
-    share.
+    """Calculates replicas after estimating the usage of missing and starting pods.
+
+    ``full`` holds the value at which each pod counts as fully used.
     """
     fills_ignored = bool(groups.ignored) and ratio > 1
     if not fills_ignored and not groups.missing:
@@ -199,7 +215,10 @@ def _settled(
 
 
 def by_total(current: int, total: int, target: int, pods: Iterable[v1.Pod], settings: Settings) -> Proposal:
-    """For a metric that is not of pods, against a target value. Raises: NoProposal."""
+    """Calculates replicas for an Object or External metric with a ``value`` target.
+
+    Raises: NoProposal.
+    """
     ratio = total / target
     if not current:
         return Proposal(math.ceil(ratio), total)
@@ -213,7 +232,7 @@ def by_total(current: int, total: int, target: int, pods: Iterable[v1.Pod], sett
 
 
 def by_share(current: int, total: int, target: int, settings: Settings) -> Proposal:
-    """For a metric that is not of pods, against a target for each pod."""
+    """Calculates replicas for an Object or External metric with an ``averageValue`` target."""
     if not current:
         return Proposal(math.ceil(total / target), 0)
     replicas = current if settings.tolerates(total / (target * current)) else math.ceil(total / target)

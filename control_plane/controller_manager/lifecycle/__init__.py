@@ -1,1 +1,1 @@
-"""Controllers of deletion: namespaces, garbage collection, pod GC, finished jobs, quotas."""
+"""Cleanup controllers for namespaces, dependents, pods, PodGroups and Jobs, plus backup metrics."""

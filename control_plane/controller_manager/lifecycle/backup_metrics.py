@@ -1,4 +1,4 @@
-"""Metrics of the cluster's backups, which runs too short to be scraped have made."""
+"""Exports backup metrics on behalf of backup runs, which are too short-lived to be scraped."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ FAILURE = Gauge(
 
 
 class BackupMetrics:
+    """Copies the timestamps from the backup status ConfigMap into gauges."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._maps = context.informers.informer(
             CONFIG_MAPS, namespace=record.NAMESPACE, field_selector=f"metadata.name={record.NAME}"
@@ -31,5 +33,5 @@ class BackupMetrics:
             FAILURE.set(record.seconds(found.failed))
 
     async def run(self) -> None:
-        """The informer does it all."""
+        """Waits for the initial sync. The informer's handlers do all further work."""
         await self._maps.wait_for_sync()

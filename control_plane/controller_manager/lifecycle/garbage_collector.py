@@ -1,7 +1,7 @@
-"""The garbage collector: objects whose owners are gone go too; foreground and orphan deletion.
+"""Deletes objects whose owners are gone, and implements foreground and orphan deletion.
 
-A graph of every object by UID is kept from metadata-only informers. An owner that the graph does not know is
-looked up live before anything is decided, because the informers of two resources are never equally far.
+Metadata-only informers feed a graph of all objects by UID. An owner that is missing from the graph is looked
+up on the API server first, because one resource's informer can lag behind another's.
 
 Source: k8s.io/kubernetes/pkg/controller/garbagecollector (garbagecollector.go, graph_builder.go).
 """
@@ -39,8 +39,8 @@ log = logging.getLogger(__name__)
 _ALL = (("", ""),)
 _LEASES = ((LEASE_NAMESPACE, ""), ("", f"metadata.namespace!={LEASE_NAMESPACE}"))
 _DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
-#: Seconds: how often what is served is looked up, how soon after a definition changes, and how long the
-#: first copies of custom resources are waited for.
+#: In seconds: the discovery interval, the delay after a CRD changes, and the timeout for the initial sync of
+#: custom resources.
 _DISCOVERY_INTERVAL = 30.0
 _DISCOVERY_DELAY = 0.5
 _SYNC_PATIENCE = 30.0
@@ -52,15 +52,18 @@ def _newer(on_object: Callable[[Object], None], _: Object, new: Object) -> None:
 
 
 class GarbageCollector:
-    """Keys are UIDs. Must be built after all other controllers, so that it shares their informers."""
+    """Maintains the ownership graph and reconciles objects by UID.
+
+    It must be built after all other controllers so that it shares their informers.
+    """
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._graph: dict[str, Node] = {}
         self._dependents_of: dict[str, set[str]] = {}
-        #: Owners that are not there, with the namespace in which they are not.
+        #: The namespace and UID of owners that are known to be absent.
         self._absent: set[tuple[str, str]] = set()
-        #: Owners in other namespaces that were told of, with the object that names them.
+        #: The dependent and owner UIDs of cross-namespace references that were already reported.
         self._told: set[tuple[str, str]] = set()
         self._recorder = context.recorder("garbage-collector-controller")
         self._controller: Controller[str] = Controller(
@@ -73,11 +76,11 @@ class GarbageCollector:
         self._clock = context.clock
         self._informers = []
         self._changed = asyncio.Event()
-        #: Resources that are not built in, with the tasks that copy them.
+        #: The informer task of each resource that is not built in.
         self._custom: dict[GroupVersionResource, asyncio.Task[None]] = {}
         self._custom_kinds: dict[tuple[str, str], GroupVersionResource] = {}
         for resource in collected_resources():
-            # The nodes' leases change all the time, and are followed already by who watches over nodes.
+            # Node Leases change constantly, so share the node lifecycle controller's informer for them.
             parts = _LEASES if resource == LEASES else _ALL
             for namespace, fields in parts:
                 informer = context.informers.informer(
@@ -115,7 +118,7 @@ class GarbageCollector:
             try:
                 async with asyncio.timeout(_DISCOVERY_INTERVAL):
                     await self._changed.wait()
-                # Several changes in a row (names, then Established) are looked up once.
+                # Coalesce consecutive CRD updates (NamesAccepted, then Established) into one discovery.
                 await self._clock.sleep(_DISCOVERY_DELAY)
             except TimeoutError:
                 log.debug("looking up what is served")
@@ -123,7 +126,7 @@ class GarbageCollector:
             await self._discover(group)
 
     async def _discover(self, group: asyncio.TaskGroup) -> list[Informer]:
-        """Follows what is served now; returns the copies that are new."""
+        """Starts and stops informers to match the served resources, and returns the new ones."""
         try:
             found = await discovery.discover(self._client)
         except (StatusError, Unavailable) as error:
@@ -153,7 +156,7 @@ class GarbageCollector:
         return started
 
     async def _collect(self) -> None:
-        # Decisions start only now: before, owners would look absent that are merely not listed yet.
+        # Start only after the caches have synced, or owners that are not listed yet would appear absent.
         for uid, node in self._graph.items():
             if node.owners or node.deleting_foreground or node.deleting_orphans:
                 self._controller.enqueue(uid)
@@ -244,9 +247,9 @@ class GarbageCollector:
                 await self._patch_owners(node, {owner["uid"]: None for owner in (*dangling, *waiting)})
             return None
         if waiting and (dependents := self._dependents(uid)):
-            # The owner waits for this one, and this one has dependents: they go first.
+            # The owner is waiting for this object, whose own dependents must be deleted first.
             if any(item.deleting_foreground for item in dependents):
-                # Most likely a circle, whose members would wait for each other for ever.
+                # This is probably an ownership cycle, whose members would wait for each other forever.
                 free = {"blockOwnerDeletion": False}
                 await self._patch_owners(node, {owner["uid"]: free for owner in node.owners})
             await self._delete(node, "Foreground")
@@ -260,7 +263,7 @@ class GarbageCollector:
     async def _classify(
         self, node: Node
     ) -> tuple[list[v1.OwnerReference], list[v1.OwnerReference], list[v1.OwnerReference]]:
-        """Owners that live, that are gone, and that wait for this object in a foreground deletion."""
+        """Splits the owners into existing, absent, and waiting for this object in a foreground deletion."""
         solid: list[v1.OwnerReference] = []
         dangling: list[v1.OwnerReference] = []
         waiting: list[v1.OwnerReference] = []
@@ -278,7 +281,7 @@ class GarbageCollector:
         return solid, dangling, waiting
 
     def _tell_of_namespace(self, node: Node, owner: v1.OwnerReference) -> None:
-        """Owners are looked for in the object's own namespace: one elsewhere is as good as gone."""
+        """Records one Event for an owner in another namespace, which is treated as absent."""
         if (node.uid, owner["uid"]) in self._told:
             return
         if len(self._told) >= _MOST_REMEMBERED:
@@ -299,7 +302,7 @@ class GarbageCollector:
         )
 
     async def _is_absent(self, owner: v1.OwnerReference, node: Node) -> bool:
-        """Asks the API server; an owner of an unknown kind counts as present."""
+        """Checks on the API server whether an owner is gone. An unknown kind counts as present."""
         group, _, version = str(owner["apiVersion"]).rpartition("/")
         kind = str(owner["kind"])
         found = scheme.for_kind(group, version, kind) or self._custom_kinds.get((group, kind))
@@ -344,8 +347,10 @@ class GarbageCollector:
                 raise
 
     async def _patch_owners(self, node: Node, changes: dict[str, Object | None]) -> None:
-        """Changes owner references by their UIDs, or removes them (None). The others stay as they are at the
-        server: the graph may not know of them yet."""
+        """Updates owner references by UID, or removes those that map to None.
+
+        Other references are left as they are on the server, because the graph may be stale.
+        """
         meta: Object = {"uid": node.uid}
         try:
             if node.resource in self._custom:
@@ -373,7 +378,7 @@ class GarbageCollector:
                 raise
 
     async def _delete_dependents(self, node: Node) -> None:
-        """Foreground: dependents that block go first, then the finalizer."""
+        """Deletes the blocking dependents, then removes the foreground deletion finalizer."""
         dependents = self._dependents(node.uid)
         blocking = [
             item

@@ -1,4 +1,4 @@
-"""What the garbage collector knows of an object: who it is, who owns it and how it is being deleted.
+"""The nodes of the garbage collector's graph: an object's identity, owners and deletion state.
 
 Source: k8s.io/kubernetes/pkg/controller/garbagecollector/graph.go.
 """
@@ -14,7 +14,7 @@ from control_plane.api.resources import GroupVersionResource
 FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
 
-#: Never collected: too many, and short-lived.
+#: Events are never collected, because they are numerous and short-lived.
 IGNORED = frozenset({("", "events"), ("events.k8s.io", "events")})
 
 
@@ -50,7 +50,7 @@ def collected_resources() -> tuple[GroupVersionResource, ...]:
 
 
 def metadata_only(obj: Object) -> Object:
-    """What the graph needs of an object; the rest is not kept."""
+    """Reduces an object to the metadata that the graph needs."""
     meta = metadata(obj)
     kept = {
         name: meta[name]

@@ -1,4 +1,4 @@
-"""The namespace controller: a namespace that is being deleted loses its content, then its finalizer.
+"""Deletes the contents of a terminating namespace, then removes its finalizer.
 
 Source: k8s.io/kubernetes/pkg/controller/namespace (namespace_controller.go,
 deletion/namespaced_resources_deleter.go).
@@ -53,7 +53,7 @@ def namespaced_resources() -> tuple[GroupVersionResource, ...]:
 
 
 def _is_unsupported(error: Exception) -> bool:
-    """The server knows no such resource, or not this verb of it."""
+    """Returns whether the server does not support the resource or the verb."""
     return isinstance(error, StatusError) and error.code in (404, 405)
 
 
@@ -68,7 +68,7 @@ class _Remaining(msgspec.Struct):
 
 
 class NamespaceController:
-    """Keys are namespace names."""
+    """Empties terminating namespaces and reports the progress in their conditions."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -109,7 +109,7 @@ class NamespaceController:
 
     async def _delete_content(self, name: str) -> _Remaining:
         remaining = _Remaining({}, {}, [], 0.0)
-        # What pods still use (secrets, policies, accounts) stays until they are gone.
+        # Delete pods first, so that their Secrets, policies and ServiceAccounts outlive them.
         await self._empty(PODS, name, remaining)
         if remaining.counts or remaining.failures:
             return remaining
@@ -126,7 +126,7 @@ class NamespaceController:
         return remaining
 
     async def _custom(self, remaining: _Remaining) -> list[GroupVersionResource]:
-        """Resources that are not built in, as they are served at this moment."""
+        """Discovers the namespaced resources that are not built in."""
         try:
             found = await discovery.discover(self._client)
         except (StatusError, Unavailable) as error:
@@ -169,12 +169,12 @@ class NamespaceController:
                 remaining.grace = max(remaining.grace, min(grace, 2.0))
 
     async def _list(self, resource: GroupVersionResource, name: str) -> list[Object]:
-        """Only metadata: many namespaces are deleted at once, and their content can be large."""
+        """Lists only metadata, because many large namespaces can be deleted at once."""
         found = await self._client.list(resource, name, metadata_only=True)
         return [drop_managed_fields(item) for item in found.items]
 
     async def _delete_all(self, resource: GroupVersionResource, name: str, items: list[Object]) -> None:
-        """One by one where an aggregated server deletes no collections."""
+        """Deletes a collection, or each item if an aggregated API does not support that."""
         try:
             await self._client.delete_collection(resource, name, propagation_policy="Background")
         except StatusError as error:
@@ -188,7 +188,7 @@ class NamespaceController:
                         raise
 
     async def _report(self, namespace: Object, remaining: _Remaining) -> Object:
-        """Deletion conditions, as ``kubectl describe namespace`` shows them."""
+        """Writes the deletion conditions that ``kubectl describe namespace`` shows."""
         problems: dict[str, tuple[str, str]] = {}
         if remaining.undiscovered:
             problems["NamespaceDeletionDiscoveryFailure"] = "DiscoveryFailed", remaining.undiscovered

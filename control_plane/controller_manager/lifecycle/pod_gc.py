@@ -1,5 +1,4 @@
-"""Pod garbage collection: pods of nodes that are gone, terminating pods that never ran, too many finished
-ones.
+"""Deletes pods on deleted nodes, unscheduled terminating pods and excess terminated pods.
 
 Source: k8s.io/kubernetes/pkg/controller/podgc.
 """
@@ -33,6 +32,8 @@ _OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
 
 
 class PodGcController:
+    """Periodically force-deletes the pods that no kubelet will clean up."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -49,7 +50,7 @@ class PodGcController:
             await self._clock.sleep(_PERIOD)
 
     async def collect(self) -> None:
-        """One round."""
+        """Runs one garbage collection pass."""
         pods = self._pods.lister.list()
         missing = self._missing_nodes(pods)
         gone = {name for name in missing if await self._is_gone(name)}
@@ -65,7 +66,7 @@ class PodGcController:
                 await self._delete(pod)
 
     def _missing_nodes(self, pods: list[v1.Pod]) -> set[str]:
-        """Nodes of pods that have been missing for longer than the quarantine."""
+        """Returns the nodes that have pods but have been missing for longer than the quarantine."""
         now = self._clock.monotonic()
         bound = {str(name) for pod in pods if (name := (pod.get("spec") or {}).get("nodeName"))}
         missing = {name for name in bound if self._nodes.lister.get(name) is None}
@@ -73,7 +74,7 @@ class PodGcController:
         return {name for name, since in self._missing_since.items() if now - since >= _QUARANTINE}
 
     async def _is_gone(self, node_name: str) -> bool:
-        """Asks the API server: the cache may be behind, and the pods may run."""
+        """Confirms with the API server that a node is gone, because the cache may be stale."""
         try:
             await self._client.get(NODES, node_name)
         except StatusError as error:
@@ -83,14 +84,17 @@ class PodGcController:
         return False
 
     def _out_of_service(self, name: str) -> bool:
-        """Somebody has said so, and the node does not deny it by being ready."""
+        """Returns whether the node has the out-of-service taint and is not Ready."""
         node = self._nodes.lister.get(name)
         if node is None or (get_condition(node, "Ready") or {}).get("status") == "True":
             return False
         return any(taint["key"] == _OUT_OF_SERVICE for taint in taints_of(node))
 
     async def _delete(self, pod: v1.Pod, disruption: str = "") -> None:
-        """Fails the pod first, since no kubelet will: whoever waits for its end would wait for ever."""
+        """Marks the pod as Failed and force-deletes it.
+
+        No kubelet will set a terminal phase, so controllers that wait for one would otherwise wait forever.
+        """
         key = key_of(pod)
         uid = str(metadata(pod).get("uid"))
         log.info("deleting pod %s: %s", key, disruption or phase_of(pod) or "unscheduled")

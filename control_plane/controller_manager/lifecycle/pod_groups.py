@@ -1,4 +1,4 @@
-"""Keeps a PodGroup that is deleted until no pod is in it any more.
+"""Protects a PodGroup from deletion while it has active pods.
 
 Source: kubernetes/pkg/controller/scheduling/podgroupprotection.
 """
@@ -31,7 +31,7 @@ def _active_in(pod: v1.Pod) -> tuple[str, ...]:
 
 
 class PodGroupProtectionController:
-    """Keys are PodGroups."""
+    """Removes a terminating PodGroup's finalizer once its last pod has finished."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

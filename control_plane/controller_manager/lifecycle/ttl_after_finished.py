@@ -23,7 +23,7 @@ from control_plane.controller_manager.context import ControllerContext
 
 
 def seconds_left(job: Object, now: datetime) -> float | None:
-    """Until the job is to be deleted; None if it is not (yet) to be."""
+    """Returns the seconds until the Job expires, or None if no TTL is running."""
     limit = job["spec"].get("ttlSecondsAfterFinished")
     if limit is None or is_deleting(job):
         return None
@@ -36,6 +36,8 @@ def seconds_left(job: Object, now: datetime) -> float | None:
 
 
 class TtlAfterFinishedController:
+    """Requeues each finished Job for its expiry time, then deletes it with its pods."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock

@@ -1,1 +1,1 @@
-"""Controllers of nodes: lifecycle and taints, IPAM, TTL."""
+"""Node controllers: lifecycle, taint-based eviction, IPAM and cache TTL."""

@@ -1,6 +1,6 @@
-"""Deletes pods whose devices have a ``NoExecute`` taint that their claims do not tolerate.
+"""Evicts pods whose devices have a ``NoExecute`` taint that their ResourceClaims do not tolerate.
 
-A taint comes from the device's driver or from a DeviceTaintRule, whose status tells how far it got.
+A taint comes from the device's driver or from a DeviceTaintRule, whose status reports the progress.
 
 Source: k8s.io/kubernetes/pkg/controller/devicetainteviction.
 """
@@ -38,20 +38,20 @@ from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager.context import ControllerContext
 
 _IN_PROGRESS: Final = "EvictionInProgress"
-#: A rule's status is written this often at most.
+#: The minimum time between status updates of a rule.
 _STATUS_SECONDS: Final = 10.0
 _BY_POOL: Final = "device-pool"
 
 
 class Work(NamedTuple):
-    """A pod that may have to go, or else a rule whose status may have changed."""
+    """A work queue key for a pod to check or a DeviceTaintRule to update."""
 
     is_pod: bool
     key: ObjectKey
 
 
 class Eviction(msgspec.Struct, frozen=True):
-    """``rules``: the UIDs of those that want it."""
+    """The time when a pod must be evicted, and the UIDs of the rules that cause it."""
 
     at: datetime
     rules: frozenset[str]
@@ -67,7 +67,7 @@ def _added(taint: Object, owner: Object) -> datetime:
 
 
 def _end(taint: Object, owner: Object, tolerations: Iterable[Object]) -> datetime | None:
-    """When the device has to be given up; None: never."""
+    """Returns when the toleration of a taint expires, or None for never."""
     limits = [
         item.get("tolerationSeconds")
         for item in tolerations
@@ -82,7 +82,7 @@ def _end(taint: Object, owner: Object, tolerations: Iterable[Object]) -> datetim
 def eviction(
     claim: Object, slices: Mapping[str, Iterable[Object]], rules: Iterable[Object]
 ) -> Eviction | None:
-    """Of the pods that use a claim. ``slices``: those that count, by ``driver/pool``."""
+    """Returns when a claim's pods must be evicted. ``slices`` holds current slices by ``driver/pool``."""
     ends: list[datetime] = []
     wanted_by: set[str] = set()
     for result in _results(claim):
@@ -110,14 +110,14 @@ def eviction(
 
 
 def newest(slices: Iterable[Object]) -> list[Object]:
-    """Of one pool: those of its latest generation."""
+    """Returns the slices from a pool's latest generation."""
     found = list(slices)
     latest = max((int(one["spec"]["pool"].get("generation") or 0) for one in found), default=0)
     return [one for one in found if int(one["spec"]["pool"].get("generation") or 0) == latest]
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """What a rule has done and has yet to do."""
+    """The pod and device counts that a DeviceTaintRule's status reports."""
 
     pending: int = 0
     namespaces: int = 0
@@ -127,7 +127,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 def condition(rule: Object, found: Progress) -> Object:
-    """The rule's condition, without its time."""
+    """Builds the EvictionInProgress condition, without a timestamp."""
 
     def some(count: int, one: str, many: str = "") -> str:
         return f"{count} {one if count == 1 else many or one + 's'}"
@@ -172,6 +172,8 @@ def _pool(one: Object) -> tuple[str, str]:
 
 
 class DeviceTaintEvictionController:
+    """Evicts pods from tainted devices and updates the status of DeviceTaintRules."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client, self._clock = context.client, context.clock
         self._recorder = context.recorder("device-taint-eviction-controller")
@@ -187,7 +189,7 @@ class DeviceTaintEvictionController:
         self._rules = context.informers.informer(DEVICE_TAINT_RULES)
         self._claims.add_index(_BY_POOL, _pools)
         self._slices.add_index(_BY_POOL, lambda one: ["/".join(_pool(one))])
-        #: Pods that are to go, or have been told to.
+        #: The pods whose eviction is scheduled or has started.
         self._marked: dict[ObjectKey, str] = {}
         self._evicted: Counter[str] = Counter()
         self._pods.add_handler(
@@ -204,7 +206,7 @@ class DeviceTaintEvictionController:
             await informer.wait_for_sync()
         await self._controller.run()
 
-    # --- what may have changed
+    # --- event handlers
 
     def _on_pod(self, pod: v1.Pod) -> None:
         if any(resource_claims.claim_names(pod)):
@@ -250,7 +252,7 @@ class DeviceTaintEvictionController:
             ):
                 yield claim
 
-    # --- what to do about it
+    # --- eviction
 
     async def reconcile(self, work: Work) -> float | None:
         if not work.is_pod:
@@ -283,7 +285,7 @@ class DeviceTaintEvictionController:
         return newest(self._slices.lister.by_index(_BY_POOL, pool))
 
     def _eviction(self, pod: v1.Pod, rules: list[Object]) -> Eviction | None:
-        """Of a pod that has come to a node, by all its claims."""
+        """Returns the earliest eviction over all claims of a scheduled pod."""
         if not (pod.get("spec") or {}).get("nodeName"):
             return None
         found = []
@@ -302,7 +304,7 @@ class DeviceTaintEvictionController:
         return Eviction(min(one.at for one in due), frozenset().union(*(one.rules for one in due)))
 
     async def _evict(self, pod: v1.Pod) -> bool:
-        """False: somebody else was quicker."""
+        """Evicts the pod. Returns False if it was already deleted or replaced."""
         target: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
@@ -321,14 +323,14 @@ class DeviceTaintEvictionController:
             raise
         return True
 
-    # --- what a rule's status says
+    # --- rule status
 
     def _progress(self, rule: Object) -> Progress:
         effect = rule["spec"]["taint"]["effect"]
         evicted = self._evicted[uid_of(rule)]
         if effect not in ("NoExecute", "None"):
             return Progress(evicted=evicted)
-        # Without an effect, a rule tells what it would do.
+        # A rule with the effect None reports what NoExecute would do.
         trial = {**rule, "spec": {**rule["spec"], "taint": {**rule["spec"]["taint"], "effect": "NoExecute"}}}
         pods = {
             ObjectKey(namespace_of(claim), user["name"])

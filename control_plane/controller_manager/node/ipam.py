@@ -1,6 +1,6 @@
-"""Node IPAM: every node gets its own range of each cluster CIDR in ``spec.podCIDRs``.
+"""Allocates each node a subnet of every cluster CIDR in ``spec.podCIDRs``.
 
-A node that had one family before the cluster had two gets its second range beside the first.
+When a cluster becomes dual-stack, existing nodes get a second subnet in addition to the first.
 
 Source: k8s.io/kubernetes/pkg/controller/nodeipam/ipam (range_allocator.go, cidrset).
 """
@@ -26,10 +26,9 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class CidrSet:
-    """Which subnets of one CIDR are taken. Allocation goes round, so that a freed range rests before reuse.
+    """Tracks the allocated subnets of one CIDR. ``mask`` is the prefix length of a node's subnet.
 
-    Args:
-        mask: prefix length of a node's range.
+    Allocation is round-robin, so that a released subnet is not reused immediately.
     """
 
     def __init__(self, cidr: Network, mask: int) -> None:
@@ -42,7 +41,7 @@ class CidrSet:
         self._next = 0
 
     def allocate(self) -> Network | None:
-        """The next free range; None when all are taken."""
+        """Allocates the next free subnet, or returns None if the CIDR is exhausted."""
         for step in range(self._count):
             index = (self._next + step) % self._count
             if index not in self._used:
@@ -52,7 +51,7 @@ class CidrSet:
         return None
 
     def occupy(self, network: Network) -> None:
-        """Marks all ranges that ``network`` touches. Ranges outside the CIDR are nobody's business here."""
+        """Marks all subnets that overlap ``network`` as used. Anything outside the CIDR is ignored."""
         self._used.update(self._indexes(network))
 
     def release(self, network: Network) -> None:
@@ -72,7 +71,10 @@ class CidrSet:
 
 
 def ranges_of(options: Options) -> tuple[CidrSet, ...]:
-    """One for each IP family of the cluster. Raises UsageError."""
+    """Returns an allocator for each IP family of the cluster.
+
+    Raises: UsageError.
+    """
     found: dict[int, CidrSet] = {}
     for text in options.cluster_cidr.split(","):
         try:
@@ -94,13 +96,13 @@ def ranges_of(options: Options) -> tuple[CidrSet, ...]:
 
 
 class NodeIpamController:
-    """Keys are node names."""
+    """Assigns pod CIDRs to nodes and releases them when the nodes are deleted."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._recorder = context.recorder("cidrAllocator")
         self._ranges = ranges_of(context.options)
-        #: Ranges whose writes may or may not have arrived: the next attempt is with the same.
+        #: Subnets whose patch has an unknown outcome. The retry uses the same subnets.
         self._unsure: dict[str, tuple[Network, ...]] = {}
         # One worker: two could hand out the same range between decision and write.
         self._controller: Controller[str] = Controller(
@@ -109,7 +111,7 @@ class NodeIpamController:
         self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
 
     async def run(self) -> None:
-        """Ranges that are already given are learnt before the first one is handed out."""
+        """Marks the subnets of existing nodes as used, then starts allocating."""
         await self._nodes.wait_for_sync()
         for node in self._nodes.lister.list():
             self._learn(node)
@@ -137,12 +139,12 @@ class NodeIpamController:
                 ranges.release(cidr)
 
     def _missing(self, node: v1.Node) -> list[CidrSet]:
-        """Of which families the node has no range yet."""
+        """Returns the allocators for the IP families in which the node has no subnet."""
         present = {cidr.version for cidr in _cidrs(node)}
         return [ranges for ranges in self._ranges if ranges.version not in present]
 
     def _take(self, missing: Iterable[CidrSet]) -> tuple[Network, ...] | None:
-        """A range of each, or None and nothing taken."""
+        """Allocates a subnet from every allocator, or from none if one is exhausted."""
         taken: list[Network] = []
         for ranges in missing:
             cidr = ranges.allocate()

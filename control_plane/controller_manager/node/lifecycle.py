@@ -1,7 +1,7 @@
-"""Node lifecycle: notices silent kubelets, marks their nodes and pods, taints, and evicts by taint.
+"""Detects unresponsive nodes, taints them and evicts their pods.
 
-Two parts: ``NodeLifecycleController`` watches leases and node conditions; ``TaintEvictionController`` deletes
-pods that do not tolerate a node's ``NoExecute`` taints, each after its own ``tolerationSeconds``.
+``NodeLifecycleController`` watches Leases and node conditions. ``TaintEvictionController`` deletes the pods
+that do not tolerate a node's ``NoExecute`` taints, each after its ``tolerationSeconds``.
 
 Source: k8s.io/kubernetes/pkg/controller/nodelifecycle, pkg/controller/tainteviction.
 """
@@ -43,7 +43,7 @@ UNREACHABLE = "node.kubernetes.io/unreachable"
 ZONE = "topology.kubernetes.io/zone"
 REGION = "topology.kubernetes.io/region"
 LEASE_NAMESPACE = "kube-node-lease"
-#: In the place of a zone.
+#: The index key that covers all zones.
 _ALL = "*"
 
 #: (condition, status) → taint with effect NoSchedule.
@@ -86,7 +86,7 @@ def no_execute_taint(node: v1.Node) -> str:
 
 
 def with_taints(node: v1.Node, no_execute: str, now: datetime) -> list[v1.Taint]:
-    """The node's taints with the managed ones brought to what they should be; times of kept ones stay."""
+    """Returns the node's taints with the managed ones updated. Existing taints keep ``timeAdded``."""
     schedule = no_schedule_taints(node)
     execute = {no_execute} if no_execute else set()
     result: list[v1.Taint] = []
@@ -108,7 +108,7 @@ def with_taints(node: v1.Node, no_execute: str, now: datetime) -> list[v1.Taint]
 
 
 class _Health(msgspec.Struct):
-    """When this controller last *saw* a sign of life, by its own clock."""
+    """A node's last heartbeats, and when they were observed on this controller's clock."""
 
     renew_time: str
     heartbeat: str
@@ -116,6 +116,8 @@ class _Health(msgspec.Struct):
 
 
 class NodeLifecycleController:
+    """Marks nodes as Unknown when their heartbeats stop, and taints nodes by condition."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -150,7 +152,7 @@ class NodeLifecycleController:
             group.create_task(monitor.run(), name="node-monitor")
 
     async def _monitor(self, _: str) -> float | None:
-        """Looks at every node's signs of life."""
+        """Checks the heartbeats of all nodes."""
         nodes = self._nodes.lister.list()
         self._tell_who_came_and_went(nodes)
         disrupted = self._is_fully_disrupted()
@@ -212,7 +214,7 @@ class NodeLifecycleController:
         return str((lease.get("spec") or {}).get("renewTime") or "")
 
     async def _mark_unknown(self, node: v1.Node) -> None:
-        """The kubelet is silent: all its conditions become Unknown."""
+        """Sets the kubelet's conditions on an unresponsive node to Unknown."""
         now = format_time(self._clock.now())
         known = {item["type"]: item for item in (node.get("status") or {}).get("conditions") or ()}
         changed: list[v1.NodeCondition] = []
@@ -251,7 +253,7 @@ class NodeLifecycleController:
         await self._mark_pods_not_ready(node)
 
     async def _mark_pods_not_ready(self, node: v1.Node) -> None:
-        """Pods of a silent node leave their Services."""
+        """Marks an unresponsive node's pods as not ready, which removes them from their Services."""
         recorded = False
         for pod in self._pods.lister.by_index("nodeName", name_of(node)):
             if not is_pod_ready(pod):
@@ -281,7 +283,7 @@ class NodeLifecycleController:
         )
 
     async def reconcile(self, name: str) -> float | None:
-        """Taints follow conditions; NoExecute taints are added at the zone's eviction rate."""
+        """Syncs a node's taints with its conditions. NoExecute taints are rate-limited for each zone."""
         node = self._nodes.lister.get(name)
         if node is None or is_deleting(node):
             return None
@@ -289,10 +291,10 @@ class NodeLifecycleController:
         present = {taint["key"] for taint in taints_of(node) if taint["effect"] == "NoExecute"}
         wait: float | None = None
         if wanted and self._is_fully_disrupted():
-            # Not the nodes are gone then but this controller's view of them: nothing is evicted.
+            # If no node is ready, the control plane has probably lost connectivity, so nothing is evicted.
             wanted, wait = "", self._options.node_monitor_period
         elif wanted and wanted not in present:
-            # Exchanging one managed taint for the other is no new eviction, so no rate applies.
+            # Swapping one managed taint for the other is not a new eviction, so it is not rate-limited.
             if not MANAGED_NO_EXECUTE & present:
                 wait = self._wait_for_rate(node)
             if wait is not None:
@@ -307,7 +309,7 @@ class NodeLifecycleController:
         return wait
 
     def _wait_for_rate(self, node: v1.Node) -> float | None:
-        """None: may be tainted now; else seconds to wait. A zone with most nodes gone is evicted slowly."""
+        """Returns the seconds until the zone's rate limit allows a taint, or None if it does now."""
         zone = zone_of(node)
         count = self._nodes.lister.count
         rate = eviction_rate(count("zone", zone), count("unready", zone), self._options)
@@ -321,12 +323,15 @@ class NodeLifecycleController:
         return None
 
     def _is_fully_disrupted(self) -> bool:
-        """No node at all is ready."""
+        """Returns whether no node in the cluster is ready."""
         return 0 < self._nodes.lister.count("unready", _ALL) == len(self._nodes.lister)
 
 
 def eviction_rate(members: int, unready: int, options: Options) -> float:
-    """Nodes per second. Source: node_lifecycle_controller.go (ComputeZoneState, setLimiterInZone)."""
+    """Returns a zone's eviction rate in nodes per second, which drops if most of it is unhealthy.
+
+    Source: node_lifecycle_controller.go (ComputeZoneState, setLimiterInZone).
+    """
     if unready == members:
         return options.node_eviction_rate
     if unready > 2 and unready / members >= options.unhealthy_zone_threshold:
@@ -341,7 +346,7 @@ def zone_of(node: v1.Node) -> str:
 
 
 def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
-    """Seconds until the pod must go because of NoExecute taints (0: now); None: it may stay."""
+    """Returns how many seconds the pod tolerates the NoExecute taints, or None for forever."""
     tolerations = (pod.get("spec") or {}).get("tolerations") or ()
     shortest: float | None = None
     for taint in taints:
@@ -358,9 +363,10 @@ def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
 
 
 def endures_since(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
-    """When the pod met the taints: a replacement that comes to a node long away has its own time.
+    """Returns when the pod's toleration period started.
 
-    None where a taint does not tell; people's do not.
+    A pod that is bound to an already tainted node gets the full period. The result is None if no taint has
+    ``timeAdded``, as with taints that users set.
     """
     added = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
     if not added:
@@ -371,7 +377,7 @@ def endures_since(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
 
 
 class TaintEvictionController:
-    """Keys are pods; each is looked at when it or its node changes and when its time is up."""
+    """Deletes pods when their toleration of a node's NoExecute taints is missing or expires."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -380,7 +386,7 @@ class TaintEvictionController:
         self._controller: Controller[ObjectKey] = Controller(
             "taint-eviction-controller", self.reconcile, workers=8, clock=context.clock
         )
-        # Taints that people set have no timeAdded: then a pod's time runs from when they were noticed.
+        # Taints that users set have no timeAdded, so the period starts when they are first observed.
         self._noticed: dict[ObjectKey, datetime] = {}
         self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)

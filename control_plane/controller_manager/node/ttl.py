@@ -14,7 +14,7 @@ from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 
 ANNOTATION = "node.alpha.kubernetes.io/ttl"
-#: (down from, up from, seconds): the bounds overlap, so that the value does not swing at a border.
+#: Minimum nodes, maximum nodes and TTL in seconds. The ranges overlap to prevent flapping.
 _STEPS = (
     (0, 100, 0),
     (90, 500, 15),
@@ -26,7 +26,7 @@ _STEPS = (
 
 
 def step_for(nodes: int, step: int) -> int:
-    """The step after ``step`` has seen this many nodes."""
+    """Returns the TTL step for a cluster size, starting from the current step."""
     while step < len(_STEPS) - 1 and nodes > _STEPS[step][1]:
         step += 1
     while step > 0 and nodes < _STEPS[step][0]:
@@ -35,7 +35,7 @@ def step_for(nodes: int, step: int) -> int:
 
 
 class TtlController:
-    """Keys are node names."""
+    """Sets the TTL annotation on every node according to the cluster's size."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

@@ -1,1 +1,1 @@
-"""Controllers of policies: disruption budgets."""
+"""Status controllers for PodDisruptionBudgets and ValidatingAdmissionPolicies."""

@@ -1,7 +1,7 @@
-"""Writes into the status of ValidatingAdmissionPolicies what is probably wrong in their expressions.
+"""Type-checks the CEL expressions of ValidatingAdmissionPolicies and reports warnings in the status.
 
-Types of built-in kinds are known here; those of custom resources are asked of the API server's OpenAPI. The
-engine for expressions is loaded with the first policy.
+Built-in types are known locally, and those of custom resources come from the API server's OpenAPI documents.
+CEL is loaded only when the first policy appears.
 
 Source: k8s.io/kubernetes/pkg/controller/validatingadmissionpolicystatus.
 """
@@ -30,7 +30,7 @@ NAME = "validatingadmissionpolicy-status"
 
 
 class AdmissionPolicyStatusController:
-    """Keys are names of policies."""
+    """Writes ``status.typeChecking`` once for each generation of a policy."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -69,7 +69,7 @@ class AdmissionPolicyStatusController:
 
 
 async def known_kinds(client: Client, policy: Object) -> policy_check.Kinds:
-    """What the policy's rules and parameters are about."""
+    """Resolves the kinds and types that the policy's rules and parameters refer to."""
     from control_plane.api import schema, scheme
     from control_plane.lib.cel import policy_check, schemas
 
@@ -98,7 +98,7 @@ async def known_kinds(client: Client, policy: Object) -> policy_check.Kinds:
 
 
 async def _json(client: Client, path: str) -> Object:
-    """Empty where there is nothing."""
+    """Fetches a JSON document, or returns an empty one if the server responds with an error."""
     try:
         answer = await client.raw("GET", path)
     except StatusError:

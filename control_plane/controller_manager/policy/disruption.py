@@ -56,18 +56,21 @@ _STALE_TARGET = 120.0
 
 
 class Expected(msgspec.Struct, frozen=True):
-    """``count`` pods should exist, ``healthy`` of them must stay."""
+    """The expected number of pods, and how many of them must remain healthy."""
 
     count: int
     healthy: int
 
 
 class NoScale(Exception):
-    """A pod's controller cannot say how many pods it wants."""
+    """The desired replica count of a pod's controller cannot be determined."""
 
 
 def expected(budget: Object, pods: int, scale: int) -> Expected:
-    """``scale`` is what the pods' controllers want together. Source: getExpectedPodCount."""
+    """Computes a PDB's expected counts. ``scale`` is the total desired replicas of the controllers.
+
+    Source: getExpectedPodCount.
+    """
     spec = budget["spec"]
     unavailable, available = spec.get("maxUnavailable"), spec.get("minAvailable")
     if unavailable is not None:
@@ -83,7 +86,7 @@ def needs_scale(budget: Object) -> bool:
 
 
 class Evicted(msgspec.Struct):
-    """Granted evictions that are still awaited, those overdue, and seconds until the next is."""
+    """Granted evictions that are pending or overdue, and the seconds until the next one expires."""
 
     awaited: dict[str, str]
     overdue: list[str]
@@ -91,7 +94,10 @@ class Evicted(msgspec.Struct):
 
 
 def awaited_evictions(budget: Object, pods: Iterable[v1.Pod], now: datetime) -> Evicted:
-    """Source: buildDisruptedPodMap."""
+    """Splits a PDB's ``disruptedPods`` into pending and overdue evictions.
+
+    Source: buildDisruptedPodMap.
+    """
     granted = (budget.get("status") or {}).get("disruptedPods") or {}
     result = Evicted({}, [])
     for pod in pods:
@@ -110,7 +116,10 @@ def awaited_evictions(budget: Object, pods: Iterable[v1.Pod], now: datetime) -> 
 def budget_status(
     budget: Object, pods: Iterable[v1.Pod], wanted: Expected, awaited: dict[str, str], now: datetime
 ) -> Object:
-    """Source: countHealthyPods, updatePdbStatus."""
+    """Computes a PDB's status, including the number of allowed disruptions.
+
+    Source: countHealthyPods, updatePdbStatus.
+    """
     healthy = sum(is_pod_ready(pod) and not is_deleting(pod) and name_of(pod) not in awaited for pod in pods)
     allowed = max(0, healthy - wanted.healthy) if wanted.count > 0 else 0
     status: Object = {
@@ -135,7 +144,7 @@ def budget_status(
 
 
 class DisruptionController:
-    """Keys are budgets."""
+    """Updates the status of PodDisruptionBudgets and clears stale DisruptionTarget conditions."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -212,9 +221,9 @@ class DisruptionController:
         return evicted.recheck
 
     async def _scale(self, budget: Object, pods: list[v1.Pod]) -> int:
-        """What all controllers of the pods want together; ReplicaSets of one Deployment count once.
+        """Sums the desired replicas of the pods' controllers, counting each Deployment once.
 
-        Raises NoScale if a pod's controller is not there: without it too many evictions would be allowed.
+        Raises: NoScale if a controller is missing, since ignoring it would allow too many evictions.
         """
         wanted: dict[str, int] = {}
         unmanaged = 0
@@ -244,7 +253,7 @@ class DisruptionController:
         return sum(wanted.values())
 
     async def _scale_of(self, namespace: str, reference: v1.OwnerReference) -> tuple[str, int] | None:
-        """(UID, replicas) of a pod's controller; of the Deployment above a ReplicaSet. None if it is gone."""
+        """Returns the UID and replicas of a pod's controller or its Deployment, or None if it is gone."""
         if found := self._cached_scale(namespace, reference):
             return found
         kind, name, uid = str(reference["kind"]), str(reference["name"]), str(reference["uid"])
@@ -287,7 +296,7 @@ class DisruptionController:
         return True
 
     async def _fail_safe(self, budget: Object, message: str) -> None:
-        """Nothing may be evicted while the count is not known."""
+        """Disallows all evictions while the expected pod count is unknown."""
         status = {**(budget.get("status") or {}), "disruptionsAllowed": 0}
         for name in ("currentHealthy", "desiredHealthy", "expectedPods"):
             status.setdefault(name, 0)
@@ -308,7 +317,7 @@ class DisruptionController:
         self._budgets.learn(await self._client.update_status(POD_DISRUPTION_BUDGETS, body))
 
     async def _clear_stale(self, key: ObjectKey) -> float | None:
-        """A pod that was to be disrupted two minutes ago and still stands is a target no more."""
+        """Resets the DisruptionTarget condition of a pod that was not deleted within two minutes."""
         pod = self._pods.lister.by_key(key)
         now = self._clock.now()
         age = _target_age(pod, now) if pod is not None else None
@@ -329,7 +338,9 @@ class DisruptionController:
 
 
 def _target_age(pod: v1.Pod, now: datetime) -> float | None:
-    """None if the condition is to stay: pods that have ended, or that the kubelet ends, were disrupted.
+    """Returns the age in seconds of a DisruptionTarget condition that can become stale, or None.
+
+    The condition stays on pods that are terminating, have terminated or are being stopped by the kubelet.
 
     Source: nonTerminatingPodHasStaleDisruptionCondition.
     """

@@ -1,2 +1,4 @@
-"""Warnings of pods that cannot share a volume on a node with SELinux: ``controller`` says when, ``conflicts``
-finds them (pure). Off unless ``--controllers`` names it."""
+"""Warns about pods that cannot share a volume on a node with SELinux.
+
+It is disabled unless ``--controllers`` names it.
+"""

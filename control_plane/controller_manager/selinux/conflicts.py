@@ -1,7 +1,7 @@
-"""Who uses which volume with which SELinux label, and who stands in whose way. Pure.
+"""Tracks the SELinux labels that pods use for each volume, and finds conflicts.
 
-Nobody here knows the defaults of a node's policy: parts of a label that are not given are equal to any, but
-for the level, which has no default.
+The defaults of a node's policy are unknown here, so an omitted part of a label matches any value. The
+exception is the level, which has no default.
 
 Source: kubernetes pkg/controller/volume/selinuxwarning (cache, translator).
 """
@@ -26,7 +26,7 @@ class Use(NamedTuple):
 
 
 class Conflict(NamedTuple):
-    """For an event on ``pod`` and a metric."""
+    """A conflict between two pods, reported as an Event on ``pod`` and as a metric."""
 
     what: str
     pod: ObjectKey
@@ -42,7 +42,7 @@ class Conflict(NamedTuple):
     def message(self) -> str:
         end = "If both pods land on the same node, only one of them may access the volume."
         if self.pod.namespace != self.other.namespace:
-            # Who may read the event may not know the other namespace.
+            # Do not reveal a pod in a namespace that the Event's readers may not have access to.
             return (
                 f'{self.what}"{self.value}" conflicts with another pod that uses the same volume as this '
                 f"pod with a different {self.what}. {end}"
@@ -54,7 +54,7 @@ class Conflict(NamedTuple):
 
 
 def label(options: v1.SELinuxOptions | None) -> str:
-    """As it is given, without defaults."""
+    """Formats SELinux options as a label, without applying defaults."""
     given = options or {}
     parts = [
         part or "" for part in (given.get("user"), given.get("role"), given.get("type"), given.get("level"))
@@ -63,7 +63,7 @@ def label(options: v1.SELinuxOptions | None) -> str:
 
 
 def labels(pod: v1.Pod, volume: str) -> set[str]:
-    """What a pod's volume is to be mounted with for its containers, but for those that ask for nothing."""
+    """Returns the labels that the pod's containers request for a volume."""
     spec = pod["spec"]
     context = spec.get("securityContext") or {}
     if context.get("seLinuxChangePolicy") == RECURSIVE:
@@ -79,13 +79,13 @@ def labels(pod: v1.Pod, volume: str) -> set[str]:
 
 
 def use(found: Iterable[str]) -> Use:
-    """``found``: at most one label."""
+    """Returns the mount policy and label for ``found``, which holds at most one label."""
     one = next(iter(found), "")
     return Use(one, MOUNT) if one else Use("", RECURSIVE)
 
 
 def differ(one: str, other: str) -> bool:
-    """Whether the same node could never take both for the same label."""
+    """Returns whether two labels differ regardless of a node's defaults."""
     pairs = list(zip(_parts(one), _parts(other), strict=True))
     return pairs[3][0] != pairs[3][1] or any(left != right and left and right for left, right in pairs[:3])
 
@@ -104,7 +104,7 @@ class Volumes:
         self._of_pod: dict[ObjectKey, set[str]] = {}
 
     def put(self, volume: str, pod: ObjectKey, wanted: Use) -> list[Conflict]:
-        """The conflicts that come with it, for both sides."""
+        """Records a pod's use of a volume and returns the new conflicts for both sides."""
         pods = self._uses.setdefault(volume, {})
         if pods.get(pod) == wanted:
             return []

@@ -1,6 +1,6 @@
-"""Tells of pods that want one volume with different SELinux labels, before they meet on a node.
+"""Reports pods that use one volume with different SELinux labels, before they share a node.
 
-It looks at all pods, wherever they run, and takes it that all nodes have SELinux.
+It checks all pods, wherever they run, and assumes that every node has SELinux enabled.
 
 Source: kubernetes pkg/controller/volume/selinuxwarning/selinux_warning_controller.go, metrics.go.
 """
@@ -30,7 +30,7 @@ _LABELS = (
 
 
 class SELinuxWarnings:
-    """Keys are pods."""
+    """Checks each pod's CSI volumes and reports label conflicts as Events and metrics."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._recorder = context.recorder("selinux_warning")
@@ -70,7 +70,7 @@ class SELinuxWarnings:
             REGISTRY.unregister(self)
 
     def collect(self) -> Iterable[Metric]:
-        """For prometheus_client."""
+        """Yields the conflict metric when Prometheus scrapes."""
         name = "selinux_warning_controller_selinux_volume_conflict"
         gauge = GaugeMetricFamily(name, "Conflict between two Pods using the same volume", labels=_LABELS)
         for one in sorted(self._volumes_in_use.conflicts()):
@@ -102,7 +102,7 @@ class SELinuxWarnings:
         return None
 
     def _csi_source(self, pod: v1.Pod, volume: v1.Volume) -> Object | None:
-        """Of the persistent volume behind a pod's volume, once it is there: no other is mounted with one."""
+        """Returns the CSI source of a volume's bound PV. Other volumes are not mounted with a label."""
         names = claims_of({**pod, "spec": {"volumes": [volume]}})
         claim = self._claims.lister.get(names[0], namespace_of(pod)) if names else None
         if claim is None:

@@ -1,1 +1,1 @@
-"""Controllers of Service endpoints."""
+"""Networking controllers for endpoints, ServiceCIDRs, Ingress and the Gateway API."""

@@ -1,4 +1,4 @@
-"""Lets the nodes' gateways read the Secrets and ConfigMaps with their certificates, one by one."""
+"""Grants the node gateways read access to only the Secrets and ConfigMaps that they need."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 def rights(
     namespace: str, secrets: Iterable[str], name: str, config_maps: Iterable[str] = ()
 ) -> tuple[Object, Object]:
-    """A Role for the named objects, and who has it."""
+    """Builds a Role for the named objects and a RoleBinding for the gateways."""
     meta = {"name": name, "namespace": namespace, "labels": LABELS}
     api = "rbac.authorization.k8s.io"
     rules = [
@@ -41,7 +41,7 @@ def rights(
 
 
 class CertificateRights:
-    """``name``: of the Role and its binding, in each namespace. ``roles`` are to be synced."""
+    """Maintains a Role and RoleBinding called ``name`` in each namespace. ``roles`` must be synced."""
 
     def __init__(self, client: Client, roles: Informer, name: str) -> None:
         self._client = client
@@ -52,7 +52,10 @@ class CertificateRights:
     async def allow(
         self, namespace: str, secrets: Collection[str], config_maps: Collection[str] = ()
     ) -> None:
-        """These and no others; without any the Role goes. Raises: StatusError, Unavailable."""
+        """Grants access to exactly these objects, or deletes the Role if there are none.
+
+        Raises: StatusError, Unavailable.
+        """
         current = self._roles.lister.get(self._name, namespace)
         if not secrets and not config_maps:
             self._bound.discard(namespace)

@@ -1,7 +1,7 @@
-"""ServiceCIDRs: ranges that Services get their addresses from, beside the one given by flag.
+"""Manages ServiceCIDRs, which add Service IP ranges to the one that is set by a flag.
 
-A range serves when it is Ready. One that is deleted serves nothing new, and stays until no address would be
-left without a range.
+Addresses are allocated only from Ready ranges. A deleted range allocates no more, and remains until no
+existing address depends on it.
 
 Source: k8s.io/kubernetes/pkg/controller/servicecidrs.
 """
@@ -30,7 +30,7 @@ from control_plane.controller_manager.context import ControllerContext
 FINALIZER: Final = "networking.k8s.io/service-cidr-finalizer"
 _MANAGED_BY: Final = "ipaddress.kubernetes.io/managed-by"
 _ALLOCATOR: Final = "ipallocator.k8s.io"
-#: Seconds in which every API server learns that a range gives out no more addresses.
+#: Seconds for all API servers to notice that a range is terminating.
 _GRACE: Final = 10.0
 _READY: Final = {
     "type": "Ready",
@@ -50,7 +50,7 @@ _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def is_needed(cidr: Object, others: Iterable[Object], addresses: Iterable[Object]) -> bool:
-    """Whether a Service's address lies in this range and in no other that stays."""
+    """Returns whether a Service IP is in this range and in no other non-terminating one."""
     own = _networks(cidr)
     rest = [network for other in others if not is_deleting(other) for network in _networks(other)]
     return any(
@@ -65,7 +65,7 @@ def _networks(cidr: Object) -> list[_Network]:
 
 
 def _holds(networks: Iterable[_Network], text: str) -> bool:
-    """The first address of a network is nobody's, nor is the last of an IPv4 one."""
+    """Returns whether a range contains the address, excluding network and IPv4 broadcast addresses."""
     address = ipaddress.ip_address(text)
     return any(
         address in network
@@ -76,7 +76,7 @@ def _holds(networks: Iterable[_Network], text: str) -> bool:
 
 
 class ServiceCidrController:
-    """Keys are names of ServiceCIDRs."""
+    """Maintains the finalizer and the Ready condition of each ServiceCIDR."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

@@ -1,4 +1,4 @@
-"""EndpointSlices of every Service with a selector.
+"""Maintains the EndpointSlices of every Service that has a selector.
 
 Source: k8s.io/kubernetes/pkg/controller/endpointslice, k8s.io/endpointslice/reconciler.go.
 """
@@ -43,6 +43,8 @@ class _Member(NamedTuple):
 
 
 class EndpointSliceController(ServiceController[_Member]):
+    """Writes a Service's pods to EndpointSlices for each IP family, with topology hints."""
+
     source = "endpoint-slice-controller"
     workers = "concurrent-service-endpoint-syncs"
 
@@ -62,9 +64,9 @@ class EndpointSliceController(ServiceController[_Member]):
         self._nodes.add_handler(
             on_add=self._on_node, on_update=self._on_node_updated, on_delete=self._on_node
         )
-        #: The zones' parts of the processors, once somebody asks.
+        #: Each zone's share of the allocatable CPU, computed on demand.
         self._shares: dict[str, float] | None = None
-        #: Services that want hints by these, and with each family those that have them.
+        #: The Services that request automatic hints, and the Service and family pairs that have them.
         self._auto: set[ObjectKey] = set()
         self._shared_out: set[tuple[ObjectKey, str]] = set()
 
@@ -86,9 +88,9 @@ class EndpointSliceController(ServiceController[_Member]):
             self._on_slice(old)
 
     def _on_node(self, node: v1.Node) -> None:
-        """Pods leave their Services with their node, and come back with it."""
+        """Requeues the Services of a node's pods, whose endpoints depend on the Node object."""
         if not self._nodes.has_synced:
-            return  # All Services are looked at anyway.
+            return  # All Services are reconciled after the initial sync anyway.
         for pod in self._pods.lister.by_index("nodeName", name_of(node)):
             self._on_pod(pod)
         self._on_capacity()
@@ -142,7 +144,7 @@ class EndpointSliceController(ServiceController[_Member]):
         return _Member(uid_of(pod), util.ports_for(service, pod), endpoints)
 
     def _hint(self, service: v1.Service, family: str, slots: list[Slot]) -> None:
-        """Events tell when sharing out begins and ends, and why it cannot be done."""
+        """Sets topology hints, with an Event when automatic hints are enabled, disabled or impossible."""
         key = key_of(service)
         where = key, family
         had = where in self._shared_out
@@ -184,7 +186,7 @@ class EndpointSliceController(ServiceController[_Member]):
                 self._is_own_update = False
             return
         if is_deleting(service):
-            # The garbage collector would have to run after it.
+            # The garbage collector would only have to delete the new slice again.
             return
         body: v1.EndpointSlice = {
             "apiVersion": "discovery.k8s.io/v1",

@@ -1,4 +1,4 @@
-"""Endpoints objects of every Service with a selector, for clients that do not know slices yet.
+"""Maintains Endpoints objects for clients that do not support EndpointSlices.
 
 Source: k8s.io/kubernetes/pkg/controller/endpoint.
 """
@@ -16,6 +16,8 @@ from control_plane.controller_manager.service.members import ServiceController
 
 
 class EndpointsController(ServiceController[util.Address]):
+    """Writes one Endpoints object for each Service that has a selector."""
+
     source = "endpoint-controller"
     workers = "concurrent-endpoint-syncs"
 
@@ -65,7 +67,7 @@ class EndpointsController(ServiceController[util.Address]):
                 self._endpoints.learn(await self._client.create(ENDPOINTS, body))
             except StatusError as error:
                 if is_already_exists(error):
-                    # Made by an earlier look that this cache has not seen yet: compare with it soon.
+                    # An earlier sync created it and the cache is stale, so retry shortly.
                     return 0.05
                 if not (is_not_found(error) or is_namespace_terminating(error)):
                     raise

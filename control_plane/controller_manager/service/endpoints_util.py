@@ -28,7 +28,7 @@ Port = tuple[str, str, int, str]
 
 
 def with_trigger(annotations: Mapping[str, str], trigger: str) -> dict[str, str]:
-    """An old time would be taken for that of this change."""
+    """Sets or removes the trigger time annotation, so that an old value is never reused."""
     kept = {name: value for name, value in annotations.items() if name != TRIGGER_TIME}
     return {**kept, TRIGGER_TIME: trigger} if trigger else kept
 
@@ -71,7 +71,10 @@ def pod_ips(pod: v1.Pod, family: str) -> list[str]:
 
 
 def should_be_in(pod: v1.Pod, *, include_terminating: bool) -> bool:
-    """Source: endpointslice util ShouldPodBeInEndpoints."""
+    """Returns whether the pod has an IP and is in a state that belongs in the endpoints.
+
+    Source: endpointslice util ShouldPodBeInEndpoints.
+    """
     if phase_of(pod) in ("Succeeded", "Failed"):
         return False
     if not (pod.get("status") or {}).get("podIP"):
@@ -88,7 +91,7 @@ def is_headless(service: v1.Service) -> bool:
 
 
 def is_published(service: v1.Service, node: v1.Node | None) -> bool:
-    """Pods of a node that is gone do not serve, unless somebody wants to see them all."""
+    """Excludes pods whose node was deleted, unless ``publishNotReadyAddresses`` is set."""
     return node is not None or bool(service["spec"].get("publishNotReadyAddresses"))
 
 
@@ -192,7 +195,9 @@ def subsets_of(addresses: Iterable[Address]) -> list[Object]:
 
 
 def truncate(subsets: list[Object]) -> tuple[list[Object], bool]:
-    """At most 1,000 addresses, ready ones first, each subset its part; and whether any had to go.
+    """Limits subsets to 1,000 addresses, and returns whether any were dropped.
+
+    Ready addresses have priority, and subsets are truncated proportionally.
 
     Source: pkg/controller/endpoint (truncateEndpoints).
     """

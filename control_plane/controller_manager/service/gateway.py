@@ -1,8 +1,8 @@
-"""What the nodes' gateways need of the cluster and may not do themselves: they only read.
+"""Makes the API writes for Ingress support, because the node gateways are read-only.
 
-It makes the IngressClass, and where the cluster has load balancers the Service whose address leads to them;
-lets them read the Secrets with the certificates of their Ingresses, one by one; writes into an Ingress under
-which addresses it is served, and tells in Events what of it is not. Without ``--gateway`` all of it goes.
+It creates the IngressClass and, if the cluster has load balancers, the gateways' Service. It grants access to
+the Secrets that Ingresses reference, writes each Ingress's addresses to its status, and reports problems as
+Events. Without ``--gateway``, it deletes the objects that it created.
 
 Source: ingress-nginx, internal/ingress/status (addresses).
 """
@@ -51,7 +51,7 @@ _DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 _SHARED = ObjectKey(NAMESPACE, SERVICE)
 _PORTS = {"http": 80, "https": 443}
 _TOLD = 16
-"""Addresses in a status; clients choose one."""
+"""The maximum number of node addresses in an Ingress status."""
 
 
 #: Helm's release Secrets hold no certificates and can add up to hundreds of megabytes.
@@ -80,7 +80,7 @@ def ingress_class(*, is_default: bool) -> Object:
 
 
 def service(families: v1.ServiceSpec) -> v1.Service:
-    """Without a selector. ``Local``: a node's HAProxy sees the clients' own addresses."""
+    """Builds the gateways' selectorless Service. The ``Local`` policy preserves client IPs."""
     ports: list[v1.ServicePort] = [{"name": "http", "port": 80}, {"name": "https", "port": 443}]
     return {
         "apiVersion": "v1",
@@ -91,8 +91,11 @@ def service(families: v1.ServiceSpec) -> v1.Service:
 
 
 class GatewayController:
-    """Keys: ``OFFER`` for what the cluster has once, ``FAULTS``, a namespace for its rights, and
-    ``namespace/name`` of an Ingress for its status."""
+    """Reconciles the objects, permissions and statuses that Ingresses need.
+
+    A work queue key is ``OFFER`` for the shared objects, ``FAULTS`` for Events, a namespace for its RBAC
+    objects, or ``namespace/name`` for an Ingress's status.
+    """
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -165,7 +168,7 @@ class GatewayController:
         return None
 
     async def _clean_up(self) -> None:
-        """The gateways are switched off; a cluster that never had any has nothing of it."""
+        """Deletes any gateway objects that remain after the gateways were disabled."""
         selector = ",".join(f"{name}={value}" for name, value in LABELS.items())
         for resource in (INGRESS_CLASSES, SERVICES, ENDPOINT_SLICES, ROLE_BINDINGS, ROLES):
             for item in (await self._client.list(resource, label_selector=selector)).items:
@@ -179,7 +182,7 @@ class GatewayController:
                 raise
 
     async def _offer(self) -> None:
-        """The class, and the Service with its endpoints."""
+        """Reconciles the IngressClass, the Service and its EndpointSlices."""
         classes = self._classes.lister
         if classes.get(ingress.CLASS) is None:
             has_default = any(annotations_of(one).get(_DEFAULT_CLASS) == "true" for one in classes.list())
@@ -214,7 +217,7 @@ class GatewayController:
         return ingress.ours(self._ingresses.lister.list(namespace), self._classes.lister.list())
 
     async def _allow(self, namespace: str) -> None:
-        """The gateways read the Secrets that the namespace's Ingresses name, as long as they do."""
+        """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""
         names = {key.name for one in self._ours(namespace) for key in ingress.secrets_of(one)}
         await self._rights.allow(namespace, names)
 
@@ -238,7 +241,7 @@ class GatewayController:
         ]
 
     def _tell_faults(self) -> None:
-        """Each once, as long as it lasts."""
+        """Records an Event for each Ingress problem that has not been reported yet."""
         found = ingress.plan(
             ingress.Cluster(
                 tuple(self._ingresses.lister.list()),

@@ -1,4 +1,4 @@
-"""Which nodes take the gateways' traffic, by which addresses, and the EndpointSlices to them; pure."""
+"""Selects the nodes that receive gateway traffic, and builds their addresses and EndpointSlices."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SLICE = 100
 
 
 class Entrance(msgspec.Struct, frozen=True):
-    """A node. ``own`` are its internal addresses, ``told`` those for clients, one of each IP family."""
+    """A gateway node with its internal (``own``) and advertised (``told``) address for each IP family."""
 
     node: str
     own: tuple[str, ...]
@@ -24,14 +24,14 @@ class Entrance(msgspec.Struct, frozen=True):
 
 
 def entrances(nodes: Iterable[v1.Node]) -> list[Entrance]:
-    """Each ready node that takes traffic from outside; the control plane does so where there is no other."""
+    """Returns the ready nodes that accept external traffic, or all ready nodes if each is excluded."""
     ready = sorted((one for one in nodes if is_condition_true(one, "Ready")), key=name_of)
     chosen = [one for one in ready if _EXCLUDED not in labels_of(one)] or ready
     return [Entrance(name_of(one), own, _told(one, own)) for one in chosen if (own := internal_ips(one))]
 
 
 def _told(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
-    """An external address stands for the internal one of its family."""
+    """Returns the advertised addresses, preferring the external address in each IP family."""
     external = tuple(
         str(item["address"]) for item in node["status"]["addresses"] if item["type"] == "ExternalIP"
     )
@@ -39,24 +39,24 @@ def _told(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def addresses(entrances: Iterable[Entrance]) -> list[v1.LoadBalancerIngress]:
-    """Those for clients, as a ``status.loadBalancer`` has them."""
+    """Returns the advertised addresses in the format of ``status.loadBalancer``."""
     return [{"ip": address} for one in entrances for address in one.told]
 
 
 def families(entrances: Iterable[Entrance]) -> v1.ServiceSpec:
-    """What the spec of a Service says so as to have an address of each family that nodes have."""
+    """Returns the spec fields that make a Service dual-stack if the nodes are."""
     return {"ipFamilyPolicy": "PreferDualStack"} if any(len(one.own) > 1 for one in entrances) else {}
 
 
 def has_families(service: v1.Service, wanted: v1.ServiceSpec) -> bool:
-    """Whether a Service that was made before its cluster had both families has them too."""
+    """Returns False for a single-stack Service in a cluster that has become dual-stack."""
     return not wanted.get("ipFamilyPolicy") or service["spec"].get("ipFamilyPolicy") != "SingleStack"
 
 
 def slices(
     entrances: Sequence[Entrance], service: ObjectKey, ports: Mapping[str, int]
 ) -> dict[str, v1.EndpointSlice]:
-    """The EndpointSlices of a Service, by name; ``ports`` are the nodes', by those of the Service."""
+    """Builds a Service's EndpointSlices by name. ``ports`` maps port names to ports on the nodes."""
     found: dict[str, v1.EndpointSlice] = {}
     for family, prefix in (("IPv4", service.name), ("IPv6", f"{service.name}-ipv6")):
         endpoints: list[v1.Endpoint] = [

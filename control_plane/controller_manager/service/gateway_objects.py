@@ -1,4 +1,4 @@
-"""What the statuses of Gateways and their routes say, and the Services that give Gateways addresses; pure.
+"""Builds the statuses of Gateway API objects, and the Services that give Gateways addresses.
 
 Source: sigs.k8s.io/gateway-api, apis/v1 (conditions and their reasons); GEP-1762 (names and labels).
 """
@@ -69,17 +69,17 @@ FEATURES: Final = (
     "TLSRoute",
     "TLSRouteModeTerminate",
 )
-"""What the conformance suite of upstream calls what is supported."""
+"""The supported features, as the Gateway API conformance suite names them."""
 _PASSING = ("InsecureFrontendValidationMode",)
-"""Conditions of a Gateway that are there only as long as they are true."""
+"""Gateway conditions that are present only while they are true."""
 _ANCESTORS = 16
-"""As many as a status takes."""
+"""The maximum number of ancestors in a policy's status."""
 _IPS = "kubeforge.io/load-balancer-ips"
 _API = GroupVersionKind(kinds.GROUP, "v1", "Gateway")
 
 
 def _conditions(old: Iterable[Object], states: States, generation: int, now: datetime) -> list[Object]:
-    """Those of others stay."""
+    """Sets the given conditions and preserves all others."""
     found = list(old)
     for kind, state in states.items():
         condition = {
@@ -107,7 +107,7 @@ def class_status(item: Object, now: datetime) -> Object:
 
 
 def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object], now: datetime) -> Object:
-    """``addresses``: those by which it can be reached, in a Gateway's form."""
+    """Builds a Gateway's status. ``addresses`` must be in the format of ``status.addresses``."""
     gateway, states = verdict.gateway, dict(verdict.states)
     old, generation = gateway.get("status") or {}, gateway["metadata"].get("generation", 1)
     asked = asked_addresses(gateway)
@@ -121,7 +121,7 @@ def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object],
         one for one in old.get("conditions") or () if one["type"] not in _PASSING or one["type"] in states
     ]
     attached = sum(one.states["Accepted"].is_true for one in verdict.sets)
-    # Definitions of older releases have no place for it.
+    # Older Gateway API CRDs do not have this field.
     counted = {"attachedListenerSets": attached} if attached or "attachedListenerSets" in old else {}
     return {
         **old,
@@ -133,7 +133,7 @@ def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object],
 
 
 def listener_set_status(verdict: gateway_api.SetVerdict, addresses: list[Object], now: datetime) -> Object:
-    """``addresses``: its Gateway's."""
+    """Builds a ListenerSet's status. ``addresses`` are those of its Gateway."""
     item, states = verdict.listener_set, dict(verdict.states)
     old, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
     if states["Programmed"].is_true and not addresses:
@@ -161,7 +161,7 @@ def _listeners(
 
 
 def route_status(route: Object, parents: Iterable[tuple[Object, States]], now: datetime) -> Object:
-    """What other controllers say of their parents stays."""
+    """Builds a route's status, preserving the entries of other controllers."""
     old, generation = route.get("status") or {}, route["metadata"].get("generation", 1)
     mine = [one for one in old.get("parents") or () if one["controllerName"] == gateway_api.CONTROLLER]
     others = [one for one in old.get("parents") or () if one["controllerName"] != gateway_api.CONTROLLER]
@@ -180,7 +180,7 @@ def route_status(route: Object, parents: Iterable[tuple[Object, States]], now: d
 
 
 def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
-    """Of a BackendTLSPolicy, by Gateways. What other controllers say stays."""
+    """Builds a BackendTLSPolicy's status for each Gateway, preserving other controllers' entries."""
     policy = verdict.policy
     old, generation = policy.get("status") or {}, policy["metadata"].get("generation", 1)
     mine = [one for one in old.get("ancestors") or () if one["controllerName"] == gateway_api.CONTROLLER]
@@ -200,7 +200,7 @@ def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
 
 
 def asked_addresses(gateway: Object) -> set[str]:
-    """As statuses write them: IPv6 has several ways."""
+    """Returns the requested addresses in canonical form, because IPv6 has several spellings."""
     return {_written(one["value"]) for one in gateway["spec"].get("addresses") or () if one.get("value")}
 
 
@@ -223,8 +223,10 @@ def gateway_class() -> Object:
 def service(
     gateway: Object, listeners: Iterable[Listener], present: v1.Service | None, families: v1.ServiceSpec
 ) -> v1.Service | None:
-    """The one that leads to a Gateway, None without anything to lead to. Ports keep their node ports;
-    ``families``: what its spec says of these."""
+    """Builds a Gateway's Service, or returns None if it has no accepted listener.
+
+    Existing node ports are preserved. ``families`` holds the spec fields for IP families.
+    """
     ports = sorted({one.public for one in listeners if one.is_accepted})
     if not ports:
         return None
@@ -268,7 +270,7 @@ def _service_port(port: int, node_port: int | None) -> v1.ServicePort:
 
 
 def is_as_wanted(present: v1.Service, wanted: v1.Service) -> bool:
-    """Whether a Service says all that it should."""
+    """Returns whether a Service already has the desired metadata, ports, type and IP families."""
     ports = [(one["name"], one["port"]) for one in present["spec"].get("ports") or ()]
     return (
         labels_of(wanted).items() <= labels_of(present).items()
@@ -280,7 +282,7 @@ def is_as_wanted(present: v1.Service, wanted: v1.Service) -> bool:
 
 
 def corrected(present: v1.Service, wanted: v1.Service) -> v1.Service:
-    """Others' labels, annotations and fields stay."""
+    """Applies the desired state to a Service, preserving other labels, annotations and fields."""
     meta = present["metadata"].copy()
     meta["labels"] = {**labels_of(present), **labels_of(wanted)}
     meta["annotations"] = {**annotations_of(present), **annotations_of(wanted)}
@@ -288,12 +290,12 @@ def corrected(present: v1.Service, wanted: v1.Service) -> v1.Service:
 
 
 def owned_by(service: v1.Service) -> v1.OwnerReference:
-    """The EndpointSlices go with their Service."""
+    """Returns the owner reference that deletes an EndpointSlice together with its Service."""
     return new_controller_reference(service, GroupVersionKind("", "v1", "Service"))
 
 
 def addresses(balancer: Iterable[v1.LoadBalancerIngress]) -> list[Object]:
-    """Of a Service's ``status.loadBalancer``, as a Gateway has them."""
+    """Converts a Service's load balancer addresses to Gateway status addresses."""
     found = []
     for one in balancer:
         if one.get("ip"):

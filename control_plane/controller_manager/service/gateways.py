@@ -1,7 +1,7 @@
-"""Gateways and routes: their statuses, their addresses, and the nodes' rights to read their certificates.
+"""The Gateway API controller, which manages statuses, addresses and access to certificates.
 
-One look at everything follows any change, by the same functions as in the nodes' gateways. Where there are
-load balancers, each Gateway has a Service, whose node ports are where HAProxy listens for it.
+Any change triggers one full reconciliation, using the same planning code as the node gateways. If the cluster
+has load balancers, each Gateway gets a Service, and HAProxy listens on its node ports.
 """
 
 from __future__ import annotations
@@ -48,11 +48,14 @@ log = logging.getLogger(__name__)
 ROLE = "system:gateway-api"
 _SYNC = "sync"
 _SOON, _LATER = 0.2, 5.0
-"""Seconds until another look."""
+"""Retry delays in seconds, after a stale cache and after other errors."""
 
 
 class GatewayApiController:
-    """Without ``--gateway`` it takes the class back; ``gateway.GatewayController`` removes the rest."""
+    """Reconciles GatewayClasses, Gateways, routes and policies.
+
+    Without ``--gateway``, it deletes the GatewayClass, and ``gateway.GatewayController`` removes the rest.
+    """
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -117,7 +120,7 @@ class GatewayApiController:
             group.create_task(self._controller.run(), name="gateway-api")
 
     async def _withdraw(self) -> None:
-        """Gateways are served no more; a cluster without Gateway API has nothing to take back."""
+        """Deletes the GatewayClass, if it and its CRD exist."""
         try:
             await self._client.delete(kinds.CLASSES, gateway_api.CLASS)
         except StatusError as error:
@@ -164,8 +167,7 @@ class GatewayApiController:
 
     @contextlib.contextmanager
     def _alone(self, what: str) -> Iterator[None]:
-        """An object that the API server refuses holds up no others. One that is newer than known here, or
-        gone, is soon looked at again."""
+        """Turns an API error for one object into a retry, so that it does not block the others."""
         try:
             yield
         except StatusError as error:
@@ -224,7 +226,7 @@ class GatewayApiController:
         objects: Mapping[GroupVersionResource, list[Object]],
         verdicts: Iterable[gateway_api.RouteVerdict],
     ) -> None:
-        """Also those that were ours and are not any more."""
+        """Updates route statuses, including routes that no longer attach to this controller's Gateways."""
         told = {uid_of(one.route): one.parents for one in verdicts}
         for resource in kinds.ROUTES:
             for route in objects.get(resource, ()):
@@ -240,7 +242,7 @@ class GatewayApiController:
     async def _lead(
         self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance]
     ) -> list[v1.LoadBalancerIngress]:
-        """Sees to the Gateway's Service. The addresses that it has."""
+        """Reconciles the Gateway's Service and EndpointSlices, and returns its addresses."""
         key = gateway_api.service_of(key_of(verdict.gateway))
         present = self._services.lister.by_key(key)
         if present is not None and not is_controlled_by(present, verdict.gateway):
@@ -280,7 +282,7 @@ class GatewayApiController:
             self._slices.learn(await self._client.update(ENDPOINT_SLICES, changed))
 
     async def _allow(self, secrets: set[ObjectKey], config_maps: set[ObjectKey]) -> None:
-        """The nodes read the certificates that Gateways and policies may have, as long as they name them."""
+        """Grants nodes access to the certificates that Gateways and policies validly reference."""
         namespaces = {key.namespace for key in secrets | config_maps}
         namespaces |= {
             one["metadata"]["namespace"] for one in self._roles.lister.list() if name_of(one) == ROLE

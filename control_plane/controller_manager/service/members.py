@@ -43,14 +43,14 @@ class _Membership(Generic[Member]):
 
 
 class ServiceController(abc.ABC, Generic[Member]):
-    """Keys are Services."""
+    """Base class for controllers that reconcile a Service whenever its selected pods change."""
 
     source = ""
-    #: The flag that says how many Services are worked on at once.
+    #: The flag that sets the number of workers.
     workers = ""
 
     def __init__(self, context: ControllerContext, batch_period: float) -> None:
-        """``batch_period``: seconds for which changes of pods are gathered."""
+        """Creates the controller. Pod changes are batched for ``batch_period`` seconds."""
         self._batch_period = batch_period
         self._client = context.client
         self._clock = context.clock

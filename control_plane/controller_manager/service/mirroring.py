@@ -1,6 +1,6 @@
-"""Endpoints that people or programs make for Services without a selector appear as EndpointSlices too.
+"""Mirrors the custom Endpoints of selectorless Services to EndpointSlices.
 
-The service proxy and cluster DNS read slices alone. One slice is kept for each port set and address family.
+kube-proxy and cluster DNS read only EndpointSlices. There is one slice for each port set and IP family.
 
 Source: k8s.io/kubernetes/pkg/controller/endpointslicemirroring.
 """
@@ -40,14 +40,14 @@ _KIND: Final = GroupVersionKind("", "v1", "Endpoints")
 
 
 def is_mirrored(endpoints: Object, service: v1.Service | None) -> bool:
-    """Whether they are somebody's own: the Service has no selector, and they are no election's lock."""
+    """Returns whether to mirror: the Service has no selector, and these are not a leader election lock."""
     if labels_of(endpoints).get(SKIP) == "true" or _LEADER in annotations_of(endpoints):
         return False
     return service is not None and not service["spec"].get("selector") and not is_deleting(endpoints)
 
 
 def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[v1.EndpointSlice]:
-    """The slices that say the same, without names, with at most so many endpoints each. Pure."""
+    """Builds the equivalent EndpointSlices, without names and with at most ``most`` endpoints each."""
     labels = {key: value for key, value in labels_of(endpoints).items() if key != util.HEADLESS_LABEL}
     metadata: v1.ObjectMeta = {
         "generateName": f"{name_of(endpoints)}-",
@@ -91,13 +91,13 @@ def _endpoint(address: Object, ready: bool) -> v1.Endpoint:
 
 
 def _shape(item: v1.EndpointSlice) -> tuple[object, ...]:
-    """What cannot change in a slice, or is not worth to: its family and ports."""
+    """Returns a slice's IP family and ports. If these change, the slice is replaced."""
     ports = [(port.get("name"), port.get("protocol"), port.get("port")) for port in item.get("ports") or ()]
     return item["addressType"], *ports
 
 
 class EndpointSliceMirroringController:
-    """Keyed by the name that Endpoints, Service and the slices' label share."""
+    """Keeps the mirrored EndpointSlices of each Endpoints object up to date."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client

@@ -1,7 +1,7 @@
-"""Which EndpointSlices a Service is to have, from what its pods serve and the slices that are there. Pure.
+"""Distributes a Service's endpoints over EndpointSlices. It does no I/O.
 
-Endpoints that are already in a slice stay in it, so that a change touches few slices. Slices of other ports
-are written over rather than deleted and made anew: in between, proxies would see no endpoints.
+Endpoints stay in their current slice so that a change touches few slices. Slices with outdated ports are
+updated instead of recreated, because proxies would briefly see no endpoints.
 
 Source: k8s.io/endpointslice/reconciler.go.
 """
@@ -20,12 +20,12 @@ from control_plane.controller_manager.service.topology import Slot
 
 MAX_ENDPOINTS: Final = 100
 
-#: By ports, then by the pod's uid.
+#: The desired endpoints by port set, then by pod UID.
 Endpoints = Mapping[tuple[util.Port, ...], Mapping[str, v1.Endpoint]]
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """``slots`` without an item are slices to be made; ``gone`` are those to be deleted."""
+    """The slices to write and to delete. A slot without an ``item`` is a new slice."""
 
     slots: list[Slot]
     gone: list[v1.EndpointSlice]
@@ -34,7 +34,7 @@ class Plan(msgspec.Struct, frozen=True):
 def plan(
     service: v1.Service, wanted: Endpoints, existing: Iterable[v1.EndpointSlice], most: int = MAX_ENDPOINTS
 ) -> Plan:
-    """For one address family; ``most``: endpoints of a slice."""
+    """Plans the slices for one IP family, with at most ``most`` endpoints in each."""
     slots: list[Slot] = []
     gone: list[v1.EndpointSlice] = []
     free: list[v1.EndpointSlice] = []
@@ -43,13 +43,13 @@ def plan(
         if any(owner.get("uid") == uid_of(service) for owner in owner_references(item)):
             by_ports.setdefault(ports_of(item), []).append(item)
         else:
-            # Of a Service that had this name before: it is about to be collected.
+            # The slice belongs to an earlier Service with this name and is about to be garbage collected.
             gone.append(item)
     for ports, endpoints in wanted.items():
         slots += _filled(ports, endpoints, by_ports.pop(ports, []), free, most)
     free += [item for items in by_ports.values() for item in items]
     if not slots:
-        # Clients tell "no endpoints" from "not looked at yet" by an empty slice.
+        # An empty slice lets clients distinguish "no endpoints" from "not reconciled yet".
         slots.append(Slot(None, (), []))
     for slot in slots:
         if slot.item is None and free:
@@ -64,7 +64,7 @@ def _filled(
     free: list[v1.EndpointSlice],
     most: int,
 ) -> list[Slot]:
-    """Slots for one set of ports; slices that have nothing left in them become ``free``."""
+    """Fills the slots for one port set, and appends slices that become empty to ``free``."""
     left = dict(wanted)
     slots = []
     for item in items:
@@ -80,7 +80,7 @@ def _filled(
 
 
 def is_changed(slot: Slot) -> bool:
-    """Whether the slice that is there says something else."""
+    """Returns whether the existing slice has different endpoints or ports."""
     item = slot.item or {}
     return slot.endpoints != (item.get("endpoints") or []) or slot.ports != ports_of(item)
 

@@ -1,8 +1,7 @@
-"""Hints that tell proxies which endpoints are meant for their node or zone. Pure.
+"""Computes the topology hints that tell proxies which endpoints to use for a node or zone.
 
-``trafficDistribution`` keeps traffic near, whatever that does to single endpoints. The annotation
-``topology-mode: Auto`` shares the endpoints out by the zones' processors, or gives no hints where that would
-overload one.
+``trafficDistribution`` keeps traffic local regardless of load. The ``topology-mode: Auto`` annotation
+distributes endpoints in proportion to each zone's CPU, and sets no hints if that would overload an endpoint.
 
 Source: k8s.io/endpointslice (trafficdist, topologycache), KEP-2433, KEP-3015, KEP-4444.
 """
@@ -20,11 +19,11 @@ from control_plane.api import quantity, v1
 from control_plane.api.meta import annotations_of, is_condition_true, labels_of
 
 ZONE: Final = "topology.kubernetes.io/zone"
-#: The older annotation comes first.
+#: The older annotation takes precedence.
 _MODES: Final = ("service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode")
 _CONTROL_PLANE: Final = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 _DISTRIBUTIONS: Final = ("PreferClose", "PreferSameZone", "PreferSameNode")
-#: By how much of its share an endpoint may have more to do than the others.
+#: The fraction by which an endpoint's load may exceed an even share.
 _OVERLOAD: Final = 0.2
 
 ENABLED: Final = "Topology Aware Hints has been enabled"
@@ -41,7 +40,7 @@ _OVERLOADED: Final = (
 
 
 class Slot(msgspec.Struct):
-    """The endpoints that one slice is to have. ``item``: the slice that is there, if any."""
+    """The desired contents of one EndpointSlice. ``item`` is the existing slice, if any."""
 
     item: v1.EndpointSlice | None
     ports: tuple[tuple[str, str, int, str], ...]
@@ -49,7 +48,7 @@ class Slot(msgspec.Struct):
 
 
 class _Share(msgspec.Struct, frozen=True):
-    """How many endpoints a zone is to be given."""
+    """The desired and maximum number of endpoints for a zone."""
 
     wanted: float
     most: int
@@ -62,13 +61,13 @@ def is_auto(service: v1.Service) -> bool:
 
 
 def capacity_of(node: v1.Node) -> tuple[object, ...]:
-    """What of a node matters to ``cpu_shares``."""
+    """Returns the node properties that ``cpu_shares`` depends on."""
     allocatable = (node.get("status") or {}).get("allocatable") or {}
     return is_condition_true(node, "Ready"), allocatable.get("cpu"), labels_of(node)
 
 
 def keep_near(slots: Iterable[Slot], distribution: str | None) -> None:
-    """Hints for ``spec.trafficDistribution``; none for what it does not know."""
+    """Sets the hints for ``spec.trafficDistribution``. An unknown value sets none."""
     for endpoint in _ready(slots) if distribution in _DISTRIBUTIONS else ():
         hints: v1.EndpointHints = {}
         if endpoint.get("zone"):
@@ -80,7 +79,7 @@ def keep_near(slots: Iterable[Slot], distribution: str | None) -> None:
 
 
 def cpu_shares(nodes: Iterable[v1.Node]) -> dict[str, float]:
-    """Each zone's part of the processors; empty with fewer than two zones, or when a node does not tell."""
+    """Returns each zone's share of CPU, or nothing for one zone or a node without zone or CPU data."""
     found: Counter[str] = Counter()
     for node in nodes:
         labels = labels_of(node)
@@ -95,9 +94,9 @@ def cpu_shares(nodes: Iterable[v1.Node]) -> dict[str, float]:
 
 
 def share_out(slots: list[Slot], shares: Mapping[str, float]) -> str:
-    """Hints by the zones' processors. Returns why there are none, or nothing.
+    """Sets hints in proportion to zone CPU. Returns why that is impossible, or an empty string.
 
-    Slices that need no other change keep their hints as long as these do.
+    Otherwise unchanged slices keep their hints while those remain valid.
     """
     wanted = _shares(len(list(_ready(slots))), shares)
     if isinstance(wanted, str):
@@ -140,7 +139,7 @@ def _shares(endpoints: int, shares: Mapping[str, float]) -> dict[str, _Share] | 
 
 
 def _keeps_hints(slot: Slot, given: Counter[str], wanted: Mapping[str, _Share]) -> bool:
-    """Gives a slice's endpoints the hints they have, if nothing else changed and they still do."""
+    """Reuses a slice's existing hints if its endpoints are unchanged and the hints are still valid."""
     before = (slot.item or {}).get("endpoints") or []
     plain = [{name: value for name, value in item.items() if name != "hints"} for item in before]
     if not before or plain != slot.endpoints:
@@ -159,7 +158,7 @@ def _keeps_hints(slot: Slot, given: Counter[str], wanted: Mapping[str, _Share]) 
 
 
 def _even_out(slots: Iterable[Slot], given: Counter[str], wanted: Mapping[str, _Share]) -> None:
-    """Endpoints of zones that have too many are meant for zones that have too few."""
+    """Reassigns endpoints from zones that have too many to zones that have too few."""
     over = {zone: given[zone] - share.wanted for zone, share in wanted.items()}
     moves: list[tuple[str, str]] = []
     while True:

@@ -1,6 +1,6 @@
-"""Since when the change that endpoints are written for has been under way.
+"""Finds the time of the pod or Service change that triggered an endpoints update.
 
-Proxies subtract it from the moment when their rules are in force: how long a Service takes to follow.
+Proxies compare it with the time when their rules take effect, to measure network programming latency.
 
 Source: k8s.io/endpointslice/util/trigger_time_tracker.go.
 """
@@ -16,7 +16,7 @@ _SERVICE = ""
 
 
 class TriggerTimes:
-    """Remembers, by Service, when it was made and when each of its pods became ready or stopped being it."""
+    """Remembers each Service's creation time and the last readiness change of each of its pods."""
 
     def __init__(self) -> None:
         self._seen: dict[ObjectKey, dict[str, str]] = {}

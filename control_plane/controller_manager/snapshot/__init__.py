@@ -1,2 +1,5 @@
-"""VolumeSnapshots and their contents, where the cluster has definitions of them: ``controller`` says when,
-``snapshots`` acts, ``rules`` decides (pure)."""
+"""The volume snapshot controller, for clusters that have the snapshot CRDs.
+
+``controller`` starts and stops it, ``snapshots`` and ``groups`` reconcile, and ``rules`` and ``group_rules``
+hold the decisions.
+"""

@@ -1,8 +1,7 @@
-"""When snapshots are this process's business: while the cluster has their definitions, and nobody else's
-snapshot-controller runs.
+"""Runs snapshot reconciliation while the CRDs exist and no external snapshot-controller does.
 
-Upstream's is known by its image, in a pod whose account may write snapshots' contents: a pod of somebody who
-may not changes nothing.
+Upstream's controller is detected by its image name. Its ServiceAccount must be allowed to create
+VolumeSnapshotContents, so that an unprivileged pod cannot disable this controller.
 """
 
 from __future__ import annotations
@@ -41,13 +40,15 @@ def index_by_image(pod: v1.Pod) -> tuple[str, ...]:
 
 
 class SnapshotController:
+    """Periodically checks whether to start or stop the built-in snapshot reconcilers."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._context = context
         self._client = context.client
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index(_BY_IMAGE, index_by_image)
         context.informers.informer(PERSISTENT_VOLUME_CLAIMS).on_change(self._on_claim)
-        context.recorder(SOURCE)  # Recorders run from the start on.
+        context.recorder(SOURCE)  # Only recorders that exist at startup are run.
         self._work: Snapshots | None = None
 
     def _on_claim(self, claim: Object) -> None:
@@ -83,7 +84,7 @@ class SnapshotController:
                 await self._context.clock.sleep(_LOOK_SECONDS)
 
     async def _has_groups(self, before: bool) -> bool:
-        """Whether anybody has wanted snapshots of groups of volumes: until then nothing is watched for them.
+        """Returns whether group snapshots are in use. They are not watched until the first one exists.
 
         Raises: StatusError, Unavailable.
         """
@@ -94,7 +95,10 @@ class SnapshotController:
         return before or bool((await self._client.list(GROUP_SNAPSHOTS, limit=1)).items)
 
     async def _why_not(self) -> str:
-        """Raises: StatusError, Unavailable."""
+        """Returns why this controller must not manage snapshots, or an empty string.
+
+        Raises: StatusError, Unavailable.
+        """
         served = await discovery.kinds_of(self._client, SNAPSHOTS.group, SNAPSHOTS.version)
         if missing := {SNAPSHOTS.kind, CONTENTS.kind, SNAPSHOT_CLASSES.kind} - served:
             return f"the cluster has no {' and '.join(sorted(missing))}"

@@ -1,7 +1,7 @@
-"""Pure decisions about VolumeGroupSnapshots: snapshots of several volumes, all of the same moment.
+"""Decisions about VolumeGroupSnapshots, which capture several volumes at the same moment.
 
-A group has a content, as a snapshot has; the driver notes there what it has taken, and each of these becomes
-a VolumeSnapshot with a VolumeSnapshotContent of its own, a member of the group.
+The CSI driver lists the individual snapshots in the group's content object. Each becomes a member
+VolumeSnapshot with its own VolumeSnapshotContent.
 
 Source: github.com/kubernetes-csi/external-snapshotter (pkg/common-controller/
 groupsnapshot_controller_helper.go, pkg/utils/vgs.go). Names, reasons and messages are upstream's.
@@ -37,7 +37,7 @@ BOUND: Final = "groupsnapshot.storage.kubernetes.io/volumegroupsnapshot-bound-pr
 CONTENT_BOUND: Final = "groupsnapshot.storage.kubernetes.io/volumegroupsnapshotcontent-bound-protection"
 BEING_DELETED: Final = "groupsnapshot.storage.kubernetes.io/volumegroupsnapshot-being-deleted"
 HANDLE: Final = "groupsnapshot.storage.k8s.io/volumeGroupSnapshotHandle"
-"""Annotation of a member's content: the driver has the snapshot already, and takes none for it."""
+"""An annotation on a member's content that tells the driver that the snapshot already exists."""
 _DEFAULT_CLASS: Final = "groupsnapshot.storage.kubernetes.io/is-default-class"
 
 
@@ -46,7 +46,7 @@ def _status(obj: Object) -> Object:
 
 
 def is_by_selector(group: Object) -> bool:
-    """Whether the snapshots are to be taken, and not there already."""
+    """Returns whether the group is dynamically provisioned rather than pre-provisioned."""
     return group["spec"]["source"].get("selector") is not None
 
 
@@ -55,13 +55,16 @@ def bound_name(group: Object) -> str:
 
 
 def wanted_content(group: Object) -> str:
-    """The name of its content, whether somebody else makes that or this controller."""
+    """Returns the name of the group's pre-provisioned or generated content object."""
     named = group["spec"]["source"].get("volumeGroupSnapshotContentName")
     return str(named or f"groupsnapcontent-{uid_of(group)}")
 
 
 def check_source(group: Object) -> None:
-    """Raises: Fault."""
+    """Checks that the group specifies exactly one source.
+
+    Raises: Fault.
+    """
     if is_by_selector(group) == bool(group["spec"]["source"].get("volumeGroupSnapshotContentName")):
         message = "Exactly one of Selector and VolumeGroupSnapshotContentName should be specified"
         raise rules.Fault("GroupSnapshotValidationError", message)
@@ -73,7 +76,7 @@ def has_one_source(content: Object) -> bool:
 
 
 def is_bound_to(content: Object, group: Object) -> bool:
-    """The content names this very group."""
+    """Returns whether the content refers to this group, including its UID."""
     reference = content["spec"]["volumeGroupSnapshotRef"]
     return (reference.get("namespace"), reference.get("name"), reference.get("uid")) == (
         namespace_of(group),
@@ -83,7 +86,10 @@ def is_bound_to(content: Object, group: Object) -> bool:
 
 
 def check_content(group: Object, content: Object) -> None:
-    """Whether it can be the group's. Raises: Fault."""
+    """Checks that the content can be bound to the group.
+
+    Raises: Fault.
+    """
     name, is_noted = name_of(content), bool(content["spec"]["source"].get("groupSnapshotHandles"))
     if is_by_selector(group) and is_noted:
         message = (
@@ -107,7 +113,10 @@ def check_content(group: Object, content: Object) -> None:
 
 
 def default_class(classes: Iterable[Object], driver: str) -> Object:
-    """Raises: ValueError."""
+    """Returns the driver's only default VolumeGroupSnapshotClass.
+
+    Raises: ValueError.
+    """
     defaults = (one for one in classes if annotations_of(one).get(_DEFAULT_CLASS) == "true")
     found = [one for one in defaults if one["driver"] == driver]
     if len(found) == 1:
@@ -118,7 +127,10 @@ def default_class(classes: Iterable[Object], driver: str) -> Object:
 
 
 def content_for(group: Object, group_class: Object, volumes: Sequence[Object]) -> Object:
-    """Raises: ValueError when a volume is another driver's, or the class names its Secret wrongly."""
+    """Builds the VolumeGroupSnapshotContent for a set of PVs.
+
+    Raises: ValueError if a volume has another driver or the class has invalid Secret parameters.
+    """
     name, driver, handles = wanted_content(group), group_class["driver"], []
     where = f"{namespace_of(group)}/{name_of(group)}"
     for volume in volumes:
@@ -156,7 +168,7 @@ def content_for(group: Object, group_class: Object, volumes: Sequence[Object]) -
 
 
 def status_of(group: Object, content: Object) -> Object:
-    """The group's status by its content's: what was known once stays, errors and readiness change."""
+    """Derives the group's status from its content. Only the error and readiness change once set."""
     told, status = _status(content), dict(_status(group))
     status.setdefault("boundVolumeGroupSnapshotContentName", name_of(content))
     if "creationTime" not in status and told.get("creationTime"):
@@ -169,7 +181,7 @@ def status_of(group: Object, content: Object) -> Object:
 
 
 def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
-    """Reasons and messages of what a new status tells for the first time."""
+    """Returns the reason and message of each Event that a status change causes."""
     found = []
     if status.get("creationTime") and not _status(before).get("creationTime"):
         message = f"GroupSnapshot {key} was successfully created by the CSI driver."
@@ -183,7 +195,7 @@ def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
 
 
 def taken(content: Object) -> Sequence[Mapping[str, Any]]:
-    """What the driver has taken for the group; nothing before it has told all."""
+    """Returns the group's individual snapshots once the driver has reported the group handle."""
     status = _status(content)
     return status.get("volumeSnapshotInfoList") or () if status.get("volumeGroupSnapshotHandle") else ()
 
@@ -194,7 +206,7 @@ def member_name(group: Object, handle: str, *, content: bool = False) -> str:
 
 
 def owner(group: Object) -> v1.OwnerReference:
-    """A member's reference to its group."""
+    """Builds a member's owner reference to its group."""
     return {
         "apiVersion": GROUP_SNAPSHOTS.api_version,
         "kind": GROUP_SNAPSHOTS.kind,
@@ -204,7 +216,7 @@ def owner(group: Object) -> v1.OwnerReference:
 
 
 def member(group: Object, handle: str, volume: Object | None) -> Object:
-    """The VolumeSnapshot of one volume; ``volume`` may be gone meanwhile."""
+    """Builds the VolumeSnapshot for one volume. ``volume`` is None if the PV was deleted."""
     claim = ((volume or {}).get("spec") or {}).get("claimRef") or {}
     return {
         "apiVersion": data_sources.SNAPSHOTS.api_version,
@@ -220,8 +232,8 @@ def member(group: Object, handle: str, volume: Object | None) -> Object:
 
 
 def member_content(group: Object, content: Object, handle: str, volume: Object | None) -> Object:
-    """What stands for the member's data; ``content`` is the group's. Who knows the member's uid binds it."""
-    # The Secret of a single snapshot's end is the group's.
+    """Builds a member's VolumeSnapshotContent from the group's. The caller binds it by UID later."""
+    # Members inherit the group's deletion Secret.
     secret = {
         key.replace(secret_names.OF_GROUPS.annotation, secret_names.OF_SNAPSHOTS.annotation): value
         for key, value in annotations_of(content).items()
@@ -251,7 +263,7 @@ def member_content(group: Object, content: Object, handle: str, volume: Object |
 
 
 def member_status(content: Object, told: Mapping[str, Any]) -> Object:
-    """Of a member's content: ``told`` is what the driver says of this snapshot."""
+    """Builds the status of a member's content from the driver's entry for that snapshot."""
     known = {key: told[key] for key in ("creationTime", "readyToUse", "restoreSize") if key in told}
     handle = _status(content)["volumeGroupSnapshotHandle"]
     return {"snapshotHandle": told["snapshotHandle"], "volumeGroupSnapshotHandle": handle, **known}

@@ -1,8 +1,7 @@
-"""Binds VolumeGroupSnapshots and their contents, makes the VolumeSnapshots of which they consist, and takes
-all down again.
+"""Binds VolumeGroupSnapshots to their contents, creates their members and handles deletion.
 
-The data is the business of each driver, by its csi-snapshotter. What is made here for a member, its content
-too, is from then on kept by ``snapshots``, which asks here about groups.
+Each driver's csi-snapshotter manages the data. Once created, member snapshots and their contents are
+reconciled by ``snapshots``.
 
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/common-controller
 (groupsnapshot_controller_helper.go, snapshot_controller.go).
@@ -42,7 +41,7 @@ _BY_HANDLE: Final = "handle"
 
 
 class Groups(SnapshotReconciler):
-    """Keys are groups (with a namespace) and their contents (without). ``look_at`` gets keys of members."""
+    """Reconciles VolumeGroupSnapshots and their contents. ``look_at`` enqueues a member snapshot."""
 
     reference_field = "volumeGroupSnapshotRef"
     class_field = "volumeGroupSnapshotClassName"
@@ -78,13 +77,16 @@ class Groups(SnapshotReconciler):
             await informer.wait_for_sync()
         await self._controller.run()
 
-    # ---- what members are told
+    # ---- member snapshots
 
     def _members_of(self, group: Object) -> list[Object]:
         return self._members.lister.by_index(_BY_GROUP, str(key_of(group)))
 
     def holder_of(self, content: Object) -> Object | None:
-        """The group that a snapshot with this content is a member of. Raises: Fault."""
+        """Returns the group that a VolumeSnapshotContent belongs to, if any.
+
+        Raises: Fault.
+        """
         handle = (content.get("status") or {}).get("volumeGroupSnapshotHandle")
         if not handle:
             return None
@@ -102,13 +104,13 @@ class Groups(SnapshotReconciler):
         raise rules.Fault("SnapshotStatusUpdateFailed", message, unready=False)
 
     async def own(self, snapshot: Object, group: Object) -> None:
-        """A member that somebody else has made goes with its group too."""
+        """Makes the group the owner of a pre-provisioned member, so that they are deleted together."""
         if not rules.owning_group(snapshot):
             owners = [*owner_references(snapshot), group_rules.owner(group)]
             await self._store.patch_meta(SNAPSHOTS, snapshot, ownerReferences=owners)
 
     def why_kept(self, snapshot: Object) -> str:
-        """Why a member cannot be deleted yet; empty when it can."""
+        """Returns why a member cannot be deleted yet, or an empty string."""
         name = rules.group_name(snapshot)
         group = self._groups.lister.get(name, namespace_of(snapshot)) if name else None
         if group is None or any(
@@ -139,7 +141,10 @@ class Groups(SnapshotReconciler):
     # ---- groups
 
     async def _sync(self, group: Object) -> None:
-        """Raises: Fault."""
+        """Creates or binds the group's content, creates its members and updates its status.
+
+        Raises: Fault.
+        """
         group_rules.check_source(group)
         is_new = group_rules.is_by_selector(group)
         group_class: Object = {}
@@ -149,7 +154,7 @@ class Groups(SnapshotReconciler):
         if content is not None:
             group_rules.check_content(group, content)
         elif not is_new or group_rules.bound_name(group):
-            # One that is bound had its content: another one would have other data.
+            # Never recreate the content of a bound group, because it would hold different data.
             raise rules.Fault("GroupSnapshotContentMissing", "VolumeGroupSnapshotContent is missing")
         wanted = self._content_for(group, group_class) if content is None else {}
         held = rules.finalizers(group)
@@ -168,7 +173,10 @@ class Groups(SnapshotReconciler):
         await self._write_status(group, group_rules.status_of(group, content))
 
     async def _with_class(self, group: Object) -> tuple[Object, Object]:
-        """Raises: Fault."""
+        """Returns the group and its class, setting the default class if it has none.
+
+        Raises: Fault.
+        """
         name = group["spec"].get("volumeGroupSnapshotClassName")
         if name:
             found = await self._store.find(GROUP_CLASSES, name)
@@ -193,7 +201,10 @@ class Groups(SnapshotReconciler):
         return await self._store.patch(GROUP_SNAPSHOTS, group, patch), found
 
     def _volumes_of(self, group: Object) -> list[Object]:
-        """At least one, by the names of their claims. Raises: ValueError."""
+        """Returns the PVs of the selected PVCs, sorted by PVC name. There is at least one.
+
+        Raises: ValueError.
+        """
         selector = selectors.from_object(group["spec"]["source"]["selector"])
         claims = [
             one
@@ -216,7 +227,10 @@ class Groups(SnapshotReconciler):
         return found
 
     def _content_for(self, group: Object, group_class: Object) -> Object:
-        """Raises: Fault."""
+        """Builds the content object for a dynamically provisioned group.
+
+        Raises: Fault.
+        """
         try:
             if group_class["driver"] == DRIVER:
                 raise ValueError(
@@ -232,7 +246,7 @@ class Groups(SnapshotReconciler):
             raise rules.Fault("GroupSnapshotContentCreationFailed", message) from error
 
     async def _make_members(self, group: Object, content: Object) -> None:
-        """The snapshots of which the driver has told."""
+        """Creates a member for each snapshot that the driver has reported."""
         taken = {str(told["volumeHandle"]): told for told in group_rules.taken(content)}
         volumes = {}
         for volume in self._volumes.lister.list() if taken else ():
@@ -245,7 +259,7 @@ class Groups(SnapshotReconciler):
     async def _make_member(
         self, group: Object, content: Object, told: Mapping[str, Any], volume: Object | None
     ) -> None:
-        """With its content: each knows the other before any of them is ready."""
+        """Creates a member and its content, and binds them before either becomes ready."""
         handle = str(told["volumeHandle"])
         data = await self._store.ensure(CONTENTS, group_rules.member_content(group, content, handle, volume))
         member = await self._store.ensure(SNAPSHOTS, group_rules.member(group, handle, volume))
@@ -266,7 +280,7 @@ class Groups(SnapshotReconciler):
             self._recorder.event(group, "Normal", reason, message)
         await self._store.write_status(GROUP_SNAPSHOTS, group, status)
 
-    # ---- and the end
+    # ---- deletion
 
     async def _finalize(self, group: Object) -> float | None:
         if group_rules.BOUND not in rules.finalizers(group):
@@ -295,7 +309,7 @@ class Groups(SnapshotReconciler):
         for member in members:
             await self._store.delete(SNAPSHOTS, member)
         if not goes:
-            # The end of the content, which its driver sees to, is that of the group too.
+            # With the Delete policy, the finalizer stays until the driver has deleted the content.
             kept = [one for one in rules.finalizers(group) if one != group_rules.BOUND]
             await self._store.patch_meta(GROUP_SNAPSHOTS, group, finalizers=kept)
         return None

@@ -29,7 +29,7 @@ from control_plane.controller_manager.snapshot import secret_names
 GROUP_SNAPSHOTS: Final = GroupVersionResource(
     "groupsnapshot.storage.k8s.io", "v1", "volumegroupsnapshots", "VolumeGroupSnapshot"
 )
-"""Snapshots of several volumes at once: ``group_rules`` has what there is to know of them."""
+"""The VolumeGroupSnapshot resource. See ``group_rules`` for its rules."""
 BOUND: Final = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection"
 CLAIM_IN_USE: Final = "snapshot.storage.kubernetes.io/pvc-as-source-protection"
 IN_GROUP: Final = "snapshot.storage.kubernetes.io/volumesnapshot-in-group-protection"
@@ -38,7 +38,7 @@ _DEFAULT_CLASS: Final = "snapshot.storage.kubernetes.io/is-default-class"
 
 
 class Fault(Exception):
-    """What is wrong with a snapshot, for its status and an event of this reason."""
+    """A snapshot error to report in the status and as an Event with this reason."""
 
     def __init__(self, reason: str, message: str, *, unready: bool = True) -> None:
         super().__init__(message)
@@ -52,7 +52,7 @@ def finalizers(obj: Object) -> list[str]:
 
 
 def group_name(snapshot: Object) -> str:
-    """The VolumeGroupSnapshot that it is a member of, in the same namespace."""
+    """Returns the name of the snapshot's VolumeGroupSnapshot, or an empty string."""
     return owning_group(snapshot) or str(_status(snapshot).get("volumeGroupSnapshotName") or "")
 
 
@@ -78,13 +78,16 @@ def source_claim(snapshot: Object) -> str:
 
 
 def wanted_content(snapshot: Object) -> str:
-    """The name of its content, whether somebody else makes that or this controller."""
+    """Returns the name of the snapshot's pre-provisioned or generated content object."""
     named = snapshot["spec"]["source"].get("volumeSnapshotContentName")
     return str(named or f"snapcontent-{uid_of(snapshot)}")
 
 
 def check_source(snapshot: Object) -> None:
-    """Raises: Fault."""
+    """Checks that the snapshot specifies exactly one source.
+
+    Raises: Fault.
+    """
     source = snapshot["spec"]["source"]
     if bool(source.get("persistentVolumeClaimName")) == bool(source.get("volumeSnapshotContentName")):
         message = "Exactly one of PersistentVolumeClaimName and VolumeSnapshotContentName should be specified"
@@ -92,7 +95,10 @@ def check_source(snapshot: Object) -> None:
 
 
 def check_content(snapshot: Object, content: Object) -> None:
-    """Whether it can be the snapshot's. Raises: Fault."""
+    """Checks that the content can be bound to the snapshot.
+
+    Raises: Fault.
+    """
     name, source = name_of(content), content["spec"]["source"]
     if source_claim(snapshot):
         if not source.get("volumeHandle"):
@@ -115,7 +121,7 @@ def check_content(snapshot: Object, content: Object) -> None:
 
 
 def missing_finalizers(snapshot: Object, content: Object | None) -> list[str]:
-    """``content`` stands for the data: while that goes with the snapshot, the snapshot waits for it."""
+    """Returns the finalizers to add. With the Delete policy, a snapshot must outlive its content."""
     present, found = finalizers(snapshot), []
     if data_sources.AS_SOURCE not in present:
         found.append(data_sources.AS_SOURCE)
@@ -126,7 +132,10 @@ def missing_finalizers(snapshot: Object, content: Object | None) -> list[str]:
 
 
 def default_class(classes: Iterable[Object], driver: str) -> Object:
-    """Raises: Fault."""
+    """Returns the driver's only default VolumeSnapshotClass.
+
+    Raises: Fault.
+    """
     defaults = (one for one in classes if annotations_of(one).get(_DEFAULT_CLASS) == "true")
     found = [one for one in defaults if one["driver"] == driver]
     if len(found) == 1:
@@ -142,7 +151,7 @@ def default_class(classes: Iterable[Object], driver: str) -> Object:
 
 
 def node_of(volume: Object, nodes: Iterable[v1.Node]) -> str:
-    """The node whose driver takes snapshots of the volume, where drivers do so on each node for itself."""
+    """Returns the node that must take the snapshot, for drivers with distributed snapshotting."""
     required = (volume["spec"].get("nodeAffinity") or {}).get("required") or {}
     terms = required.get("nodeSelectorTerms") or ()
     return min(
@@ -152,7 +161,10 @@ def node_of(volume: Object, nodes: Iterable[v1.Node]) -> str:
 
 
 def content_for(snapshot: Object, snapshot_class: Object, volume: Object, node: str) -> Object:
-    """Raises: ValueError when the class names its Secret wrongly."""
+    """Builds the VolumeSnapshotContent for a PV.
+
+    Raises: ValueError if the class has invalid Secret parameters.
+    """
     name = wanted_content(snapshot)
     labels = {data_sources.MANAGED_BY: node} if node else {}
     mode = volume["spec"].get("volumeMode")
@@ -185,8 +197,10 @@ def content_for(snapshot: Object, snapshot_class: Object, volume: Object, node: 
 
 
 def status_of(snapshot: Object, content: Object, group: str = "") -> Object:
-    """The snapshot's status by its content's: what was known once stays, errors and readiness change.
-    ``group``: whose member it is."""
+    """Derives the snapshot's status from its content. Only the error and readiness change once set.
+
+    ``group`` is the name of its VolumeGroupSnapshot, if any.
+    """
     told, status = _status(content), dict(_status(snapshot))
     status.setdefault("boundVolumeSnapshotContentName", name_of(content))
     if "creationTime" not in status and told.get("creationTime"):
@@ -205,7 +219,7 @@ def status_of(snapshot: Object, content: Object, group: str = "") -> Object:
 
 
 def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
-    """Reasons and messages of what a new status tells for the first time."""
+    """Returns the reason and message of each Event that a status change causes."""
     found = []
     if status.get("creationTime") and not _status(before).get("creationTime"):
         found.append(("SnapshotCreated", f"Snapshot {key} was successfully created by the CSI driver."))
@@ -215,14 +229,14 @@ def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
 
 
 def is_candidate(snapshot: Object) -> bool:
-    """It is being deleted, and waits for this controller."""
+    """Returns whether the snapshot is being deleted and still has a finalizer of this controller."""
     return is_deleting(snapshot) and bool(
         {data_sources.AS_SOURCE, BOUND, IN_GROUP} & set(finalizers(snapshot))
     )
 
 
 def is_restored(snapshot: Object, claims: Iterable[Object]) -> bool:
-    """Whether one of its namespace's claims waits for a volume with this data."""
+    """Returns whether a pending PVC is being restored from the snapshot."""
     for claim in claims:
         source = data_sources.source_of(claim)
         is_pending = (claim.get("status") or {}).get("phase") == "Pending"

@@ -1,4 +1,4 @@
-"""Which Secret a driver deletes a snapshot with: a class names it, annotations of the content keep it. Pure.
+"""Resolves a snapshot class's Secret parameters into the content's deletion Secret annotations.
 
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/utils/util.go (GetSecretReference,
 GetGroupSnapshotSecretReference).
@@ -17,8 +17,11 @@ _TOKEN: Final = re.compile(r"\$(?:\{([^{}]*)\}|(\w+))")
 
 
 class Names(NamedTuple):
-    """``parameter`` and ``annotation``: beginnings of keys, which end with ``name`` and ``namespace``.
-    ``shown`` is for people, and ``noun`` for what the class may put into the names."""
+    """The key names for one kind of snapshot.
+
+    ``parameter`` and ``annotation`` are prefixes for ``name`` and ``namespace``. ``shown`` appears in errors,
+    and ``noun`` is the prefix of template variables.
+    """
 
     parameter: str
     annotation: str
@@ -41,7 +44,10 @@ OF_GROUPS: Final = Names(
 
 
 def annotations_for(names: Names, snapshot_class: Object, content: str, snapshot: Object) -> dict[str, str]:
-    """None where the class names no Secret; ``content`` is a name. Raises: ValueError."""
+    """Returns the annotations for the content with this name, or none if the class has no Secret.
+
+    Raises: ValueError.
+    """
     parameters = snapshot_class.get("parameters") or {}
     name, namespace = (parameters.get(f"{names.parameter}{part}") for part in ("name", "namespace"))
     if name is None and namespace is None:

@@ -1,7 +1,7 @@
-"""Binds VolumeSnapshots and their contents, tells their state, and takes them down again.
+"""Binds VolumeSnapshots to their contents, updates their status and handles deletion.
 
-The data itself is the business of each driver, by its csi-snapshotter: that reads a content's spec and
-annotations and writes its status.
+Each driver's csi-snapshotter manages the data. It reads a content's spec and annotations and writes its
+status.
 
 Source: github.com/kubernetes-csi/external-snapshotter/pkg/common-controller/snapshot_controller.go.
 """
@@ -39,8 +39,10 @@ _BY_CLAIM: Final = "claim"
 
 
 class Snapshots(SnapshotReconciler):
-    """Keys are snapshots (with a namespace) and contents (without). For one run: it has informers of its own,
-    because the definitions can go. ``with_groups``: there are snapshots of groups of volumes too."""
+    """Reconciles VolumeSnapshots and their contents, and also groups if ``with_groups`` is set.
+
+    An instance runs once and has its own informers, because the CRDs can be removed.
+    """
 
     reference_field = "volumeSnapshotRef"
     class_field = "volumeSnapshotClassName"
@@ -59,7 +61,7 @@ class Snapshots(SnapshotReconciler):
         self._snapshots.on_change(self._on_snapshot)
         self._groups: Groups | None = None
         if with_groups:
-            # Few clusters have them.
+            # Imported late because few clusters use group snapshots.
             from control_plane.controller_manager.snapshot.groups import Groups
 
             self._groups = Groups(context, self._informers, self._store, self._controller.enqueue)
@@ -69,7 +71,7 @@ class Snapshots(SnapshotReconciler):
         self._controller.enqueue(ObjectKey("", rules.bound_name(snapshot) or rules.wanted_content(snapshot)))
 
     def look_at_claim(self, claim: Object) -> None:
-        """A claim has changed: the snapshots that are taken of it, and the one that it begins with."""
+        """Enqueues the snapshots of a changed PVC and the snapshot that it is restored from."""
         for snapshot in self._snapshots.lister.by_index(_BY_CLAIM, str(key_of(claim))):
             self._controller.enqueue(key_of(snapshot))
         source = data_sources.source_of(claim)
@@ -100,19 +102,22 @@ class Snapshots(SnapshotReconciler):
             return
         key = ObjectKey(str(reference.get("namespace")), str(reference.get("name")))
         snapshot = self._snapshots.lister.by_key(key)
-        # Without a snapshot nothing is deleted: the objects may have been copied to another cluster.
+        # A content without a snapshot is never deleted, since it may have been copied from another cluster.
         if snapshot is not None and uid_of(snapshot) == reference["uid"] and rules.is_candidate(snapshot):
             await self._mark(content)
 
     async def _mark(self, content: Object) -> None:
-        """From now on the driver may delete the data."""
+        """Annotates the content to allow the driver to delete the data."""
         if rules.BEING_DELETED not in annotations_of(content):
             await self._store.patch_meta(CONTENTS, content, annotations={rules.BEING_DELETED: "yes"})
 
     # ---- snapshots
 
     async def _sync(self, snapshot: Object) -> None:
-        """Raises: Fault."""
+        """Creates or binds the snapshot's content and updates its status.
+
+        Raises: Fault.
+        """
         rules.check_source(snapshot)
         if rules.owning_group(snapshot) and "persistentVolumeClaimName" in snapshot["spec"]["source"]:
             await self._sync_member(snapshot)
@@ -127,7 +132,7 @@ class Snapshots(SnapshotReconciler):
             held = [*rules.finalizers(snapshot), *missing]
             snapshot = await self._store.patch_meta(SNAPSHOTS, snapshot, finalizers=held)
         if content is None:
-            # One that is bound had its content: another one would have other data.
+            # Never recreate the content of a bound snapshot, because it would hold different data.
             if not rules.source_claim(snapshot) or rules.bound_name(snapshot):
                 raise rules.Fault("SnapshotContentMissing", "VolumeSnapshotContent is missing")
             content = await self._create(snapshot, snapshot_class)
@@ -137,7 +142,10 @@ class Snapshots(SnapshotReconciler):
         await self._free_claim(snapshot)
 
     async def _sync_member(self, snapshot: Object) -> None:
-        """Its content is made and bound with it, by who sees to its group. Raises: Fault."""
+        """Updates a group member, whose content the group's reconciler creates and binds.
+
+        Raises: Fault.
+        """
         name = rules.bound_name(snapshot)
         content = await self._store.find(CONTENTS, name) if name else None
         if content is None:
@@ -153,7 +161,10 @@ class Snapshots(SnapshotReconciler):
         await self._free_claim(snapshot)
 
     async def _with_class(self, snapshot: Object) -> tuple[Object, Object]:
-        """Raises: Fault."""
+        """Returns the snapshot and its class, setting the default class if it has none.
+
+        Raises: Fault.
+        """
         name = snapshot["spec"].get("volumeSnapshotClassName")
         if name:
             found = await self._store.find(SNAPSHOT_CLASSES, name)
@@ -174,7 +185,10 @@ class Snapshots(SnapshotReconciler):
         return await self._store.patch(SNAPSHOTS, snapshot, patch), found
 
     def _volume(self, snapshot: Object) -> Object:
-        """The one that a snapshot is to be taken of. Raises: ValueError."""
+        """Returns the PV of the snapshot's source PVC.
+
+        Raises: ValueError.
+        """
         name = rules.source_claim(snapshot)
         claim = self._claims.lister.get(name, namespace_of(snapshot))
         if claim is None:
@@ -192,7 +206,10 @@ class Snapshots(SnapshotReconciler):
         return volume
 
     async def _create(self, snapshot: Object, snapshot_class: Object) -> Object:
-        """Raises: Fault."""
+        """Protects the source PVC and creates the VolumeSnapshotContent.
+
+        Raises: Fault.
+        """
         try:
             volume = self._volume(snapshot)
             node = rules.node_of(volume, self._nodes.lister.list())
@@ -210,7 +227,10 @@ class Snapshots(SnapshotReconciler):
         return made
 
     async def _write_status(self, snapshot: Object, content: Object) -> None:
-        """Raises: Fault."""
+        """Copies the content's state to the snapshot's status and records Events.
+
+        Raises: Fault.
+        """
         group = self._groups.holder_of(content) if self._groups is not None else None
         status = rules.status_of(snapshot, content, name_of(group) if group else "")
         if not equivalent(status, snapshot.get("status") or {}):
@@ -220,10 +240,13 @@ class Snapshots(SnapshotReconciler):
         if group is not None and self._groups is not None and status["readyToUse"]:
             await self._groups.own(snapshot, group)
 
-    # ---- the claim stays while it is read
+    # ---- source PVC protection
 
     async def _hold_claim(self, snapshot: Object) -> None:
-        """Raises: Fault."""
+        """Adds the finalizer that protects the source PVC while the snapshot is taken.
+
+        Raises: Fault.
+        """
         claim = self._claims.lister.get(rules.source_claim(snapshot), namespace_of(snapshot))
         if claim is None or rules.CLAIM_IN_USE in rules.finalizers(claim):
             return
@@ -237,7 +260,7 @@ class Snapshots(SnapshotReconciler):
         await self._store.patch_meta(PERSISTENT_VOLUME_CLAIMS, claim, finalizers=held)
 
     async def _free_claim(self, snapshot: Object, *, ends: bool = False) -> None:
-        """``ends``: this snapshot needs the claim no more, whatever its state."""
+        """Removes the PVC's finalizer once all its snapshots are ready. ``ends`` ignores this one."""
         name = rules.source_claim(snapshot)
         claim = self._claims.lister.get(name, namespace_of(snapshot)) if name else None
         if claim is None or rules.CLAIM_IN_USE not in rules.finalizers(claim):
@@ -248,7 +271,7 @@ class Snapshots(SnapshotReconciler):
         held = [one for one in rules.finalizers(claim) if one != rules.CLAIM_IN_USE]
         await self._store.patch_meta(PERSISTENT_VOLUME_CLAIMS, claim, finalizers=held)
 
-    # ---- and the end
+    # ---- deletion
 
     async def _finalize(self, snapshot: Object) -> float | None:
         if not rules.is_candidate(snapshot):
@@ -273,7 +296,7 @@ class Snapshots(SnapshotReconciler):
             if goes:
                 await self._store.delete(CONTENTS, content)
         await self._free_claim(snapshot, ends=True)
-        # The end of the content, which its driver sees to, is that of the snapshot too.
+        # With the Delete policy, the bound finalizer stays until the driver has deleted the content.
         done = {AS_SOURCE, rules.IN_GROUP} if goes else {AS_SOURCE, rules.IN_GROUP, rules.BOUND}
         kept = [one for one in rules.finalizers(snapshot) if one not in done]
         if kept != rules.finalizers(snapshot):

@@ -1,4 +1,4 @@
-"""Reads and writes objects for the controllers of snapshots, and tells their informers at once."""
+"""API access for the snapshot reconcilers."""
 
 from __future__ import annotations
 
@@ -22,10 +22,12 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.snapshot.rules import Fault
 
 SOURCE: Final = "snapshot-controller"
-"""Of events, as upstream's."""
+"""The source component of Events, as in upstream."""
 
 
 class Store:
+    """Reads and writes snapshot objects, and updates the informer caches after each write."""
+
     def __init__(
         self, context: ControllerContext, informers: Mapping[GroupVersionResource, Informer]
     ) -> None:
@@ -38,7 +40,7 @@ class Store:
         self._informers.update(informers)
 
     async def find(self, resource: GroupVersionResource, name: str, namespace: str = "") -> Object | None:
-        """The cache may be behind, and what is overlooked would never be deleted."""
+        """Reads from the cache, then from the API server, since a missed object would never be deleted."""
         found = self._informers[resource].lister.get(name, namespace)
         if found is not None:
             return found
@@ -50,7 +52,7 @@ class Store:
             raise
 
     async def ensure(self, resource: GroupVersionResource, obj: Object) -> Object:
-        """The object of this name, made now if there is none."""
+        """Creates the object, or returns the existing one with that name."""
         try:
             made = await self._client.create(resource, obj, namespace_of(obj))
         except StatusError as error:
@@ -61,7 +63,7 @@ class Store:
         return made
 
     async def delete(self, resource: GroupVersionResource, obj: Object) -> None:
-        """This very object; one that is going or gone is left alone."""
+        """Deletes the object with this UID unless it is already terminating or gone."""
         if is_deleting(obj):
             return
         try:
@@ -73,7 +75,7 @@ class Store:
     async def patch(
         self, resource: GroupVersionResource, obj: Object, patch: Object, *, subresource: str = ""
     ) -> Object:
-        """By this state of the object and no later one."""
+        """Patches the object with its resourceVersion as a precondition."""
         metadata = {**patch.get("metadata", {}), "resourceVersion": resource_version_of(obj)}
         body = {**patch, "metadata": metadata}
         changed = await self._client.patch(
@@ -93,7 +95,7 @@ class Store:
         return changed
 
     async def tell(self, resource: GroupVersionResource, obj: Object, fault: Fault) -> None:
-        """In the status and as an event, once."""
+        """Reports an error in the status and as an Event, unless it is already in the status."""
         present = self._informers[resource].lister.get(name_of(obj), namespace_of(obj)) or obj
         status = present.get("status") or {}
         if (status.get("error") or {}).get("message") == fault.message:

@@ -1,1 +1,1 @@
-"""Controllers of volumes: binding, attaching, protection, expansion, ephemeral claims."""
+"""Volume controllers: binding, attachment, protection, expansion and ephemeral PVCs."""

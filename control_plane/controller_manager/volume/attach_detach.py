@@ -1,8 +1,8 @@
-"""The attach/detach controller: volumes are attached to the nodes whose pods need them, and to no others.
+"""Attaches volumes to the nodes whose pods need them, and detaches them from all others.
 
-It writes VolumeAttachments, which the driver's own attacher carries out, and tells kubelets in the status of
-their nodes what they may mount. Invariant: a volume is taken out of that status before it is detached, and it
-is detached only while the node's kubelet does not use it, or cannot any more.
+It writes VolumeAttachments for each driver's attacher, and lists the mountable volumes in each Node's status.
+A volume is always removed from that status before it is detached. It is detached only when the kubelet no
+longer uses it, or is unable to.
 
 Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach.
 """
@@ -61,7 +61,7 @@ def _attached_to(node: v1.Node) -> list[str]:
 
 
 class AttachDetachController:
-    """Keys are names of PersistentVolumes."""
+    """Reconciles the VolumeAttachments of each PersistentVolume."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -90,16 +90,16 @@ class AttachDetachController:
             on_add=self._on_node_added, on_update=self._on_node_update, on_delete=self._on_node_deleted
         )
         self._node_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        #: Nodes as they were when they were deleted: their machines may still run.
+        #: The last state of deleted nodes, whose machines may still be running.
         self._gone: dict[str, v1.Node] = {}
-        #: By name of the attachment: those about to be deleted, and since when no pod needs them.
+        #: The attachments that are about to be deleted, and when each became unneeded.
         self._leaving: set[str] = set()
         self._unneeded_since: dict[str, float] = {}
-        #: Who has been told what: attachments that succeeded, and pods that wait for a volume.
+        #: Events already recorded: for successful attachments, and for pods that wait for a volume.
         self._announced: set[str] = set()
         self._told: defaultdict[str, set[str]] = defaultdict(set)
 
-    # ---- what changes
+    # ---- event handlers
     def _enqueue(self, volume: object) -> None:
         if volume:
             self._controller.enqueue(str(volume))
@@ -197,7 +197,9 @@ class AttachDetachController:
 
     # ---- attaching
     async def _attach(self, volume: Object, node: str, pods: Sequence[v1.Pod], present: list[Object]) -> None:
-        """Adds to ``present``: the next node that wants the volume has to know."""
+        """Creates a VolumeAttachment and appends it to ``present``, for the next node's
+        multi-attach check.
+        """
         if present and not attachments.may_be_on_many(volume):
             others = {one["spec"]["nodeName"] for one in present}
             holders = [pod for pod in self._pods_of(volume) if pod["spec"].get("nodeName") in others]
@@ -217,17 +219,17 @@ class AttachDetachController:
             log.info("attaching volume %s to node %s", name_of(volume), node)
 
     def _not_told(self, volume: Object, pods: Iterable[v1.Pod]) -> list[v1.Pod]:
-        """Pods that have not heard yet that they wait for this volume."""
+        """Returns the waiting pods that have had no Event for this volume, and remembers them."""
         told = self._told[name_of(volume)]
         fresh = [pod for pod in pods if uid_of(pod) not in told]
         told.update(uid_of(pod) for pod in fresh)
         return fresh
 
     async def _attached(self, volume: Object, attachment: Object, pods: Sequence[v1.Pod]) -> None:
-        """Lets the kubelet mount what is attached, and tells of what is not."""
+        """Publishes a completed attachment to the kubelet, or reports an attach error."""
         self._unneeded_since.pop(name_of(attachment), None)
         if is_deleting(attachment):
-            # Its end brings the next look, which attaches the volume anew.
+            # Its deletion triggers another sync, which attaches the volume again.
             return
         self._leaving.discard(name_of(attachment))
         status = attachment.get("status") or {}
@@ -249,7 +251,7 @@ class AttachDetachController:
 
     # ---- detaching
     async def _detach(self, attachment: Object) -> bool:
-        """False: not yet, the node still uses the volume."""
+        """Detaches the volume. Returns False if the node is still using it."""
         name, node_name = name_of(attachment), attachment["spec"]["nodeName"]
         if is_deleting(attachment):
             return True
@@ -265,7 +267,7 @@ class AttachDetachController:
         self._leaving.add(name)
         await self._report(node_name)
         if not reason and attachments.is_in_use(await self._live_node(node_name), unique):
-            # A pod came back before the kubelet could know: it keeps the volume.
+            # The kubelet started to use the volume again before it saw the status update.
             self._leaving.discard(name)
             await self._report(node_name)
             return False
@@ -282,7 +284,7 @@ class AttachDetachController:
         return True
 
     async def _live_node(self, name: str) -> v1.Node | None:
-        """Of one that has gone, its last state."""
+        """Reads the Node from the API server, or returns its last known state if it was deleted."""
         try:
             node: v1.Node = await self._client.get(NODES, name)
         except StatusError as error:
@@ -293,7 +295,7 @@ class AttachDetachController:
 
     # ---- the nodes' status
     async def _report(self, node_name: str) -> bool:
-        """Writes what is attached into the node's status; False when that is there already."""
+        """Updates the Node's ``volumesAttached`` and returns whether it changed."""
         async with self._node_locks[node_name]:
             node = self._nodes.lister.get(node_name)
             if node is None:

@@ -27,7 +27,7 @@ _OWN_NAME: Final = re.compile("csi-[0-9a-f]{64}")
 
 
 def needs_attaching(volume: Object, driver: Object | None) -> bool:
-    """``driver``: its CSIDriver, without which every volume is attached."""
+    """Returns whether a PV must be attached. Without a CSIDriver object, every CSI volume must."""
     required = ((driver or {}).get("spec") or {}).get("attachRequired")
     return bool(volume["spec"].get("csi")) and required is not False
 
@@ -52,7 +52,7 @@ def new_attachment(volume: Object, node: str) -> Object:
 
 
 def is_ours(attachment: Object) -> bool:
-    """Made by an attach/detach controller; others may attach volumes for purposes of their own."""
+    """Returns whether an attach/detach controller created the attachment, rather than another tool."""
     return _OWN_NAME.fullmatch(name_of(attachment)) is not None
 
 
@@ -65,7 +65,7 @@ def is_managed(node: v1.Node | None) -> bool:
 
 
 def _is_over(pod: v1.Pod) -> bool:
-    """Nothing of the pod runs, or ever will again."""
+    """Returns whether the pod's containers have stopped for good."""
     status = pod.get("status") or {}
     if status.get("phase") in ("Succeeded", "Failed"):
         return True
@@ -89,9 +89,9 @@ def may_be_on_many(volume: Object) -> bool:
 
 
 def forced(node: v1.Node | None, waited: float, *, after_timeout: bool = True) -> str:
-    """Why a volume may be taken from a node that says it uses it; empty: it may not.
+    """Returns the reason to force-detach a volume that is in use, or an empty string.
 
-    ``node`` is None for one that has gone; ``waited``: seconds since no pod there needs the volume.
+    ``node`` is None if it was deleted. ``waited`` is the seconds since a pod there last needed the volume.
     """
     taints = ((node or {}).get("spec") or {}).get("taints") or ()
     if any(taint.get("key") == _OUT_OF_SERVICE for taint in taints):
@@ -101,12 +101,12 @@ def forced(node: v1.Node | None, waited: float, *, after_timeout: bool = True) -
 
 
 def is_in_use(node: v1.Node | None, name: str) -> bool:
-    """Of a node that nobody has seen one must assume it."""
+    """Returns whether the node reports the volume as in use. An unknown node is assumed to."""
     return node is None or name in ((node.get("status") or {}).get("volumesInUse") or ())
 
 
 def occupied_message(volume: str, pod: v1.Pod, holders: Sequence[v1.Pod]) -> str:
-    """Why a pod waits for a volume that another node has; pods of other namespaces are only counted."""
+    """Builds the multi-attach message. Pods in other namespaces are counted but not named."""
     start = f'Waiting for detach for volume "{volume}" Volume is already '
     if not holders:
         return (

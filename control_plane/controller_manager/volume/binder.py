@@ -1,8 +1,7 @@
-"""The volume binder: PersistentVolumeClaims get the PersistentVolumes that fit them.
+"""Binds PersistentVolumeClaims to matching PersistentVolumes.
 
-It provisions and deletes nothing itself: claims of a class with a provisioner are marked for that
-provisioner, and released volumes with the policy Delete are left to it. One worker looks at all claims and
-volumes: a decision about two objects must not race with another.
+Provisioning and deletion are left to external provisioners, for which PVCs are annotated. A single worker
+handles all PVCs and PVs, so that decisions about two objects cannot race.
 
 Source: k8s.io/kubernetes/pkg/controller/volume/persistentvolume/pv_controller.go.
 """
@@ -47,7 +46,7 @@ _WAITING = (
 
 
 class VolumeBinder:
-    """Keys are claims (with a namespace) and volumes (without)."""
+    """Reconciles PVCs and PVs from one work queue. A key without a namespace is a PV."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -117,7 +116,7 @@ class VolumeBinder:
             return None
         default = binding.default_class(self._classes.lister.list())
         if default and binding.wants_default_class(claim):
-            # It was made before there was a default class.
+            # The PVC was created before a default StorageClass existed.
             spec = {**claim["spec"], "storageClassName": default}
             claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "spec": spec})
             self._claims.learn(claim)
@@ -125,7 +124,7 @@ class VolumeBinder:
         first_consumer = (storage_class or {}).get("volumeBindingMode") == "WaitForFirstConsumer"
         volumes = self._volumes.lister.list()
         if first_consumer:
-            # The scheduler chooses; only a volume that is reserved for this claim is not its business.
+            # The scheduler chooses the PV, unless one is already reserved for this PVC.
             volumes = [item for item in volumes if pvc_matching.is_claimed_by(item, claim)]
         volume = pvc_matching.best_volume(claim, volumes)
         if volume is not None:
@@ -147,7 +146,7 @@ class VolumeBinder:
         return _RESYNC
 
     async def _ask_provisioner(self, claim: Object, provisioner: str) -> Object:
-        """External provisioners look for their name on claims."""
+        """Annotates the PVC with the name of the external provisioner that should handle it."""
         wanted = {binding.PROVISIONER: provisioner, binding.BETA_PROVISIONER: provisioner}
         annotations = {**annotations_of(claim), **wanted}
         if annotations != dict(annotations_of(claim)):
@@ -163,7 +162,7 @@ class VolumeBinder:
             message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!"
             await self._lose(claim, "ClaimLost", message)
             return
-        # A cache that is behind must not declare data lost.
+        # Check the API server, so that a stale cache cannot mark a PVC as Lost.
         volume = self._volumes.lister.get(name) or await self._live(PERSISTENT_VOLUMES, ObjectKey("", name))
         if volume is None:
             message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!"
@@ -195,7 +194,7 @@ class VolumeBinder:
         self._claims.learn(await self._client.update_status(PERSISTENT_VOLUME_CLAIMS, body))
 
     async def _bind(self, claim: Object, volume: Object) -> None:
-        """Four writes, each of which may be the last one that happens; every one is repeated as needed."""
+        """Binds a PVC and a PV in four idempotent writes, so that an interrupted binding can resume."""
         if is_deleting(claim) and not volume["spec"].get("claimRef"):
             return
         changed = pvc_matching.bound_volume(volume, claim)
@@ -229,7 +228,7 @@ class VolumeBinder:
         elif bound_to == name_of(volume):
             await self._set_volume_phase(volume, "Bound")
         elif binding.was_made_for_one(volume):
-            # The claim got another volume meanwhile: nobody else is to have this one.
+            # The PVC was bound to another PV, and this one was provisioned only for it.
             await self._reclaim(volume)
         else:
             changed = await self._client.update(PERSISTENT_VOLUMES, binding.released(volume))
@@ -259,7 +258,7 @@ class VolumeBinder:
 
     async def _set_volume_phase(self, volume: Object, phase: str, message: str = "") -> Object:
         status = dict(volume.get("status") or {})
-        if status.get("phase") == phase:  # a message that somebody else has set meanwhile stays
+        if status.get("phase") == phase:  # Preserve a message that another component has set.
             return volume
         status["phase"] = phase
         if message:

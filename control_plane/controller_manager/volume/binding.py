@@ -1,4 +1,4 @@
-"""Pure decisions of the volume binder: what claims and volumes should look like, and what they are told.
+"""Builds the PVC and PV updates and the Events for the volume binder.
 
 Source: k8s.io/kubernetes/pkg/controller/volume/persistentvolume (pv_controller.go).
 """
@@ -27,7 +27,7 @@ _IS_DEFAULT = (
 
 
 def bound_claim(claim: Object, volume: Object) -> Object:
-    """The claim naming its volume."""
+    """Returns the PVC with its volume name and binding annotations set."""
     annotations = dict(annotations_of(claim))
     spec = claim["spec"]
     if spec.get("volumeName") != name_of(volume):
@@ -40,7 +40,11 @@ def bound_claim(claim: Object, volume: Object) -> Object:
 
 
 def bound_claim_status(claim: Object, volume: Object) -> Object:
-    """Size and attributes are taken over once: while a bound claim is changed, they tell how far that is."""
+    """Builds a bound PVC's status.
+
+    The capacity and attributes class are copied only once, because they later track the progress of a resize
+    or modification.
+    """
     status = dict(claim.get("status") or {})
     if status.get("phase") != "Bound":
         status["capacity"] = dict(volume["spec"].get("capacity") or {})
@@ -55,7 +59,7 @@ def bound_claim_status(claim: Object, volume: Object) -> Object:
 
 
 def _size_of_files(volume: Object) -> str:
-    """Where the volume has grown and its file system has not: the node still lets it grow for the claim."""
+    """Returns the previous size of an expanded PV whose file system the node has yet to expand."""
     size = str(annotations_of(volume).get(_BEFORE_GROWTH, ""))
     try:
         quantity.parse(size)
@@ -65,7 +69,7 @@ def _size_of_files(volume: Object) -> str:
 
 
 def wants_default_class(claim: Object) -> bool:
-    """It names no class, not even the empty one."""
+    """Returns whether the PVC specifies no StorageClass, not even the empty string."""
     return claim["spec"].get(
         "storageClassName"
     ) is None and pvc_matching.CLASS_ANNOTATION not in annotations_of(claim)
@@ -80,8 +84,7 @@ def default_class(classes: Iterable[Object]) -> str:
 
 
 def waiting_event(pods: Sequence[str]) -> tuple[str, str]:
-    """Reason and message for a claim whose volume is chosen with its first pod; ``pods``: those not scheduled
-    yet."""
+    """Returns the Event reason and message for a WaitForFirstConsumer PVC with these unscheduled pods."""
     if not pods:
         return "WaitForFirstConsumer", "waiting for first consumer to be created before binding"
     noun = "pods" if len(pods) > 1 else "pod"
@@ -89,14 +92,14 @@ def waiting_event(pods: Sequence[str]) -> tuple[str, str]:
 
 
 def was_made_for_one(volume: Object) -> bool:
-    """By a provisioner for one claim, to be deleted with it."""
+    """Returns whether the PV was dynamically provisioned with the Delete reclaim policy."""
     return PROVISIONED_BY in annotations_of(volume) and (
         volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"
     )
 
 
 def released(volume: Object) -> Object:
-    """The volume free again: only what the controller itself put into the reference goes."""
+    """Unbinds a PV, keeping any part of ``claimRef`` that a user has set."""
     annotations = dict(annotations_of(volume))
     spec = dict(volume["spec"])
     if annotations.pop(pvc_matching.BOUND_BY_CONTROLLER, None) is not None:

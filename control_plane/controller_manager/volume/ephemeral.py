@@ -1,4 +1,4 @@
-"""Claims of generic ephemeral volumes: made for their pod, owned by it.
+"""Creates the PVCs for generic ephemeral volumes. Each is owned by its pod.
 
 Source: k8s.io/kubernetes/pkg/controller/volume/ephemeral.
 """
@@ -30,7 +30,7 @@ _POD = GroupVersionKind("", "v1", "Pod")
 
 
 def claims_for(pod: v1.Pod) -> dict[str, Object]:
-    """The claims that a pod's ephemeral volumes ask for, by volume."""
+    """Builds the PVCs for a pod's ephemeral volumes, by volume name."""
     made: dict[str, Object] = {}
     for volume in (pod.get("spec") or {}).get("volumes") or ():
         template = (volume.get("ephemeral") or {}).get("volumeClaimTemplate")
@@ -54,7 +54,7 @@ def claims_for(pod: v1.Pod) -> dict[str, Object]:
 
 
 class EphemeralVolumeController:
-    """Keys are pods."""
+    """Ensures that every ephemeral volume of an active pod has a PVC."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -76,7 +76,7 @@ class EphemeralVolumeController:
             self._controller.enqueue(key_of(pod))
 
     def _on_claim_deleted(self, claim: Object) -> None:
-        """Also of somebody else's claim: a pod may wait for its name."""
+        """Requeues the pods that use this PVC name, since an unrelated PVC may have blocked them."""
         for pod in self._pods.lister.by_index(CLAIM_INDEX, str(key_of(claim))):
             self._on_pod(pod)
 
@@ -99,7 +99,10 @@ class EphemeralVolumeController:
         return None
 
     async def _ensure(self, pod: v1.Pod, claim: Object) -> None:
-        """Raises StatusError, also if the name belongs to a claim of somebody else's, whose data it is."""
+        """Creates the PVC if it is missing.
+
+        Raises: StatusError, also if a PVC with that name exists and the pod does not own it.
+        """
         there = self._claims.lister.by_key(key_of(claim))
         if there is None:
             try:

@@ -1,4 +1,4 @@
-"""The volume expander: claims that shall grow wait for the controller of their driver, and say so.
+"""Reports that a PVC is waiting for its CSI driver to expand it.
 
 Source: k8s.io/kubernetes/pkg/controller/volume/expand.
 """
@@ -13,14 +13,14 @@ from control_plane.controller_manager.context import ControllerContext
 
 
 def shall_grow(claim: Object) -> bool:
-    """A bound claim asks for more than it has."""
+    """Returns whether a bound PVC requests more than its current capacity."""
     status = claim.get("status") or {}
     present = str((status.get("capacity") or {}).get("storage") or "0")
     return status.get("phase") == "Bound" and quantity.compare(pvc_matching.requested(claim), present) > 0
 
 
 class VolumeExpander:
-    """Keys are PersistentVolumeClaims."""
+    """Records an ExternalExpanding Event when a PVC's request grows."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._recorder = context.recorder("volume_expand")

@@ -1,7 +1,7 @@
-"""Claims that begin with data of a node's disk are brought to that node: their volume can be made only there.
+"""Pins a PVC that is cloned or restored from node-local storage to the node with the data.
 
-By the annotation with which schedulers tell provisioners where a claim's pod will run; a scheduler that finds
-it there keeps to it. A claim that is being cloned stays until that is done, as with external-provisioner.
+It sets the selected-node annotation, which both provisioners and the scheduler honor. As with
+external-provisioner, a source PVC cannot be deleted until its clone is complete.
 
 Source: github.com/kubernetes-csi/external-provisioner/pkg/controller/clone_controller.go,
 k8s.io/kubernetes/pkg/scheduler/framework/plugins/volumebinding/binder.go (FindPodVolumes).
@@ -36,24 +36,24 @@ NAME = "node-storage-placement-controller"
 CLONING = "provisioner.storage.kubernetes.io/cloning-protection"
 _BY_SOURCE = "source-claim"
 _AGAIN = 5.0
-"""Seconds after which a source that is not there yet is looked for again."""
+"""The retry delay in seconds while a data source does not exist."""
 
 
 def waits_for_data(claim: Object) -> data_sources.Source | None:
-    """What a claim without a volume is to begin with."""
+    """Returns the data source of a PVC that has no volume yet."""
     if claim["spec"].get("volumeName") or is_deleting(claim):
         return None
     return data_sources.source_of(claim)
 
 
 def index_by_source(claim: Object) -> tuple[str, ...]:
-    """The claim that this one waits for, as ``namespace/name``."""
+    """Indexes a pending clone by the ``namespace/name`` of its source PVC."""
     source = waits_for_data(claim)
     return (f"{metadata(claim).get('namespace')}/{source.name}",) if source and source.is_claim else ()
 
 
 class PlacementController:
-    """Keys are claims: those that wait for data, and those that have it."""
+    """Selects the node for clones and restores, and manages the cloning finalizer on source PVCs."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -107,7 +107,7 @@ class PlacementController:
         return None if node else _AGAIN
 
     async def _hold(self, claim: Object, key: ObjectKey) -> str:
-        """The node of another claim's volume; that claim stays now until this one has its own."""
+        """Protects the source PVC from deletion and returns the node of its volume."""
         other = self._claims.lister.by_key(key)
         volume = self._volumes.lister.get(str(other["spec"].get("volumeName"))) if other else None
         if other is None or volume is None:
@@ -124,7 +124,7 @@ class PlacementController:
         return labels_of(content or {}).get(data_sources.MANAGED_BY, "")
 
     async def _find(self, resource: GroupVersionResource, key: ObjectKey) -> Object | None:
-        """Neither the object nor its definition needs to be there."""
+        """Returns the object, or None if it or its CRD does not exist."""
         try:
             return await self._client.get(resource, key.name, key.namespace)
         except StatusError as error:

@@ -1,7 +1,6 @@
-"""Storage objects in use are not deleted: their finalizer goes when nothing uses them any more.
+"""Uses finalizers to protect storage objects from deletion while they are in use.
 
-Source: k8s.io/kubernetes/pkg/controller/volume/pvcprotection, pvprotection,
-vacprotection.
+Source: k8s.io/kubernetes/pkg/controller/volume/pvcprotection, pvprotection, vacprotection.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _UNUSED = ("NoPodsUsingPVC", "No pods are currently referencing this PVC")
 
 
 def claims_of(pod: v1.Pod) -> list[str]:
-    """Names of the claims a pod mounts, ephemeral ones too."""
+    """Returns the names of the pod's PVCs, including ephemeral ones."""
     names: list[str] = []
     for volume in (pod.get("spec") or {}).get("volumes") or ():
         if volume.get("persistentVolumeClaim"):
@@ -55,8 +54,10 @@ def claims_of(pod: v1.Pod) -> list[str]:
 
 
 def _uses(pod: v1.Pod, claim: Object) -> str:
-    """How the pod's volumes name the claim: ``persistentVolumeClaim``, ``ephemeral`` (made for this pod, not
-    for one before it) or empty."""
+    """Returns how the pod references the PVC: ``persistentVolumeClaim``, ``ephemeral`` or empty.
+
+    An ephemeral PVC counts only if this pod owns it.
+    """
     for volume in (pod.get("spec") or {}).get("volumes") or ():
         if (volume.get("persistentVolumeClaim") or {}).get("claimName") == name_of(claim):
             return "persistentVolumeClaim"
@@ -66,9 +67,11 @@ def _uses(pod: v1.Pod, claim: Object) -> str:
 
 
 def keeps(pod: v1.Pod, claim: Object) -> bool:
-    """The pod runs (or is about to) on a node with this claim.
+    """Returns whether a scheduled pod blocks the deletion of the PVC.
 
-    An ephemeral one is let go when the pod is shut down: a finalizer may hold the pod until that is gone.
+    An ephemeral PVC is released once the pod has shut down, because a finalizer may keep the pod until the
+    PVC is gone.
+
     Source: podUsesPVCForDeletion.
     """
     if not (pod.get("spec") or {}).get("nodeName"):
@@ -79,12 +82,12 @@ def keeps(pod: v1.Pod, claim: Object) -> bool:
 
 
 def refers(pod: v1.Pod, claim: Object) -> bool:
-    """The pod uses the claim or is going to, scheduled or not (KEP-5541)."""
+    """Returns whether a non-terminated pod references the PVC, scheduled or not (KEP-5541)."""
     return (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed") and bool(_uses(pod, claim))
 
 
 def unused_condition(used: bool, now: datetime) -> Object:
-    """For how long nothing has used a claim."""
+    """Builds the Unused condition, whose timestamp shows how long a PVC has been idle."""
     reason, message = _IN_USE if used else _UNUSED
     return {
         "type": "Unused",
@@ -118,7 +121,7 @@ def _is_bound(claim: Object) -> bool:
 
 
 def _told_unused(claim: Object) -> bool | None:
-    """What the claim's condition says; None without one."""
+    """Returns the value of the PVC's Unused condition, or None if it has none."""
     for item in (claim.get("status") or {}).get("conditions") or ():
         if item["type"] == "Unused":
             return bool(item["status"] == "True")
@@ -126,7 +129,7 @@ def _told_unused(claim: Object) -> bool | None:
 
 
 class ClaimProtectionController:
-    """Keys are PersistentVolumeClaims."""
+    """Blocks the deletion of PVCs that pods use, and maintains their Unused condition."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -181,7 +184,7 @@ class ClaimProtectionController:
         return None
 
     async def _tell_unused(self, key: ObjectKey, claim: Object) -> Object:
-        """The claim as it is afterwards."""
+        """Updates the Unused condition and returns the current PVC."""
         used = await self._has_pod(key, claim, refers)
         if _told_unused(claim) is (not used):
             return claim
@@ -192,7 +195,7 @@ class ClaimProtectionController:
         return await self._client.update(PERSISTENT_VOLUME_CLAIMS, changed, subresource="status")
 
     async def _has_pod(self, key: ObjectKey, claim: Object, uses: Callable[[v1.Pod, Object], bool]) -> bool:
-        """By the cache, and if that knows no pod, by the live list: data is at stake."""
+        """Checks the cache for a pod that uses the PVC, then the API server, since data could be lost."""
         if any(uses(pod, claim) for pod in self._pods.lister.by_index(CLAIM_INDEX, str(key))):
             return True
         live = await self._client.list(PODS, key.namespace)
@@ -200,7 +203,7 @@ class ClaimProtectionController:
 
 
 class VolumeProtectionController:
-    """Keys are names of PersistentVolumes."""
+    """Blocks the deletion of PVs that are bound to a PVC."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -231,7 +234,7 @@ class VolumeProtectionController:
 
 
 def classes_of(obj: Object) -> list[str]:
-    """The VolumeAttributesClasses that a claim or volume has, or is about to get."""
+    """Returns the current and target VolumeAttributesClasses of a PVC or PV."""
     status = obj.get("status") or {}
     names = (
         obj["spec"].get("volumeAttributesClassName"),
@@ -242,7 +245,7 @@ def classes_of(obj: Object) -> list[str]:
 
 
 class AttributesClassProtectionController:
-    """Keys are names of VolumeAttributesClasses."""
+    """Blocks the deletion of VolumeAttributesClasses that a PVC or PV references."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -291,7 +294,7 @@ class AttributesClassProtectionController:
         return None
 
     async def _is_used(self, name: str) -> bool:
-        """By the cache, and if that knows no user, by the live lists."""
+        """Checks the cache for a reference to the class, then the API server."""
         for informer in self._users.values():
             if any(name in classes_of(one) for one in informer.lister.list()):
                 return True

@@ -1,1 +1,4 @@
-"""Controllers of pods: ReplicaSet, Deployment, DaemonSet, StatefulSet, Job, CronJob, disruption."""
+"""Workload controllers: ReplicaSet, Deployment, DaemonSet, StatefulSet, Job and CronJob.
+
+The controller for the ResourceClaims of pods is here too.
+"""

@@ -1,4 +1,7 @@
-"""Growing waits per key, forgotten after a long calm. Source: client-go/util/flowcontrol/backoff.go."""
+"""Exponential backoff for each key, which resets after a long time without failures.
+
+Source: client-go/util/flowcontrol/backoff.go.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class _Entry(msgspec.Struct):
 
 
 class Backoff(Generic[Key]):
-    """``first`` and ``longest`` are seconds."""
+    """Doubles a key's delay after each failure, from ``first`` to ``longest`` seconds."""
 
     def __init__(self, clock: Clock, *, first: float, longest: float) -> None:
         self._clock = clock
@@ -32,7 +35,7 @@ class Backoff(Generic[Key]):
         return 0.0 if entry is None else max(0.0, entry.at + entry.delay - self._clock.monotonic())
 
     def next(self, key: Key) -> None:
-        """Starts the key's next, doubled wait."""
+        """Records a failure and starts the key's next delay."""
         now = self._clock.monotonic()
         entry = self._entries.pop(key, None)
         calm = entry is None or now - entry.at > 2 * self._longest

@@ -1,4 +1,4 @@
-"""The CronJob controller: makes a Job whenever its schedule says so, and tidies up finished ones.
+"""The CronJob controller, which creates Jobs on a schedule and prunes finished ones.
 
 Source: k8s.io/kubernetes/pkg/controller/cronjob (cronjob_controllerv2.go, utils.go).
 """
@@ -44,13 +44,13 @@ log = logging.getLogger(__name__)
 
 KIND = GroupVersionKind("batch", "v1", "CronJob")
 SCHEDULED_ANNOTATION = "batch.kubernetes.io/cronjob-scheduled-timestamp"
-#: Upstream's tolerance: woken a little early, a job would be missed until the next round.
+#: Upstream's padding in seconds. Waking slightly too early would delay a Job until the next sync.
 _EARLY = 0.1
 _TOO_MANY = 100
 
 
 class Due(msgspec.Struct, frozen=True):
-    """The latest time that has passed and was not served. ``missed`` counts those before it too."""
+    """The most recent scheduled time that has no Job, and the number of such times."""
 
     at: datetime | None
     missed: int = 0
@@ -62,10 +62,13 @@ def _served_until(cron_job: Object) -> datetime:
 
 
 def seconds_to_next(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> float | None:
-    """None if there is no next time. Source: nextScheduleTimeDuration."""
+    """Returns the seconds until the next scheduled time, or None if there is none.
+
+    Source: nextScheduleTimeDuration.
+    """
     after = now
     if schedule.every:
-        # Counted from the last one, not from when somebody asks.
+        # An @every interval counts from the last scheduled time, not from now.
         passed = (now - _served_until(cron_job)).total_seconds()
         after -= timedelta(seconds=passed % schedule.every)
     upcoming = schedule.next(after, zone)
@@ -73,7 +76,10 @@ def seconds_to_next(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now
 
 
 def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> Due:
-    """Source: mostRecentScheduleTime."""
+    """Finds the most recent missed schedule time within the starting deadline.
+
+    Source: mostRecentScheduleTime.
+    """
     earliest = _served_until(cron_job)
     deadline = cron_job["spec"].get("startingDeadlineSeconds")
     if deadline is not None:
@@ -83,7 +89,7 @@ def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) 
     while moment is not None and moment <= now:
         found, missed = moment, missed + 1
         if missed > 10_000:
-            # Years of minutes: only the newest one matters, so start close to now.
+            # Only the latest time matters, so skip ahead instead of iterating over years of them.
             moment = schedule.next(now - timedelta(days=8), zone)
             while moment is not None and moment <= now:
                 found, moment = moment, schedule.next(moment, zone)
@@ -93,11 +99,14 @@ def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) 
 
 
 def zone_of(cron_job: Object) -> tzinfo:
-    """Raises ValueError for a zone that this machine does not know."""
+    """Returns the CronJob's time zone, which defaults to UTC.
+
+    Raises: ValueError for a zone that this machine does not know.
+    """
     name = cron_job["spec"].get("timeZone")
     if not name:
         return UTC
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # only now: it takes 0.8 MiB
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # Imported late because it uses 0.8 MiB.
 
     try:
         return ZoneInfo(str(name))
@@ -106,7 +115,7 @@ def zone_of(cron_job: Object) -> tzinfo:
 
 
 def job_for(cron_job: Object, at: datetime, zone: tzinfo) -> Object:
-    """The job of one scheduled time; its name is the same whoever makes it, so there is only one."""
+    """Builds the Job for a scheduled time. Its name is deterministic, which prevents duplicates."""
     template = cron_job["spec"].get("jobTemplate") or {}
     meta = metadata(template)
     made: v1.ObjectMeta = {
@@ -155,6 +164,8 @@ def _by_start(job: Object) -> tuple[bool, str, str]:
 
 
 class CronJobController:
+    """Starts each CronJob's Jobs according to its schedule and concurrency policy."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -187,7 +198,7 @@ class CronJobController:
         self._controller.enqueue(key_of(cron_job))
 
     def _on_changed(self, old: Object, new: Object) -> None:
-        """A new schedule begins with its next time: what it would have had before was not missed."""
+        """Requeues a CronJob. A changed schedule waits for its next time instead of catching up."""
         before, after = old["spec"], new["spec"]
         if all(before.get(field) == after.get(field) for field in ("schedule", "timeZone")):
             self._on_cron_job(new)
@@ -195,7 +206,7 @@ class CronJobController:
         try:
             schedule, zone = cron.parse(str(after["schedule"])), zone_of(new)
         except ValueError:
-            self._on_cron_job(new)  # which says what is wrong
+            self._on_cron_job(new)  # The sync reports the error.
             return
         wait = seconds_to_next(new, schedule, zone, self._clock.now())
         if wait is not None:
@@ -217,7 +228,7 @@ class CronJobController:
         except StatusError as error:
             failure = error
         if not equivalent(status, cron_job.get("status") or {}):
-            # Also what was done before something failed.
+            # Record partial progress even if a step has failed.
             updated = await self._client.update_status(CRON_JOBS, {**cron_job, "status": status})
             self._cron_jobs.learn(updated)
         if failure is not None:
@@ -225,14 +236,14 @@ class CronJobController:
         return wait
 
     async def _current(self, cron_job: Object, jobs: list[Object]) -> Object:
-        """The CronJob as the server has it, if a job runs that the cached one does not know of."""
+        """Rereads the CronJob from the API server if the cached one does not list a running Job."""
         known = {item.get("uid") for item in (cron_job.get("status") or {}).get("active") or ()}
         if all(uid_of(job) in known or end_of(job) for job in jobs):
             return cron_job
         return await self._client.get(CRON_JOBS, name_of(cron_job), namespace_of(cron_job))
 
     async def _follow(self, cron_job: Object, jobs: list[Object], status: Object) -> None:
-        """Takes the jobs that have ended, or are gone, off the active list."""
+        """Removes finished and deleted Jobs from the active list."""
         known = {item.get("uid") for item in status.get("active") or ()}
         present = {uid_of(job) for job in jobs}
         for job in jobs:
@@ -264,7 +275,7 @@ class CronJobController:
                 _forget(status, str(item.get("uid")))
 
     async def _is_there(self, reference: v1.ObjectReference) -> bool:
-        """A job can be missing in a cache that is behind only; another one must not run beside it."""
+        """Checks the API server for a Job, so that a stale cache cannot cause concurrent runs."""
         try:
             job = await self._client.get(JOBS, str(reference["name"]), str(reference["namespace"]))
         except StatusError as error:
@@ -274,7 +285,7 @@ class CronJobController:
         return uid_of(job) == reference.get("uid")
 
     async def _tidy(self, cron_job: Object, jobs: list[Object], status: Object) -> None:
-        """An old job that cannot be deleted does not keep the next one from its time."""
+        """Deletes Jobs beyond the history limits. A failed deletion does not delay the next Job."""
         spec = cron_job["spec"]
         for field, end in (("failedJobsHistoryLimit", "Failed"), ("successfulJobsHistoryLimit", "Complete")):
             for job in surplus(jobs, spec.get(field), end):
@@ -282,7 +293,7 @@ class CronJobController:
                     await self._delete(cron_job, _reference(job), status)
 
     async def _delete(self, cron_job: Object, job: v1.ObjectReference, status: Object) -> None:
-        """``job`` is a reference."""
+        """Deletes the referenced Job and removes it from the active list."""
         name = str(job["name"])
         try:
             await self._client.delete(
@@ -297,7 +308,7 @@ class CronJobController:
         _forget(status, str(job["uid"]))
 
     async def _start(self, cron_job: Object, status: Object) -> float | None:
-        """Starts the job that is due, if one is; seconds until the next time."""
+        """Starts a Job if one is due, and returns the seconds until the next scheduled time."""
         spec = cron_job["spec"]
         try:
             zone = zone_of(cron_job)
@@ -364,7 +375,7 @@ class CronJobController:
         return wait
 
     async def _create(self, cron_job: Object, body: Object) -> Object | None:
-        """The job, also if it was made before and the status could not be written then."""
+        """Creates the Job, or returns the one from an earlier sync whose status update failed."""
         try:
             made = await self._client.create(JOBS, body)
         except StatusError as error:

@@ -1,4 +1,4 @@
-"""Pure decisions of the DaemonSet controller: where pods belong, which go, which are replaced.
+"""Decides which nodes run a DaemonSet's pods, and which pods to delete or replace.
 
 Source: k8s.io/kubernetes/pkg/controller/daemon (daemon_controller.go, update.go, util/daemonset_util.go).
 """
@@ -86,7 +86,7 @@ def template_generation(daemon_set: Object) -> str:
 
 
 def node_of(pod: v1.Pod) -> str:
-    """The node a daemon pod is on, or is pinned to. Empty if it is no daemon pod."""
+    """Returns the node that a daemon pod is bound or pinned to, or an empty string."""
     spec = pod.get("spec") or {}
     if spec.get("nodeName"):
         return str(spec["nodeName"])
@@ -102,7 +102,7 @@ def node_of(pod: v1.Pod) -> str:
 
 
 def should_run(daemon_set: Object, node: v1.Node) -> tuple[bool, bool]:
-    """(a pod is to be started there, a running one may stay)."""
+    """Returns whether a pod should start on the node, and whether a running one may stay."""
     template: v1.PodTemplateSpec = daemon_set["spec"]["template"]
     spec = template.get("spec") or {}
     if spec.get("nodeName") not in (None, "", name_of(node)) or not node_affinity.matches(spec, node):
@@ -116,7 +116,7 @@ def should_run(daemon_set: Object, node: v1.Node) -> tuple[bool, bool]:
 
 
 def by_age(pods: Iterable[v1.Pod]) -> list[v1.Pod]:
-    """Scheduled ones first, then the oldest."""
+    """Sorts scheduled pods first, then the oldest first."""
     return sorted(
         pods,
         key=lambda pod: (
@@ -152,7 +152,7 @@ def allows_surge(daemon_set: Object) -> bool:
 
 
 class NodePlan(msgspec.Struct):
-    """What is to happen on one node. ``failed`` are among ``delete``, subject to back-off."""
+    """The actions for one node. Finished pods are deleted too, the ``failed`` ones with backoff."""
 
     create: bool = False
     delete: list[v1.Pod] = msgspec.field(default_factory=list)
@@ -163,7 +163,10 @@ class NodePlan(msgspec.Struct):
 def plan_node(
     daemon_set: Object, node: v1.Node, pods: Sequence[v1.Pod], digest: str, now: datetime
 ) -> NodePlan:
-    """Source: podsShouldBeOnNode."""
+    """Decides whether a node needs a new daemon pod, and which of its pods to delete.
+
+    Source: podsShouldBeOnNode.
+    """
     start, stay = should_run(daemon_set, node)
     if not stay:
         return NodePlan(delete=[pod for pod in pods if not is_deleting(pod)])
@@ -185,7 +188,7 @@ def plan_node(
         plan.delete.extend(ordered[1:])
         return plan
     if len(ordered) <= 1:
-        # With surge, the next one need not wait for those that are going.
+        # With surge, the replacement does not wait for terminating pods.
         plan.create = start and not ordered
         return plan
     new = [pod for pod in ordered if labels_of(pod).get(HASH_LABEL) == digest]
@@ -201,7 +204,10 @@ _NodeState = tuple[v1.Pod | None, v1.Pod | None, bool]
 
 
 def _updated_and_old(pods: Iterable[v1.Pod], digest: str, generation: str) -> _NodeState:
-    """The one new and the one old pod of a node; False if there are more. Source: findUpdatedPodsOnNode."""
+    """Returns a node's new pod and old pod, and False if it has more than one of either.
+
+    Source: findUpdatedPodsOnNode.
+    """
     new: v1.Pod | None = None
     old: v1.Pod | None = None
     for pod in pods:
@@ -225,7 +231,10 @@ def plan_rolling_update(
     digest: str,
     now: datetime,
 ) -> tuple[list[v1.Pod], list[str]]:
-    """Old pods that may go and nodes that get a second, new pod. Source: update.go (rollingUpdate)."""
+    """Returns the old pods to delete and the nodes that get a surge pod.
+
+    Source: update.go (rollingUpdate).
+    """
     wanted = [name_of(node) for node in nodes if should_run(daemon_set, node)[0]]
     surge, unavailable = rolling_limits(daemon_set, len(wanted))
     generation = template_generation(daemon_set)
@@ -246,7 +255,7 @@ def plan_rolling_update(
 def _replace_in_place(
     states: Iterable[_NodeState], limit: int, serves: Callable[[v1.Pod], bool]
 ) -> list[v1.Pod]:
-    """Old pods to delete: those that serve nobody, and as many others as may be unavailable."""
+    """Returns the old pods to delete: all unavailable ones, and more up to ``maxUnavailable``."""
     delete: list[v1.Pod] = []
     candidates: list[v1.Pod] = []
     spent = 0
@@ -267,9 +276,9 @@ def _replace_in_place(
 def _replace_beside(
     states: Mapping[str, _NodeState], wanted: Set[str], limit: int, serves: Callable[[v1.Pod], bool]
 ) -> tuple[list[v1.Pod], list[str]]:
-    """Old pods whose successor serves, and the nodes that get one.
+    """Returns the old pods whose replacement is available, and the nodes to surge on.
 
-    A node on which none could start any more keeps its old pod until enough others serve.
+    A node that no longer accepts new pods keeps its old one until enough others are available.
     """
     delete: list[v1.Pod] = []
     leaving: list[v1.Pod] = []
@@ -306,7 +315,10 @@ def daemon_set_status(
     *,
     observed: bool,
 ) -> Object:
-    """Counts over all nodes. Source: updateDaemonSetStatus."""
+    """Computes the DaemonSet's status from the pods on all nodes.
+
+    Source: updateDaemonSetStatus.
+    """
     wait = int(daemon_set["spec"].get("minReadySeconds") or 0)
     generation = template_generation(daemon_set)
     desired = current = misscheduled = ready = available = updated = 0
@@ -347,7 +359,7 @@ def daemon_set_status(
 
 
 def group_by_node(pods: Iterable[v1.Pod]) -> dict[str, list[v1.Pod]]:
-    """Daemon pods by their node; finished ones that are being deleted are as good as gone."""
+    """Groups daemon pods by node, ignoring terminated pods that are being deleted."""
     found: dict[str, list[v1.Pod]] = {}
     for pod in pods:
         if is_pod_terminated(pod) and is_deleting(pod):

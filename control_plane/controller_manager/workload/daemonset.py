@@ -1,4 +1,4 @@
-"""The DaemonSet controller: one pod on every node that the template fits, pinned there by node affinity.
+"""The DaemonSet controller, which runs one pod on each eligible node, pinned by node affinity.
 
 Source: k8s.io/kubernetes/pkg/controller/daemon.
 """
@@ -46,6 +46,8 @@ BURST = 250
 
 
 class DaemonSetController:
+    """Reconciles each DaemonSet's pods, rolling update, revision history and status."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -88,7 +90,7 @@ class DaemonSetController:
         self._expectations.forget(key_of(obj))
 
     def _on_revision(self, revision: Object) -> None:
-        """One that was changed or deleted is put right, an orphan adopted."""
+        """Requeues a ControllerRevision's owner, or the DaemonSets that could adopt it."""
         owner = self._history.ownership.owner_of(revision)
         if owner is not None:
             self._enqueue(owner)
@@ -137,7 +139,7 @@ class DaemonSetController:
                 await self._update(key, daemon_set, digest)
                 await self._clean_up(daemon_set, current, revisions)
         finally:
-            # Also where pods could not be made: the status is what tells.
+            # Update the status even if creating pods has failed, so that users can see the shortfall.
             await self._update_status(daemon_set, digest, observed=observed)
         pods = self._pods.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
         return next_availability(pods, int(daemon_set["spec"].get("minReadySeconds") or 0), self._clock.now())
@@ -153,7 +155,7 @@ class DaemonSetController:
             await self._sync_nodes(daemon_set, digest, create, delete)
 
     async def _clean_up(self, daemon_set: Object, current: Object, revisions: list[Object]) -> None:
-        """Deletes revisions beyond the limit that no pod has."""
+        """Deletes unused revisions beyond the history limit."""
         used = {hash_of(pod) for pod in self._pods.lister.by_index(OWNER_INDEX, uid_of(daemon_set))}
         live = {name_of(item) for item in revisions if hash_of(item) in used}
         await self._history.truncate(daemon_set, revisions, {*live, name_of(current)})
@@ -162,7 +164,7 @@ class DaemonSetController:
         return util.group_by_node(await self._ownership.claim(daemon_set))
 
     async def _manage(self, key: ObjectKey, daemon_set: Object, digest: str) -> None:
-        """A pod where one belongs, none elsewhere."""
+        """Creates pods on eligible nodes and deletes them from all others."""
         nodes = self._nodes.lister.list()
         pods_by_node = await self._pods_by_node(daemon_set)
         create: list[str] = []
@@ -175,7 +177,7 @@ class DaemonSetController:
             delete.extend(plan.delete)
             delete.extend(self._replaced(key, daemon_set, name, plan))
         known = {name_of(node) for node in nodes}
-        # Pinned to a node that went away before the pod was bound: it would wait for ever.
+        # An unscheduled pod that is pinned to a deleted node would stay pending forever.
         delete.extend(
             pod
             for name, pods in pods_by_node.items()
@@ -188,9 +190,9 @@ class DaemonSetController:
     def _replaced(
         self, key: ObjectKey, daemon_set: Object, node_name: str, plan: util.NodePlan
     ) -> list[v1.Pod]:
-        """Finished pods that are killed now; a node whose pods keep failing is tried ever more rarely."""
+        """Returns the finished pods to delete now, with backoff on nodes where pods keep failing."""
         delete: list[v1.Pod] = []
-        # A changed template is tried at once.
+        # A new generation resets the backoff.
         generation = int((daemon_set.get("status") or {}).get("observedGeneration") or 0)
         tried = (uid_of(daemon_set), generation, node_name)
         for pod in plan.failed:

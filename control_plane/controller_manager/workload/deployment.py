@@ -49,6 +49,8 @@ log = logging.getLogger(__name__)
 
 
 class DeploymentController:
+    """Creates and scales each Deployment's ReplicaSets according to its strategy."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -90,7 +92,7 @@ class DeploymentController:
         self._on_set(new)
 
     def _on_pod_deleted(self, pod: v1.Pod) -> None:
-        """A Recreate deployment waits for the last old pod to go."""
+        """Requeues a Recreate Deployment, which waits for its last old pod to be deleted."""
         reference = controller_of(pod)
         if reference is None or reference.get("kind") != "ReplicaSet":
             return
@@ -138,7 +140,7 @@ class DeploymentController:
     # --- the new ReplicaSet
 
     async def _find_or_create_new(self, rollout: Rollout, *, create: bool) -> None:
-        """Finds the ReplicaSet of the present template, brings its annotations up to date, or creates it."""
+        """Updates the annotations of the current template's ReplicaSet, or creates it if allowed."""
         deployment = rollout.deployment
         revision = max((rolling.revision_of(item) for item in rollout.old), default=0) + 1
         if rollout.new is not None:
@@ -199,7 +201,7 @@ class DeploymentController:
         await self._set_revision(rollout, revision, conditions)
 
     def _progressing(self, rollout: Rollout, reason: str, message: str, status: str = "True") -> list[Object]:
-        """The deployment's conditions, from which on the progress deadline counts."""
+        """Returns the conditions with Progressing set, which starts the progress deadline."""
         conditions = statuses.conditions_of(rollout.deployment)
         if statuses.progress_deadline(rollout.deployment) is None:
             return conditions
@@ -207,7 +209,7 @@ class DeploymentController:
         return statuses.put_condition(conditions, new)
 
     async def _resolve_collision(self, deployment: Object, made: Object, error: StatusError) -> Object:
-        """The name is taken: by ours (a slow cache) or by another template (then count the collision up)."""
+        """Handles a name conflict: reuses a ReplicaSet that the cache lacks, or counts a collision."""
         there = await self._client.get(REPLICA_SETS, name_of(made), namespace_of(made))
         reference = controller_of(there)
         if (
@@ -230,13 +232,13 @@ class DeploymentController:
         )
 
     async def _set_revision(self, rollout: Rollout, revision: int, conditions: list[Object]) -> None:
-        """The deployment carries the revision of its new ReplicaSet."""
+        """Writes the new ReplicaSet's revision and the conditions to the Deployment."""
         deployment = rollout.deployment
         status = {**(deployment.get("status") or {}), "conditions": conditions}
         if str(revision) == annotations_of(deployment).get(rolling.REVISION):
             await self._write_status(rollout, status)
             return
-        # By way of the status, which does not raise the deployment's generation.
+        # Use the status subresource, which does not increment the generation.
         annotations = {**annotations_of(deployment), rolling.REVISION: str(revision)}
         noted = {**with_metadata(self._typed(deployment), annotations=annotations), "status": status}
         updated = await self._client.update_status(DEPLOYMENTS, noted)
@@ -246,9 +248,7 @@ class DeploymentController:
     # --- scaling
 
     async def _scale(self, rollout: Rollout) -> None:
-        """Follows a changed ``spec.replicas``: the one active ReplicaSet, or all in proportion during a
-        rollout.
-        """
+        """Applies ``spec.replicas`` to the only active ReplicaSet, or proportionally during a rollout."""
         deployment = rollout.deployment
         wanted = rolling.replicas_of(deployment)
         active = [item for item in rollout.sets if rolling.replicas_of(item) > 0]
@@ -270,7 +270,7 @@ class DeploymentController:
                 await self._resize(rollout, item, size)
 
     async def _resize(self, rollout: Rollout, item: Object, size: int) -> bool:
-        """Writes a new size and the sizes it was decided for; True if the size changed."""
+        """Scales a ReplicaSet and updates its replica annotations. Returns whether the size changed."""
         deployment = rollout.deployment
         wanted = rolling.replicas_of(deployment)
         before = rolling.replicas_of(item)
@@ -318,7 +318,7 @@ class DeploymentController:
         await self._sync_rollout_status(rollout)
 
     async def _shrink_old(self, rollout: Rollout) -> bool:
-        """Takes pods from old ReplicaSets as far as availability allows, unhealthy ones first."""
+        """Scales down old ReplicaSets as far as availability allows, unhealthy replicas first."""
         old = [item for item in rollout.old if rolling.replicas_of(item) > 0]
         if not old or rollout.new is None:
             return False

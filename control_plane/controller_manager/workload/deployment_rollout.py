@@ -1,7 +1,4 @@
-"""Pure decisions on a rollout: its new ReplicaSet and the annotations of one.
-
-A ``Rollout`` is what one reconciliation of the Deployment controller works on. Nothing here reads or writes
-the API.
+"""The state of a Deployment rollout, and builders for its new ReplicaSet. It does no I/O.
 
 Source: k8s.io/kubernetes/pkg/controller/deployment (sync.go, util/deployment_util.go).
 """
@@ -26,9 +23,7 @@ _LONGEST_HISTORY = 2000
 
 
 class Rollout(msgspec.Struct):
-    """What one reconciliation works on. ``sets`` are all claimed ReplicaSets, ``new`` is among them or
-    None.
-    """
+    """A Deployment and its ReplicaSets during one sync. ``new`` has the current template."""
 
     deployment: Object
     sets: list[Object]
@@ -40,14 +35,14 @@ class Rollout(msgspec.Struct):
         return [item for item in self.sets if uid_of(item) != new_uid]
 
     def replace(self, updated: Object) -> None:
-        """Takes in a ReplicaSet as it is after a write."""
+        """Replaces a ReplicaSet with its updated version."""
         self.sets = [updated if uid_of(item) == uid_of(updated) else item for item in self.sets]
         if self.new is not None and uid_of(self.new) == uid_of(updated):
             self.new = updated
 
 
 def is_scaling_event(rollout: Rollout) -> bool:
-    """The deployment's size is not the one its ReplicaSets were sized for."""
+    """Returns whether ``spec.replicas`` has changed since the ReplicaSets were last scaled."""
     wanted = str(rolling.replicas_of(rollout.deployment))
     return any(
         annotations_of(item).get(rolling.DESIRED_REPLICAS, wanted) != wanted
@@ -57,7 +52,7 @@ def is_scaling_event(rollout: Rollout) -> bool:
 
 
 def annotations_for(deployment: Object, item: Object | None, revision: int) -> dict[str, str]:
-    """The ReplicaSet's annotations: the deployment's, the revision, and which sizes it was made for."""
+    """Returns a ReplicaSet's annotations: the Deployment's, the revision and the replica counts."""
     annotations = dict(annotations_of(item)) if item is not None else {}
     for name, value in annotations_of(deployment).items():
         if name not in rolling.NOT_COPIED:
@@ -81,7 +76,7 @@ def annotations_for(deployment: Object, item: Object | None, revision: int) -> d
 
 
 def new_set(rollout: Rollout, revision: int) -> Object:
-    """The ReplicaSet to create for the present template, with as many replicas as may start at once."""
+    """Builds the ReplicaSet for the current template, with as many replicas as the strategy allows."""
     deployment = rollout.deployment
     spec = deployment["spec"]
     template = spec["template"]

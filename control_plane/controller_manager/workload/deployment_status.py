@@ -1,4 +1,4 @@
-"""The status of a Deployment: counts, and conditions that tell how a rollout goes. Pure.
+"""Computes a Deployment's status: its replica counts and rollout conditions.
 
 Source: k8s.io/kubernetes/pkg/controller/deployment (sync.go, progress.go, util/deployment_util.go).
 """
@@ -12,7 +12,7 @@ from control_plane.api.meta import Object, format_time, get_condition, metadata,
 from control_plane.controller_manager.workload import rolling_update as rolling
 from control_plane.controller_manager.workload.deployment_rollout import Rollout
 
-#: How a limit is written that is none.
+#: The API's value for "no deadline".
 _NEVER = 2**31 - 1
 
 
@@ -124,8 +124,9 @@ def _with_failure(rollout: Rollout, conditions: list[Object], now: datetime) -> 
 
 
 def paused_conditions(deployment: Object, now: datetime) -> list[Object] | None:
-    """A paused deployment cannot run into its progress deadline: the conditions that say so in Progressing,
-    None where they say it already.
+    """Returns the conditions after a pause or resume, or None if they need no update.
+
+    Pausing suspends the progress deadline.
     """
     if progress_deadline(deployment) is None:
         return None
@@ -148,7 +149,7 @@ def paused_conditions(deployment: Object, now: datetime) -> list[Object] | None:
 
 
 def progress_check_after(rollout: Rollout, now: datetime) -> float | None:
-    """Seconds until the progress deadline has to be looked at: no event tells of it.
+    """Returns the seconds until the progress deadline must be checked, since it triggers no event.
 
     Source: requeueStuckDeployment.
     """
@@ -174,9 +175,7 @@ def condition(kind: str, status: str, reason: str, message: str, now: datetime) 
 
 
 def put_condition(conditions: list[Object], new: Object) -> list[Object]:
-    """Replaces the condition of that type, unless status and reason are what they were. Order: changed ones
-    last.
-    """
+    """Replaces a condition and moves it to the end, unless its status and reason are unchanged."""
     for current in conditions:
         if current["type"] == new["type"]:
             if current.get("status") == new["status"] and current.get("reason") == new["reason"]:
@@ -201,7 +200,7 @@ def progress_deadline(deployment: Object) -> int | None:
 
 
 def timed_out(deployment: Object, conditions: Iterable[Object], now: datetime) -> bool:
-    """No progress for ``progressDeadlineSeconds``."""
+    """Returns whether the rollout has made no progress for ``progressDeadlineSeconds``."""
     deadline, progressing = progress_deadline(deployment), find_condition(conditions, "Progressing")
     if deadline is None or progressing is None:
         return False

@@ -1,7 +1,4 @@
-"""Controller revisions: the templates a DaemonSet or StatefulSet has had, numbered, so that it can go back.
-
-The pure part decides which revision is the present one and which are to be made, renumbered or deleted;
-``RevisionHistory`` does it.
+"""Manages ControllerRevisions, the numbered templates that DaemonSets and StatefulSets roll back to.
 
 Source: k8s.io/kubernetes/pkg/controller/history.
 """
@@ -34,9 +31,9 @@ _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def patch_of(owner: Object) -> Object:
-    """What a revision stores: a strategic merge patch that puts the template back.
+    """Returns a revision's data, a strategic merge patch that restores the template.
 
-    In the order of its keys, in which Go writes maps: upstream's controllers compare the very text.
+    Keys are sorted as in Go, because upstream's controllers compare the serialized bytes.
     """
     found: Object = _sorted({"spec": {"template": {**owner["spec"]["template"], "$patch": "replace"}}})
     return found
@@ -51,12 +48,13 @@ def _sorted(value: Any) -> Any:
 
 
 def stored_patch(revision: Object) -> Object:
-    """What a revision stores, as it would be written today: older releases kept empty values as they were
-    sent, controllers before 1.34 wrote ``creationTimestamp: null``, and no pod may be replaced for that.
+    """Returns a revision's data in normalized form, so that format differences replace no pods.
+
+    Older releases kept empty values, and controllers before 1.34 wrote ``creationTimestamp: null``.
 
     Source: kubernetes/kubernetes#134773.
     """
-    # The types take some megabytes; only a template that has no equal needs them.
+    # Imported late: the schemas use several megabytes and are needed only without an exact match.
     from control_plane.api import codec
 
     data: Object = revision.get("data") or {}
@@ -79,7 +77,10 @@ def number_of(revision: Object) -> int:
 
 
 def by_number(revisions: Iterable[Object]) -> list[Object]:
-    """Oldest first. Source: history.SortControllerRevisions."""
+    """Sorts revisions from oldest to newest.
+
+    Source: history.SortControllerRevisions.
+    """
     return sorted(
         revisions,
         key=lambda item: (number_of(item), str(metadata(item).get("creationTimestamp")), name_of(item)),
@@ -109,18 +110,18 @@ def new_revision(owner: Object, kind: GroupVersionKind, number: int, collisions:
 
 
 def surplus(revisions: Iterable[Object], live: Iterable[str], limit: int) -> list[Object]:
-    """The oldest revisions beyond ``limit`` that no pod and no status names. ``live`` are names."""
+    """Returns the oldest revisions beyond ``limit`` whose names are not in ``live``."""
     kept = set(live)
     old = [item for item in by_number(revisions) if name_of(item) not in kept]
     return old[: max(0, len(old) - limit)]
 
 
 class Collision(Exception):
-    """Another template has the name already: the owner's collision count has to go up."""
+    """A different template has the same revision name, so ``collisionCount`` must be incremented."""
 
 
 class RevisionHistory:
-    """The revisions of one kind of owner, read from the shared cache."""
+    """Lists, creates, renumbers and prunes the revisions for one kind of owner."""
 
     def __init__(self, client: Client, owners: Informer, revisions: Informer, kind: GroupVersionKind) -> None:
         self._client = client
@@ -129,15 +130,13 @@ class RevisionHistory:
         self.ownership = Ownership(client, kind, owners, revisions)
 
     async def of(self, owner: Object) -> list[Object]:
-        """The owner's revisions, oldest first. Those that an owner before it left behind are adopted: the
-        pods carry their names."""
+        """Returns the owner's revisions, oldest first. It adopts orphans, which pods may still reference."""
         return by_number(await self.ownership.claim(owner))
 
     async def current(self, owner: Object, revisions: list[Object]) -> tuple[Object, list[Object]]:
-        """The revision of the present template (made or renumbered as needed) and all revisions.
+        """Returns the current template's revision, created or renumbered as needed, and all revisions.
 
-        Raises:
-            Collision: its name is another template's.
+        Raises: Collision if another template has the same revision name.
         """
         wanted = patch_of(owner)
         equal = [item for item in revisions if item.get("data") == wanted]

@@ -1,7 +1,7 @@
-"""The Job controller: runs pods until enough have succeeded, and counts each exactly once.
+"""The Job controller, which runs pods until enough have succeeded and counts each exactly once.
 
-A pod holds a finalizer until it is in the job's counters: first its UID is noted as uncounted in the status,
-then the finalizer goes, then the counter goes up. Whatever is interrupted, nothing is counted twice or lost.
+A finished pod is first listed in ``uncountedTerminatedPods``, then loses its finalizer, and is then added to
+a counter. An interruption at any step neither loses nor repeats a count.
 
 Source: k8s.io/kubernetes/pkg/controller/job, KEP-2307 (tracking), KEP-3329 (failure policy).
 """
@@ -53,6 +53,8 @@ BURST = 500
 
 
 class JobController:
+    """Reconciles each Job's pods, tracking finalizers and status."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -95,7 +97,7 @@ class JobController:
             self._on_orphan(pod)
 
     def _on_orphan(self, pod: v1.Pod) -> None:
-        """A pod whose job is gone must not hold on to its finalizer. Its key is marked by a slash."""
+        """Enqueues an orphaned pod for finalizer removal. A leading slash marks the key as a pod's."""
         there = self._pods.lister.by_key(key_of(pod)) is not None
         if there and util.has_finalizer(pod) and self._ownership.owner_key(pod) is None:
             self._controller.enqueue(ObjectKey(namespace_of(pod), f"/{name_of(pod)}"))
@@ -151,7 +153,7 @@ class JobController:
     async def _manage(
         self, key: ObjectKey, job: Object, counted: job_progress.Counted, pods: list[v1.Pod]
     ) -> float | None:
-        """Starts and stops pods; seconds to come back after when failures have to cool down."""
+        """Creates and deletes pods. Returns the remaining backoff in seconds, if any."""
         active = [pod for pod in pods if util.is_active(pod)]
         if job["spec"].get("suspend"):
             await self._stop(job, active)
@@ -223,8 +225,10 @@ class JobController:
         await self._batches.apply(job, create=pods)
 
     async def _stop(self, job: Object, pods: list[v1.Pod]) -> None:
-        """Deletes pods that the job no longer wants. Without their finalizers first, so that none counts as
-        failed. Source: deleteJobPods."""
+        """Deletes excess pods, removing their finalizers first so that they do not count as failed.
+
+        Source: deleteJobPods.
+        """
         await self._remove_finalizers([pod for pod in pods if util.has_finalizer(pod)])
         await self._batches.apply(job, delete=pods)
 
@@ -238,7 +242,7 @@ class JobController:
         pods: list[v1.Pod],
         end: job_progress.End | None,
     ) -> None:
-        """Status first, then finalizers: the order that makes the counting exact."""
+        """Writes the status and then removes finalizers. This order keeps the counts exact."""
         original = self._jobs.lister.by_key(key)
         status = self._status(job, counted, pods, end)
         if original is None:
@@ -308,7 +312,7 @@ class JobController:
         return status
 
     def _tell(self, job: Object, before: Object, after: Object) -> None:
-        """Events for conditions that have just become true."""
+        """Records Events for the conditions that have changed."""
         known = {(item["type"], item.get("status")) for item in before.get("conditions") or ()}
         for item in after.get("conditions") or ():
             if (item["type"], item.get("status")) in known:
@@ -336,7 +340,7 @@ class JobController:
                 raise result
 
     async def _remove_finalizer(self, pod: v1.Pod) -> None:
-        # Taken out by the server: others may have put theirs beside it since.
+        # A strategic merge patch preserves finalizers that others have added since.
         meta = {"uid": uid_of(pod), "$deleteFromPrimitiveList/finalizers": [util.FINALIZER]}
         try:
             updated: v1.Pod = await self._client.patch(

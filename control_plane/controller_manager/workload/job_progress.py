@@ -1,7 +1,7 @@
-"""Pure decisions on how far a job has come: what failed pods mean, what counts, when it ends, how many run.
+"""Computes a Job's progress. It does no I/O.
 
-In order: the pod failure policy judges a pod, accounting counts terminated pods exactly once, the end is
-found from the counters, and what is left says how many pods and which indexes run now.
+The steps are to apply the pod failure policy, count each terminated pod once, decide whether the Job has
+finished, and choose how many pods and which indexes should run.
 
 Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_utils.go, pod_failure_policy.go,
 success_policy.go).
@@ -26,14 +26,17 @@ MAX_UNCOUNTED = 500
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What the failure policy says about a failed pod. ``message`` is for FailJob."""
+    """The pod failure policy's action for a failed pod. ``message`` is used for FailJob."""
 
     action: str = "Count"
     message: str = ""
 
 
 def judge(job: Object, pod: v1.Pod) -> Verdict:
-    """Source: matchPodFailurePolicy. The first rule that matches decides."""
+    """Returns the action of the first pod failure policy rule that matches.
+
+    Source: matchPodFailurePolicy.
+    """
     policy = job["spec"].get("podFailurePolicy")
     name = f"{metadata(pod).get('namespace')}/{metadata(pod).get('name')}"
     for number, rule in enumerate((policy or {}).get("rules") or ()):
@@ -81,10 +84,10 @@ def _matching_container(pod: v1.Pod, requirement: Object) -> tuple[str, int] | N
 
 
 class Counted(msgspec.Struct):
-    """The counters of a job with what its pods add. ``release`` are pods whose finalizer may go.
+    """A Job's updated counters. ``release`` lists the pods whose finalizer can be removed.
 
-    ``waiting`` are failed pods by their index. They are counted, and let go, when the index has its next pod,
-    which carries the number of failures on.
+    ``waiting`` holds failed pods by index. Each is counted and released only when its replacement exists,
+    because the replacement inherits the failure count.
     """
 
     succeeded: int
@@ -99,7 +102,7 @@ class Counted(msgspec.Struct):
 
 
 def settle(job: Object, pods: Iterable[v1.Pod]) -> Object:
-    """The status with every uncounted pod counted that has lost its finalizer or is gone.
+    """Moves uncounted pods into the counters once they have lost their finalizer or been deleted.
 
     Source: trackJobStatusAndRemoveFinalizers, cleanUncountedPodsWithoutFinalizers.
     """
@@ -118,10 +121,11 @@ def settle(job: Object, pods: Iterable[v1.Pod]) -> Object:
 
 
 def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) -> Counted:
-    """Counts terminated pods that still hold the finalizer. ``ended`` is how the job has: Complete, Failed or
-    empty. At the end its running pods are let go as well, and count as failed if the job has failed.
+    """Counts the terminated pods that still have the tracking finalizer.
 
-    Indexes need no list of uncounted pods for successes: an index counts once whatever happens.
+    ``ended`` is Complete, Failed or empty. A finished Job also releases its running pods, which count as
+    failed if the Job has failed. Successful indexes need no uncounted list, because an index can count only
+    once.
     """
     uncounted = status.get("uncountedTerminatedPods") or {}
     before = util.parse_indexes(status.get("failedIndexes") or "")
@@ -155,7 +159,7 @@ def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) 
                 result.changed = True
             result.release.append(pod)
         elif (failed := util.counts_as_failed(job, pod)) or (ended and not is_pod_terminated(pod)):
-            # What a successful job no longer needs is stopped by it, and has not failed.
+            # Pods that a successful Job stops do not count as failed.
             failed = ended == "Failed" or (failed and not (ended and is_deleting(pod)))
             if failed and uid not in known and counted and judge(job, pod).action != "Ignore":
                 result.uncounted_failed.append(uid)
@@ -170,7 +174,7 @@ def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) 
 
 
 def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[v1.Pod]) -> util.Indexes:
-    """Indexes that have used up ``backoffLimitPerIndex``, or that the failure policy gives up.
+    """Returns the indexes that have exhausted ``backoffLimitPerIndex`` or matched a FailIndex rule.
 
     Source: calculateFailedIndexes.
     """
@@ -188,7 +192,10 @@ def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[v1.Pod]) ->
 
 
 def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[v1.Pod]) -> dict[int, v1.Pod]:
-    """Source: getPodsWithDelayedDeletionPerIndex."""
+    """Returns the last failed pod of each index that still needs a replacement.
+
+    Source: getPodsWithDelayedDeletionPerIndex.
+    """
     if job["spec"].get("backoffLimitPerIndex") is None:
         return {}
     settled = {
@@ -213,18 +220,21 @@ def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[v1.Pod
 
 
 def failures_of_next(job: Object, last: v1.Pod | None) -> tuple[int, int]:
-    """What the next pod of an index is to carry on. Source: getNewIndexFailureCounts."""
+    """Returns the counted and ignored failures that an index's next pod inherits.
+
+    Source: getNewIndexFailureCounts.
+    """
     if last is None:
         return 0, 0
     counted, ignored = util.index_failures(last)
     return (counted, ignored + 1) if judge(job, last).action == "Ignore" else (counted + 1, ignored)
 
 
-# --- the end
+# --- completion and failure
 
 
 class End(msgspec.Struct, frozen=True):
-    """A job's last condition: ``kind`` is Complete or Failed."""
+    """A Job's terminal condition. ``kind`` is Complete or Failed."""
 
     kind: str
     reason: str
@@ -232,7 +242,10 @@ class End(msgspec.Struct, frozen=True):
 
 
 def success_by_policy(job: Object, completed: util.Indexes) -> End | None:
-    """Source: matchSuccessPolicy."""
+    """Returns a Complete condition if a rule of the success policy matches.
+
+    Source: matchSuccessPolicy.
+    """
     rules = (job["spec"].get("successPolicy") or {}).get("rules") or ()
     for number, rule in enumerate(rules):
         wanted = rule.get("succeededIndexes")
@@ -261,7 +274,7 @@ def restarts_of(pods: Iterable[v1.Pod]) -> int:
 
 
 def seconds_past_deadline(job: Object, now: datetime) -> float | None:
-    """Positive when ``activeDeadlineSeconds`` has passed, negative before; None without one."""
+    """Returns the seconds past ``activeDeadlineSeconds``, negative before it, or None if inactive."""
     limit, start = job["spec"].get("activeDeadlineSeconds"), (job.get("status") or {}).get("startTime")
     if limit is None or not start or job["spec"].get("suspend"):
         return None
@@ -269,7 +282,7 @@ def seconds_past_deadline(job: Object, now: datetime) -> float | None:
 
 
 def why_ended(job: Object, counted: Counted, pods: Sequence[v1.Pod], now: datetime) -> End | None:
-    """None while the job goes on. Failures are looked at before successes, as upstream does."""
+    """Returns the Job's terminal condition, if any. As in upstream, failure takes precedence."""
     interim = next(
         (
             item
@@ -345,7 +358,7 @@ def wanted_active(job: Object, counted: Counted, active: int) -> int:
 def free_indexes(
     job: Object, counted: Counted, pods: Iterable[v1.Pod], count: int, *, terminating: bool
 ) -> list[int]:
-    """The lowest indexes without a pod that are neither done nor given up."""
+    """Returns the lowest indexes that have no pod and have neither completed nor failed."""
     busy = {
         util.index_of(pod)
         for pod in pods

@@ -1,6 +1,6 @@
-"""Pure facts of the Job controller: what a job and its pods say, back-off, pod templates, conditions.
+"""Helpers for Jobs and their pods: indexes, backoff, pod templates and conditions.
 
-How far a job has come, and when it has ended, is decided in ``job_progress``.
+``job_progress`` decides how far a Job has progressed and when it has finished.
 
 Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_utils.go, backoff_utils.go).
 """
@@ -38,7 +38,7 @@ Indexes = frozenset[int]
 
 
 def parse_indexes(text: str) -> Indexes:
-    """``"1,3-5"`` → {1, 3, 4, 5}."""
+    """Parses an index list such as ``"1,3-5"`` into {1, 3, 4, 5}."""
     found: set[int] = set()
     for part in filter(None, (text or "").split(",")):
         first, _, last = part.partition("-")
@@ -47,7 +47,7 @@ def parse_indexes(text: str) -> Indexes:
 
 
 def format_indexes(indexes: Iterable[int]) -> str:
-    """Ascending, three or more in a row as a range; two in a row are listed."""
+    """Formats indexes in ascending order, using a range for three or more consecutive ones."""
     parts: list[str] = []
     row: list[int] = []
 
@@ -98,13 +98,16 @@ def is_finished(job: Object) -> bool:
 
 
 def replaces_only_failed(job: Object) -> bool:
-    """Terminating pods are not replaced until they have ended."""
+    """Returns whether terminating pods must finish before they are replaced."""
     policy = job["spec"].get("podReplacementPolicy")
     return policy == "Failed" or (policy is None and bool(job["spec"].get("podFailurePolicy")))
 
 
 def counts_as_failed(job: Object, pod: v1.Pod) -> bool:
-    """Failed, or on its way out. Source: isPodFailed."""
+    """Returns whether the pod has failed, or is terminating and may already be replaced.
+
+    Source: isPodFailed.
+    """
     if phase_of(pod) == "Failed":
         return True
     if replaces_only_failed(job):
@@ -120,8 +123,10 @@ def is_active(pod: v1.Pod) -> bool:
 
 
 def finish_time(pod: v1.Pod) -> datetime | None:
-    """When the last container ended; if the kubelet never told, when the pod was no longer ready, or asked
-    to go. Source: getFinishedTime."""
+    """Returns when the last container exited, or else when the pod became unready or was deleted.
+
+    Source: getFinishedTime.
+    """
     status, meta = pod.get("status") or {}, metadata(pod)
     stopped = [(item.get("state") or {}).get("terminated") for item in status.get("containerStatuses") or ()]
     ended = [str(item["finishedAt"]) for item in stopped if item and item.get("finishedAt")]
@@ -142,7 +147,7 @@ def _delay(failures: int) -> float:
 
 
 class Failures(msgspec.Struct):
-    """A job's failures since its last success, by pod: the pods may be gone before the job has cooled down.
+    """A Job's failures since its last success, kept because pods can be deleted during the backoff.
 
     Source: backoffStore.
     """
@@ -154,7 +159,7 @@ class Failures(msgspec.Struct):
         for pod in pods:
             moment = finish_time(pod)
             if moment is None or (is_deleting(pod) and not has_finalizer(pod)):
-                # The job itself has stopped it.
+                # The Job controller deleted this pod itself.
                 continue
             if phase_of(pod) == "Succeeded":
                 self.success = max(moment, self.success or moment)
@@ -164,21 +169,21 @@ class Failures(msgspec.Struct):
             self.ended = {uid: moment for uid, moment in self.ended.items() if moment > self.success}
 
     def seconds_left(self, now: datetime) -> float:
-        """Before another pod may be made: doubled with each failure."""
+        """Returns the remaining backoff in seconds. The delay doubles with each failure."""
         if not self.ended:
             return 0.0
         return _delay(len(self.ended)) - (now - max(self.ended.values())).total_seconds()
 
 
 def index_failures(pod: v1.Pod) -> tuple[int, int]:
-    """(failures that count, ignored ones) of the pods that the index had before this one."""
+    """Returns the counted and ignored failures of the earlier pods with this index."""
     found = (annotations_of(pod).get(name, "") for name in (FAILURE_COUNT_ANNOTATION, IGNORED_ANNOTATION))
     counted, ignored = (int(text) if text.isdigit() else 0 for text in found)
     return counted, ignored
 
 
 def index_backoff_left(last: v1.Pod, now: datetime) -> float:
-    """Seconds before the index of a failed pod may have its next one."""
+    """Returns the seconds until a failed pod's index may be retried."""
     moment = finish_time(last)
     return 0.0 if moment is None else _delay(sum(index_failures(last)) + 1) - (now - moment).total_seconds()
 
@@ -199,8 +204,10 @@ def pod_template(job: Object) -> v1.PodTemplateSpec:
 def with_index(
     template: v1.PodTemplateSpec, job_name: str, index: int, failures: tuple[int, int] | None
 ) -> v1.PodTemplateSpec:
-    """The template of one index: annotation, label, host name and ``JOB_COMPLETION_INDEX``. ``failures`` are
-    those of ``index_failures``."""
+    """Adds an index to a template as annotation, label, hostname and ``JOB_COMPLETION_INDEX``.
+
+    ``failures`` has the format that ``index_failures`` returns.
+    """
     meta, spec = template.get("metadata") or {}, template.get("spec") or {}
     annotations = {**(meta.get("annotations") or {}), INDEX_ANNOTATION: str(index)}
     if failures is not None:
@@ -239,7 +246,7 @@ def condition(kind: str, status: str, reason: str, message: str, now: datetime) 
 
 
 def with_condition(conditions: Iterable[Object], new: Object) -> list[Object]:
-    """Keeps an equal one as it is; a False one is not added where there was none."""
+    """Sets a condition if its status has changed. A new condition is added only if it is True."""
     result = list(conditions)
     for position, item in enumerate(result):
         if item["type"] == new["type"]:
@@ -250,7 +257,7 @@ def with_condition(conditions: Iterable[Object], new: Object) -> list[Object]:
 
 
 def count_pods(pods: Iterable[v1.Pod]) -> tuple[int, int, int]:
-    """(active, ready, terminating)."""
+    """Returns the numbers of active, ready and terminating pods."""
     active = ready = terminating = 0
     for pod in pods:
         if is_active(pod):

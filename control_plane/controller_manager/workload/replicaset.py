@@ -1,4 +1,4 @@
-"""The ReplicaSet controller: as many pods as wanted, no more, no fewer. Serves ReplicationControllers too.
+"""Maintains the desired number of pods for ReplicaSets and ReplicationControllers.
 
 Source: k8s.io/kubernetes/pkg/controller/replicaset, pkg/controller/replication.
 """
@@ -56,7 +56,7 @@ STATUS_BATCH_PERIOD = 0.1
 
 
 class ReplicaSetController:
-    """One instance per kind: ReplicaSet (apps/v1) or ReplicationController (v1)."""
+    """Scales the pods of either ReplicaSets or ReplicationControllers, depending on ``resource``."""
 
     def __init__(self, context: ControllerContext, resource: GroupVersionResource, source: str) -> None:
         self._context = context
@@ -144,8 +144,12 @@ class ReplicaSetController:
         await self._batches.apply(owner, create=[pod] * count, on_created=active.append)
 
     def _related(self, owner: Object, active: list[v1.Pod]) -> Iterable[v1.Pod]:
-        """The active pods of all sets with the same controller: during a rollout, the ones that share a node
-        are those of the whole Deployment. Source: getIndirectlyRelatedPods."""
+        """Returns the active pods of all ReplicaSets that have the same controller.
+
+        During a rollout, scale-down should consider how the whole Deployment is spread over nodes.
+
+        Source: getIndirectlyRelatedPods.
+        """
         controller = controller_of(owner)
         if controller is None:
             return active
@@ -180,7 +184,10 @@ class ReplicaSetController:
 def replica_set_status(
     current: Object, active: list[v1.Pod], terminating: int, failure: Exception | None, now: datetime
 ) -> Object:
-    """The status that describes what was found. Source: calculateStatus."""
+    """Computes the replica counts and the ReplicaFailure condition.
+
+    Source: calculateStatus.
+    """
     spec = current["spec"]
     template_labels = selectors.from_object(
         {"matchLabels": ((spec.get("template") or {}).get("metadata") or {}).get("labels") or {}}

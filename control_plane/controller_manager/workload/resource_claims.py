@@ -1,7 +1,7 @@
-"""Claims of devices: made out of templates for the pods that ask, and given back when their pods are over.
+"""Creates ResourceClaims from templates for pods, and releases them when the pods finish.
 
-The scheduler allocates and reserves; here a reservation ends with its pod, devices are free again after the
-last one, and a claim that was made for a pod goes with it.
+The scheduler allocates and reserves claims. This controller removes a finished pod's reservation, deallocates
+the devices after the last one, and deletes claims that were generated for the pod.
 
 Source: k8s.io/kubernetes/pkg/controller/resourceclaim.
 """
@@ -39,12 +39,12 @@ from control_plane.controller_manager.pods import is_pod_terminated
 
 _POD = GroupVersionKind("", "v1", "Pod")
 _BY_CLAIM, _BY_TEMPLATE, _BY_OWNER = "resource-claims", "resource-claim-templates", "owning-pod"
-#: What a generated name may have before its random end.
+#: The maximum length of a generated name before its random suffix.
 _LONGEST_BASE = 57
 
 
 class Work(NamedTuple):
-    """A pod that may need claims, or else a claim that may have lost its pods."""
+    """A work queue key for a pod that may need claims, or a claim that may be unused."""
 
     is_pod: bool
     key: ObjectKey
@@ -65,13 +65,13 @@ def _by_owner(claim: Object) -> Iterable[str]:
 
 
 def is_over(pod: v1.Pod) -> bool:
-    """None of its containers runs, or ever will."""
+    """Returns whether none of the pod's containers is running or ever will."""
     unplaced = not (pod.get("spec") or {}).get("nodeName")
     return is_pod_terminated(pod) or (is_deleting(pod) and unplaced)
 
 
 def generated_base(pod: str, entry: str) -> str:
-    """What a claim's name begins with: of long names as much of the pod's as of the entry's."""
+    """Returns a claim's name prefix, shortening the pod and entry names proportionally if needed."""
     base = f"{pod}-{entry}-"
     if len(base) <= _LONGEST_BASE:
         return base
@@ -99,6 +99,8 @@ def claim_for(pod: v1.Pod, entry: v1.PodResourceClaim, template: Object) -> Obje
 
 
 class ResourceClaimController:
+    """Reconciles pods and their ResourceClaims from one work queue."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._recorder = context.recorder("resource_claim")
@@ -130,7 +132,7 @@ class ResourceClaimController:
             self._controller.enqueue(Work(True, key_of(pod)))
 
     def _on_claim(self, claim: Object) -> None:
-        """One that somebody deleted has to be made again for its pod."""
+        """Enqueues the claim and its pods, so that a deleted claim is recreated."""
         self._controller.enqueue(Work(False, key_of(claim)))
         self._enqueue_pods(_BY_CLAIM, claim)
 
@@ -177,9 +179,9 @@ class ResourceClaimController:
             await self._reserve(pod)
 
     async def _missing(self, pod: v1.Pod, entry: v1.PodResourceClaim) -> Object | None:
-        """The claim that was made for an entry and that the pod's status does not name yet.
+        """Finds or creates the claim for a template entry that the pod's status does not yet record.
 
-        Raises StatusError.
+        Raises: StatusError.
         """
         template_name = entry.get("resourceClaimTemplateName")
         known = resource_claims.claim_name(pod, entry)
@@ -196,12 +198,12 @@ class ResourceClaimController:
             text = f'resource claim template "{template_name}": {missing.message}'
             raise StatusError(missing.code, missing.reason, text)
         claim = await self._client.create(RESOURCE_CLAIMS, claim_for(pod, entry, template))
-        # Before the watch tells of it: a second look must not make another one.
+        # Update the cache now, so that the next sync does not create a duplicate.
         self._claims.learn(claim)
         return claim
 
     async def _belongs(self, pod: v1.Pod, name: str) -> bool:
-        """Whether there is a claim of that name, made for the pod."""
+        """Returns whether a claim with this name exists and the pod owns it."""
         claim = self._claims.lister.get(name, namespace_of(pod))
         if claim is None:
             try:
@@ -213,7 +215,7 @@ class ResourceClaimController:
         return is_controlled_by(claim, pod)
 
     async def _reserve(self, pod: v1.Pod) -> None:
-        """For pods that came to their node without the scheduler, as far as their claims have devices."""
+        """Reserves allocated claims for a pod that was bound without the scheduler."""
         for entry in resource_claims.entries(pod):
             name = resource_claims.claim_name(pod, entry)
             claim = self._claims.lister.get(name, namespace_of(pod)) if name else None
@@ -228,7 +230,7 @@ class ResourceClaimController:
             changed = {**claim, "status": {**claim["status"], "reservedFor": users}}
             self._claims.learn(await self._client.update_status(RESOURCE_CLAIMS, changed))
 
-    # --- a claim's end
+    # --- releasing claims
 
     async def _release(self, claim: Object) -> None:
         users = resource_claims.users_of(claim)
@@ -237,7 +239,7 @@ class ResourceClaimController:
         if len(left) < len(users) or (unwanted and resource_claims.allocation_of(claim)):
             status = {**claim["status"], "reservedFor": left}
             if unwanted:
-                # The devices are free for others, and the next pod of this claim is not tied to their node.
+                # Deallocating frees the devices, and lets the claim's next pod run on another node.
                 status = {key: status[key] for key in status if key not in ("allocation", "devices")}
             claim = await self._client.update_status(RESOURCE_CLAIMS, {**claim, "status": status})
         finalizers = metadata(claim).get("finalizers") or []
@@ -248,7 +250,7 @@ class ResourceClaimController:
             await self._client.delete(RESOURCE_CLAIMS, name_of(claim), namespace_of(claim), uid=uid_of(claim))
 
     async def _is_used(self, claim: Object, user: Object) -> bool:
-        """Others than pods are not known here, and keep what they have."""
+        """Returns whether a consumer still needs the claim. Consumers other than pods always do."""
         if user.get("apiGroup") or user.get("resource") != "pods":
             return True
         pod = self._pods.lister.get(user["name"], namespace_of(claim))
@@ -264,7 +266,7 @@ class ResourceClaimController:
         return uid_of(pod) == user["uid"] and not is_over(pod)
 
     def _has_lost_its_pod(self, claim: Object) -> bool:
-        """It was made for a pod that is over. Of pods that are gone the garbage collector takes care."""
+        """Returns whether the owning pod has finished. The garbage collector handles deleted pods."""
         owner = controller_of(claim)
         if owner is None or (owner["apiVersion"], owner["kind"]) != ("v1", "Pod"):
             return False

@@ -30,8 +30,10 @@ _SAFE = "bcdfghjklmnpqrstvwxz2456789"
 
 
 def template_hash(template: v1.PodTemplateSpec, collisions: int | None = None) -> str:
-    """A short stable name for a pod template, in upstream's alphabet. Any stable hash serves: the API does
-    not promise which one, and an existing ReplicaSet is recognised by its template, never by its name."""
+    """Returns a short, stable hash of a pod template in upstream's alphabet.
+
+    The API does not specify the algorithm. Existing ReplicaSets are matched by template, never by name.
+    """
     data = msgspec.json.encode(template, order="sorted")
     if collisions is not None:
         data += b"/%d" % collisions
@@ -40,7 +42,7 @@ def template_hash(template: v1.PodTemplateSpec, collisions: int | None = None) -
 
 
 def same_template(first: v1.PodTemplateSpec, second: v1.PodTemplateSpec) -> bool:
-    """Equal but for the hash label the controller itself adds."""
+    """Compares two templates, ignoring the hash label that the controller adds."""
     return _without_hash(first) == _without_hash(second)
 
 
@@ -89,7 +91,7 @@ def scaled(value: int | str, of: int, *, up: bool) -> int:
 
 
 def fenceposts(deployment: Object) -> tuple[int, int]:
-    """(maxSurge, maxUnavailable) in pods; both zero would block, so one may be unavailable then."""
+    """Returns ``maxSurge`` and ``maxUnavailable`` in pods. If both are zero, one may be unavailable."""
     strategy = deployment["spec"].get("strategy") or {}
     if strategy.get("type") == "Recreate":
         return 0, 0
@@ -115,7 +117,7 @@ def by_age(sets: Iterable[Object]) -> list[Object]:
 
 
 def find_new(deployment: Object, sets: Iterable[Object]) -> Object | None:
-    """The oldest ReplicaSet with the deployment's present template."""
+    """Returns the oldest ReplicaSet that has the Deployment's current template."""
     template = deployment["spec"].get("template", {})
     for item in by_age(sets):
         if same_template(item["spec"].get("template", {}), template):
@@ -124,7 +126,7 @@ def find_new(deployment: Object, sets: Iterable[Object]) -> Object | None:
 
 
 def is_saturated(item: Object, wanted: int) -> bool:
-    """The ReplicaSet was sized for all wanted replicas, and they serve."""
+    """Returns whether the ReplicaSet has all desired replicas and they are all available."""
     return replicas_of(item) == status_count(item, "availableReplicas") == wanted and annotations_of(
         item
     ).get(DESIRED_REPLICAS) == str(wanted)

@@ -1,7 +1,7 @@
-"""The StatefulSet controller: numbered pods, each with its own name and claims, made and updated in order.
+"""The StatefulSet controller, which manages ordered pods with stable names and PVCs.
 
-``reconcile`` is a list of steps: members first, then condemned pods, then the update; in the ordered mode
-each step waits for the one before.
+``reconcile`` creates missing replicas, deletes condemned pods and then applies updates. With OrderedReady,
+each step waits for the previous one.
 
 Source: k8s.io/kubernetes/pkg/controller/statefulset.
 """
@@ -53,7 +53,7 @@ log = logging.getLogger(__name__)
 
 
 class _Sync(msgspec.Struct):
-    """What one reconciliation works on. ``pods`` is kept up to date with what it creates."""
+    """The state of one reconciliation. New pods are added to ``pods`` as they are created."""
 
     owner: Object
     current: Object
@@ -65,6 +65,8 @@ class _Sync(msgspec.Struct):
 
 
 class StatefulSetController:
+    """Reconciles each StatefulSet's pods, PVCs, revision history and status."""
+
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
         self._clock = context.clock
@@ -102,7 +104,7 @@ class StatefulSetController:
             return None
         pods = await self._ownership.claim(owner, also=lambda pod: util.ordinal_of(owner, name_of(pod)) >= 0)
         if is_deleting(owner):
-            # Its revisions go as well, or stay for the next set.
+            # Skip the revisions, which are being garbage collected or orphaned for a future StatefulSet.
             before = owner.get("status") or {}
             await self._count(owner, pods, before.get("currentRevision"), before.get("updateRevision"))
             return None
@@ -128,7 +130,7 @@ class StatefulSetController:
     async def _step(self, sync: _Sync) -> None:
         owner = sync.owner
         members, condemned = util.split(owner, sync.pods)
-        # Decided before anything changes: a condemned pod may only go first if it is the sick one.
+        # Determined up front: an unhealthy condemned pod is deleted only if it is the first unhealthy pod.
         sick = self._first_unhealthy(owner, members, condemned)
         wanted = util.ordinals(owner)
         if not await self._each(
@@ -146,8 +148,11 @@ class StatefulSetController:
             await self._delete_pod(owner, pod)
 
     async def _each(self, owner: Object, count: int, action: Callable[[int], Awaitable[bool]]) -> bool:
-        """Runs an action that tells whether the next may follow: one after the other, or (Parallel) all of
-        them whatever they tell. False if the next step has to wait."""
+        """Runs an action for each index and returns whether the next step may start.
+
+        OrderedReady stops at the first action that returns False. Parallel runs them all and ignores their
+        results.
+        """
         if util.is_monotonic(owner):
             for number in range(count):
                 if not await action(number):
@@ -169,7 +174,7 @@ class StatefulSetController:
         return next((name_of(pod) for pod in condemned[::-1] if not util.is_healthy(pod, wait, now)), None)
 
     async def _bring_member(self, sync: _Sync, ordinal: int, pod: v1.Pod | None) -> bool:
-        """One member; True if the next step may follow."""
+        """Creates or repairs one replica, and returns whether the next may be processed."""
         owner = sync.owner
         monotonic = util.is_monotonic(owner)
         if pod is None:
@@ -184,7 +189,7 @@ class StatefulSetController:
         if is_pod_terminated(pod):
             if not is_deleting(pod):
                 await self._delete_pod(owner, pod)
-            # The new one is made when this one is gone.
+            # The replacement is created once this pod is gone.
             return False
         if phase_of(pod) in ("", "Pending"):
             await self._create_claims(owner, pod)
@@ -199,7 +204,7 @@ class StatefulSetController:
         return True
 
     async def _remove_condemned(self, owner: Object, pod: v1.Pod, sick: str | None) -> bool:
-        """One pod that is not to be; False: the next one waits until it is gone."""
+        """Deletes an excess pod if allowed. Returns False, so that the next one waits until it is gone."""
         if is_deleting(pod):
             return False
         healthy = util.is_healthy(pod, util.min_ready(owner), self._clock.now())
@@ -210,7 +215,7 @@ class StatefulSetController:
     # --- pods and claims
 
     async def _create_pod(self, owner: Object, pod: v1.Pod) -> v1.Pod | None:
-        """The created pod; None while a claim of it is being deleted, or goes with the pod before."""
+        """Creates the pod. Returns None while one of its PVCs is terminating or owned by its predecessor."""
         if self._has_stale_claim(owner, pod):
             self._controller.queue.add_after(key_of(owner), 1.0)
             return None
@@ -266,7 +271,7 @@ class StatefulSetController:
         return any(claim is not None and util.is_stale(owner, claim, name_of(pod)) for claim in present)
 
     async def _create_claims(self, owner: Object, pod: v1.Pod) -> bool:
-        """Makes the pod's missing claims; False while one of them is going."""
+        """Creates the pod's missing PVCs. Returns False while one of them is terminating."""
         for claim in util.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
             if present is not None:
@@ -292,7 +297,7 @@ class StatefulSetController:
         return True
 
     async def _keep_claims(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
-        """Brings the claims' owners in line with the retention policy."""
+        """Updates the owner references of the pod's PVCs to match the retention policy."""
         for claim in util.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
             if present is None:
@@ -317,7 +322,7 @@ class StatefulSetController:
     async def _count(
         self, owner: Object, pods: list[v1.Pod], current: str | None, update: str | None
     ) -> None:
-        """Writes what there is; ``current`` and ``update`` are revisions' names."""
+        """Computes and writes the status. ``current`` and ``update`` are revision names."""
         now = self._clock.now()
         await self._write_status(
             owner, util.stateful_set_status(owner, pods, current or "", update or "", now)
@@ -336,5 +341,5 @@ class StatefulSetController:
 
 
 def _shown(owners: list[v1.OwnerReference]) -> set[tuple[str, bool]]:
-    """What is compared of owner references."""
+    """Reduces owner references to the fields that are compared."""
     return {(str(item.get("uid")), bool(item.get("controller"))) for item in owners}

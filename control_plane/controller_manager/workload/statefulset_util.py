@@ -1,4 +1,4 @@
-"""Pure decisions of the StatefulSet controller: names and identities, claims, what each sync may touch.
+"""StatefulSet decisions: pod identities, PVC retention, update order and status.
 
 Source: k8s.io/kubernetes/pkg/controller/statefulset (stateful_set_utils.go, stateful_set_control.go).
 """
@@ -35,7 +35,7 @@ _NAME = re.compile(r"(.*)-([0-9]+)$")
 
 
 def ordinal_of(owner: Object, name: str) -> int:
-    """The number in a pod's name; -1 for a name that is not of this set."""
+    """Returns the ordinal in a pod's name, or -1 if the name does not belong to this StatefulSet."""
     match = _NAME.match(name)
     return int(match[2]) if match is not None and match[1] == name_of(owner) else -1
 
@@ -48,7 +48,7 @@ def ordinals(owner: Object) -> range:
 
 
 def is_monotonic(owner: Object) -> bool:
-    """One pod after the other (OrderedReady)."""
+    """Returns whether pods are managed one at a time (OrderedReady)."""
     return bool(owner["spec"].get("podManagementPolicy", "OrderedReady") != "Parallel")
 
 
@@ -105,13 +105,13 @@ def claims_for(owner: Object, pod_name: str) -> list[Object]:
 
 
 def retention(owner: Object) -> tuple[bool, bool]:
-    """(claims go when the set is deleted, claims go when it is scaled down)."""
+    """Returns whether PVCs are deleted with the StatefulSet, and whether on scale-down."""
     policy = owner["spec"].get("persistentVolumeClaimRetentionPolicy") or {}
     return policy.get("whenDeleted") == "Delete", policy.get("whenScaled") == "Delete"
 
 
 def names_it(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: GroupVersionKind) -> bool:
-    """A reference to an object of that name, be it this one or one before it."""
+    """Returns whether a reference matches an object's kind and name, regardless of its UID."""
     return (
         reference.get("apiVersion") == kind.api_version
         and reference.get("kind") == kind.kind
@@ -120,7 +120,10 @@ def names_it(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: Group
 
 
 def is_stale(owner: Object, claim: Object, pod_name: str) -> bool:
-    """The claim belongs to the pod that had the name before, and goes with it. Source: PodClaimIsStale."""
+    """Returns whether an earlier pod with this name owns the PVC, which will be deleted with it.
+
+    Source: PodClaimIsStale.
+    """
     _, when_scaled = retention(owner)
     return when_scaled and any(
         names_it(reference, {"metadata": {"name": pod_name}}, _POD_KIND)
@@ -129,7 +132,10 @@ def is_stale(owner: Object, claim: Object, pod_name: str) -> bool:
 
 
 def has_other_controller(owner: Object, claim: Object, pod: v1.Pod) -> bool:
-    """Somebody else says when the claim goes. Source: hasUnexpectedController."""
+    """Returns whether another controller manages the PVC's lifetime.
+
+    Source: hasUnexpectedController.
+    """
     if retention(owner) == (False, False):
         return False
     ours = {uid_of(owner), uid_of(pod)}
@@ -145,7 +151,7 @@ def has_other_controller(owner: Object, claim: Object, pod: v1.Pod) -> bool:
 
 
 def claim_owners(owner: Object, claim: Object, pod: v1.Pod, *, condemned: bool) -> list[v1.OwnerReference]:
-    """A claim's owner references under the retention policy; what others have put there stays.
+    """Returns a PVC's owner references under the retention policy, preserving unrelated owners.
 
     Source: isClaimOwnerUpToDate, updateClaimOwnerRefForSetAndPod.
     """
@@ -156,7 +162,7 @@ def claim_owners(owner: Object, claim: Object, pod: v1.Pod, *, condemned: bool) 
         for reference in present
         for item, kind in both
     ):
-        # It goes with the set or the pod before.
+        # The PVC will be deleted with an earlier StatefulSet or pod of the same name.
         return present
     kept = [item for item in present if not any(names_it(item, *ours) for ours in both)]
     if has_other_controller(owner, claim, pod):
@@ -191,7 +197,10 @@ def with_identity(owner: Object, pod: v1.Pod, name: str) -> v1.Pod:
 
 
 def identity_matches(owner: Object, pod: v1.Pod) -> bool:
-    """Source: identityMatches, storageMatches."""
+    """Returns whether the pod has the labels and PVC volumes for its ordinal.
+
+    Source: identityMatches, storageMatches.
+    """
     wanted = with_identity(owner, pod, name_of(pod))
     if dict(labels_of(pod)) != wanted["metadata"]["labels"]:
         return False
@@ -206,7 +215,7 @@ def identity_matches(owner: Object, pod: v1.Pod) -> bool:
 
 
 def new_pod(owner: Object, revision: Object, ordinal: int) -> v1.Pod:
-    """Member ``ordinal`` at a revision."""
+    """Builds the pod for an ordinal from a revision."""
     at_revision = with_revision(owner, revision)
     template: v1.PodTemplateSpec = at_revision["spec"]["template"]
     meta: v1.ObjectMeta = template.get("metadata") or {}
@@ -234,7 +243,10 @@ def new_pod(owner: Object, revision: Object, ordinal: int) -> v1.Pod:
 def revision_for(
     owner: Object, current: Object, update: Object, ordinal: int, current_replicas: int
 ) -> Object:
-    """Which revision a missing member is made at. Source: newVersionedStatefulSetPod."""
+    """Returns the revision from which to create a missing replica.
+
+    Source: newVersionedStatefulSetPod.
+    """
     if strategy_of(owner) != "RollingUpdate":
         return update
     start = ordinals(owner).start
@@ -248,7 +260,7 @@ def revision_name(pod: v1.Pod) -> str:
 
 
 def split(owner: Object, pods: Iterable[v1.Pod]) -> tuple[dict[int, v1.Pod], list[v1.Pod]]:
-    """Members by ordinal, and condemned ones, highest first."""
+    """Returns the desired replicas by ordinal, and the condemned pods in descending order."""
     wanted = ordinals(owner)
     members: dict[int, v1.Pod] = {}
     condemned: list[v1.Pod] = []
@@ -265,10 +277,11 @@ def split(owner: Object, pods: Iterable[v1.Pod]) -> tuple[dict[int, v1.Pod], lis
 def update_victims(
     owner: Object, members: Mapping[int, v1.Pod], update_name: str, now: datetime
 ) -> list[v1.Pod]:
-    """Members to delete next so that they come back at the new revision, highest ordinals first.
+    """Returns the pods to delete next in a rolling update, highest ordinal first.
 
-    As many at once as ``maxUnavailable`` leaves. With Parallel management, members that serve nobody are
-    replaced whatever it leaves, and before the healthy ones.
+    ``maxUnavailable`` limits their number. With Parallel management, unavailable pods are replaced first,
+    regardless of that limit.
+
     Source: updateStatefulSetAfterInvariantEstablished.
     """
     if strategy_of(owner) != "RollingUpdate":
@@ -291,7 +304,10 @@ def update_victims(
 def stateful_set_status(
     owner: Object, pods: Iterable[v1.Pod], current_name: str, update_name: str, now: datetime
 ) -> Object:
-    """Source: updateStatus, completeUpdate."""
+    """Computes the status, and makes the update revision current once the rollout is complete.
+
+    Source: updateStatus, completeUpdate.
+    """
     wait = min_ready(owner)
     found = list(pods)
     standing = [pod for pod in found if not is_deleting(pod)]

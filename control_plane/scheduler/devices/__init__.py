@@ -1,5 +1,6 @@
-"""Dynamic resource allocation: which devices the claims of a pod get, and where.
+"""Dynamic Resource Allocation: allocates devices to a pod's ResourceClaims.
 
-``slices`` reads what drivers offer, ``ledger`` keeps what is taken, ``order`` reads what claims ask for,
-``allocator`` finds devices on one node, ``claims`` answers for all nodes; ``binder`` writes.
+``slices`` reads the devices that drivers publish, ``allocated_devices`` tracks those in use, and
+``device_requests`` parses the claims. ``allocator`` searches one node, ``claims`` evaluates all nodes, and
+``binder`` writes the result.
 """

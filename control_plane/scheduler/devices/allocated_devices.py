@@ -1,4 +1,4 @@
-"""Which devices are taken, and how much of those that several may share: what allocations add up to."""
+"""Tracks the allocated devices and the consumed capacity of shared devices."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from control_plane.scheduler.devices.slices import DeviceId, full_name
 
 
 class Ledger:
+    """The sum of all ResourceClaim allocations, updated one claim at a time."""
+
     def __init__(self) -> None:
         self._allocations: dict[str, Object] = {}
         self.taken: Counter[DeviceId] = Counter()
-        #: How many share a device, and what they use of it.
+        #: For each shared device, the number of allocations and the capacity that they consume.
         self.sharers: Counter[DeviceId] = Counter()
         self.used: dict[DeviceId, dict[str, Fraction]] = {}
 
     def put(self, uid: str, allocation: Object | None) -> None:
-        """From now on this is what a claim has."""
+        """Replaces a ResourceClaim's allocation. None removes it."""
         before = self._allocations.pop(uid, None)
         if before is not None:
             self._add(before, -1)

@@ -1,4 +1,4 @@
-"""Finds devices for claims on one node: the first way to give every request its own.
+"""Allocates devices on one node by backtracking until every request is satisfied.
 
 Source: k8s.io/dynamic-resource-allocation/structured (allocator).
 """
@@ -22,48 +22,53 @@ TIMED_OUT: Final = "timed out trying to allocate devices"
 
 
 class Refused(Exception):
-    """Nothing can be allocated on the node; the text says why."""
+    """The devices cannot be allocated on this node. The message says why."""
 
 
 class Mistaken(Refused):
-    """Something is wrong with what is asked for, or nobody can tell yet: no node gets the pod, not even one
-    that would do."""
+    """A request is invalid or cannot be evaluated yet, which fails the pod on all nodes."""
 
 
 class Deadline:
-    """``seconds`` from the first look on; the clock is asked at every step, since steps may be millions."""
+    """A time limit in seconds. It is checked at every step, because a search can take millions."""
 
     def __init__(self, timer: Callable[[], float], seconds: float) -> None:
         self._timer = timer
         self._end = timer() + seconds
 
     def check(self) -> None:
-        """Raises Refused."""
+        """Aborts the search if the time is up.
+
+        Raises: Refused.
+        """
         if self._timer() > self._end:
             raise Refused(TIMED_OUT)
 
 
 class Search:
-    """For one order on one node. ``given`` has the devices of each claim, once ``run`` has found them."""
+    """One allocation attempt on one node. After ``run``, ``given`` holds each claim's devices."""
 
     def __init__(self, order: Order, parts: Sequence[Part], ledger: Ledger, deadline: Deadline) -> None:
         self._order, self._parts, self._ledger, self._deadline = order, parts, ledger, deadline
         self._pools = {device.id: part.pool for part in parts for device in part.devices}
         self.given: list[list[Given]] = [[] for _ in order.claims]
         self._candidates: dict[int, list[Device]] = {}
-        #: By the claims that get them here.
+        #: For each device, the claims that it is allocated to in this search.
         self._users: dict[DeviceId, list[int]] = {}
         self._shares: dict[DeviceId, list[capacity.Amounts]] = {}
         self._counters: dict[str, dict[tuple[str, str], Fraction]] = {}
         self._values: dict[tuple[int, int], list[Any]] = {}
 
     def run(self) -> None:
-        """Raises Refused."""
+        """Finds devices for all requests.
+
+        Raises: Refused.
+        """
         if not self._request(0):
             raise Refused(_INVALID if any(part.problem == INVALID for part in self._parts) else IMPOSSIBLE)
 
     def _request(self, number: int) -> bool:
-        """Devices for this request and all after it."""
+        """Allocates devices for this request and all later ones."""
         if number == len(self._order.requests):
             return True
         request = self._order.requests[number]
@@ -77,7 +82,7 @@ class Search:
         return False
 
     def _devices(self, number: int, wish: Wish, candidates: list[Device], start: int, count: int) -> bool:
-        """So many more of the candidates, from one on: in which order a request gets them does not matter."""
+        """Picks ``count`` more candidates from index ``start`` on, since their order does not matter."""
         if not count:
             return self._request(number + 1)
         self._deadline.check()
@@ -89,10 +94,13 @@ class Search:
                 self._put_back(claim)
         return False
 
-    # --- what may be chosen
+    # --- candidate selection
 
     def _suitable(self, claim: int, wish: Wish) -> list[Device]:
-        """Devices that the selectors want, whoever has them. Raises Mistaken."""
+        """Returns the candidate devices that match the request's selectors.
+
+        Raises: Mistaken.
+        """
         found = self._candidates.get(id(wish))
         if found is None:
             found = []
@@ -114,7 +122,7 @@ class Search:
         return found
 
     def _take(self, claim: int, wish: Wish, device: Device) -> bool:
-        """Gives a device, unless something speaks against it."""
+        """Allocates a device unless its use, taints, capacity, constraints or counters prevent it."""
         users = self._users.get(device.id, ())
         if claim in users if wish.admin else (users or device.id in self._ledger.taken):
             return False
@@ -128,7 +136,7 @@ class Search:
             amounts = possible if device.shared else {}
         if not self._agrees(claim, wish, device):
             return False
-        # Who shares a device that is in use takes nothing more from the counters.
+        # A shared device that is already in use consumes no further counters.
         counted = bool(device.counters) and not (
             device.shared and (device.id in self._shares or device.id in self._ledger.sharers)
         )
@@ -144,7 +152,7 @@ class Search:
         return True
 
     def _put_back(self, claim: int) -> None:
-        """The last one that the claim got."""
+        """Undoes the claim's most recent device allocation."""
         last = self.given[claim].pop()
         device = last.device
         for key, _ in self._attributes(claim, last.wish, device):
@@ -168,7 +176,7 @@ class Search:
         )
 
     def _count(self, device: Device) -> bool:
-        """Takes from the pool's counters what the device needs, if there is as much."""
+        """Deducts the device's consumption from the pool's counters if enough is left."""
         pool = self._pools[device.id]
         left = self._counters.get(pool.name)
         if left is None:
@@ -190,7 +198,7 @@ class Search:
     # --- constraints
 
     def _attributes(self, claim: int, wish: Wish, device: Device) -> list[tuple[tuple[int, int], Any]]:
-        """What the constraints that are about a wish look at."""
+        """Returns the device's attribute value for each constraint that applies to the request."""
         return [
             ((claim, number), device.attributes.get(constraint.attribute))
             for number, constraint in enumerate(self._order.constraints[claim])
@@ -207,7 +215,10 @@ class Search:
 
 
 def _is_wanted(device: Device, wish: Wish) -> bool:
-    """Raises Mistaken: a selector that fails says nothing, so that any choice might be wrong."""
+    """Returns whether the device matches all selectors of a request.
+
+    Raises: Mistaken if a selector cannot be evaluated, because any choice could then be wrong.
+    """
     for what, expression in wish.selectors:
         found = device.selected(expression)
         if found is False:

@@ -1,4 +1,4 @@
-"""Keeps what is known of devices up to date, and writes what was decided about a pod's claims.
+"""Keeps the device caches current and writes allocations to a pod's ResourceClaims.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources (Reserve, PreBind, PostFilter).
 """
@@ -44,22 +44,25 @@ from control_plane.scheduler.pod_info import PodInfo
 log = logging.getLogger(__name__)
 
 _BY_POD = "extended-resources-of"
-#: Writes of one claim, which its driver may change at the same time.
+#: Attempts to update a ResourceClaim, which its driver may be updating too.
 _TRIES = 5
 
 
 def _pod_of(claim: Object) -> list[str]:
-    """The UID of the pod whose extended resources a claim stands for."""
+    """Indexes a ResourceClaim for extended resources by the UID of its pod."""
     owner = controller_of(claim) if EXTENDED_ANNOTATION in annotations_of(claim) else None
     return [owner["uid"]] if owner is not None else []
 
 
 class DevicesNotBound(Exception):
-    """The pod did not get its devices, and its node has to be chosen anew."""
+    """The pod's devices could not be bound, so it must be scheduled again."""
 
 
 class DeviceBinder:
-    """``known`` is what filters look at; ``move`` lets pods that some plug-ins rejected try again."""
+    """Reserves, binds and releases the devices of scheduled pods.
+
+    ``known`` is the state that filters read. ``move`` requeues the pods that the given plugins rejected.
+    """
 
     def __init__(
         self,
@@ -96,7 +99,7 @@ class DeviceBinder:
         self._move(frozenset({PLUGIN}))
 
     def _on_class(self) -> None:
-        """It may stand for a resource that nodes lack."""
+        """Requeues pods, because a DeviceClass may provide an extended resource that nodes lack."""
         self.known.classes_changed()
         self._move(frozenset({PLUGIN, "NodeResourcesFit"}))
 
@@ -116,20 +119,20 @@ class DeviceBinder:
         self._tell()
 
     def wake(self) -> None:
-        """A pod has gone: whoever waits for its devices looks again."""
+        """Wakes pending bindings so that they notice a deleted pod or a changed claim."""
         self._changed.set()
 
-    # --- between decision and binding
+    # --- reservation and binding
 
     def reserve(self, plan: DevicePlan) -> None:
-        """From now on no other pod gets these devices."""
+        """Reserves the planned devices in memory so that no other pod gets them."""
         for claim, allocation in plan.claims:
             if allocation is not None:
                 self.known.promised.add(uid_of(claim))
                 self.known.ledger.put(uid_of(claim), allocation)
 
     def release(self, plan: DevicePlan) -> None:
-        """What was written counts, and nothing else."""
+        """Drops the in-memory reservation and keeps only the allocations that were written."""
         for claim, allocation in plan.claims:
             if allocation is not None:
                 self.known.promised.discard(uid_of(claim))
@@ -141,7 +144,10 @@ class DeviceBinder:
     async def bind(
         self, plan: DevicePlan, info: PodInfo, still_wanted: Callable[[], bool], timeout: float
     ) -> None:
-        """Raises DevicesNotBound, StatusError, Unavailable."""
+        """Writes the allocations and reservations, then waits until the devices are ready.
+
+        Raises: DevicesNotBound, StatusError, Unavailable.
+        """
         for claim, allocation in plan.claims:
             if plan.mappings and not name_of(claim):
                 claim = await self._make(claim, plan, info)
@@ -157,7 +163,7 @@ class DeviceBinder:
             raise DevicesNotBound("device binding timeout") from error
 
     async def _make(self, claim: Object, plan: DevicePlan, info: PodInfo) -> Object:
-        """The claim for a pod's extended resources, and a word about it in the pod's status."""
+        """Creates the ResourceClaim for extended resources and records it in the pod's status."""
         meta = {key: value for key, value in metadata(claim).items() if key != "uid"}
         made = await self._client.create(RESOURCE_CLAIMS, {**claim, "metadata": meta})
         self._claims.learn(made)
@@ -193,7 +199,10 @@ class DeviceBinder:
                     raise
 
     async def _write(self, info: PodInfo, claim: Object, allocation: Object | None) -> Object:
-        """Raises StatusError, Unavailable."""
+        """Reserves a ResourceClaim for the pod, adding the allocation and finalizer if needed.
+
+        Raises: StatusError, Unavailable.
+        """
         status = dict(claim.get("status") or {})
         if allocation is not None:
             finalizers = metadata(claim).get("finalizers") or []
@@ -204,11 +213,14 @@ class DeviceBinder:
         status["reservedFor"] = [*(status.get("reservedFor") or ()), resource_claims.user(info.pod)]
         return await self._client.update_status(RESOURCE_CLAIMS, {**claim, "status": status})
 
-    # --- when it came to nothing
+    # --- cleanup after a failure
 
     async def give_back(self, plan: DevicePlan, info: PodInfo) -> None:
-        """The pod was not bound after all. Its claims keep their devices, which it may still want; one for
-        extended resources hangs on the node, and goes."""
+        """Removes the pod's reservations after a failed binding.
+
+        Claims keep their devices for the next attempt. The claim for extended resources depends on the node,
+        so it is deleted.
+        """
         if plan.mappings:
             try:
                 await self._clear(info)
@@ -235,7 +247,10 @@ class DeviceBinder:
                 log.warning("ResourceClaim %s stays reserved for pod %s: %s", key_of(claim), info.name, error)
 
     async def _clear(self, info: PodInfo) -> None:
-        """Raises StatusError, Unavailable."""
+        """Deletes the ResourceClaims that were created for the pod's extended resources.
+
+        Raises: StatusError, Unavailable.
+        """
         for claim in self._claims.lister.by_index(_BY_POD, info.uid):
             name, namespace = name_of(claim), namespace_of(claim)
             try:
@@ -247,9 +262,9 @@ class DeviceBinder:
                     raise
 
     async def make_room(self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs) -> None:
-        """Takes away devices that keep a pod from its nodes and that nobody uses: it can have others.
+        """Deallocates an unused claim that keeps the pod off nodes, so that it can get other devices.
 
-        Raises StatusError, Unavailable.
+        Raises: StatusError, Unavailable.
         """
         if self.known.claimed(info):
             await self._clear(info)

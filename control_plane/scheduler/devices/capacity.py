@@ -1,4 +1,4 @@
-"""What a request takes of a device's capacities: what it asks for, rounded up as the device's policy says.
+"""Computes how much device capacity a request consumes, rounded up by the device's policy.
 
 Source: k8s.io/dynamic-resource-allocation/structured (consumable_capacity.go), KEP-5075.
 """
@@ -17,7 +17,7 @@ Amounts = dict[str, Fraction]
 
 
 def taken(device: Device, wanted: Mapping[str, str]) -> Amounts | None:
-    """By full name; None if the device cannot give it even when nobody else has any."""
+    """Returns the consumed amounts by qualified name, or None if even an idle device is too small."""
     asked = {full_name(name, device.id.driver): quantity.parse(text) for name, text in wanted.items()}
     if len(asked) < len(wanted) or not asked.keys() <= device.capacity.keys():
         return None
@@ -31,7 +31,7 @@ def taken(device: Device, wanted: Mapping[str, str]) -> Amounts | None:
 
 
 def shown(device: Device, amounts: Amounts) -> dict[str, str]:
-    """As a claim's status has it, by the names that the device was published with."""
+    """Formats amounts for a ResourceClaim's status, under the names that the driver published."""
     return {
         device.capacity[name][0]: quantity.render(
             amount, quantity.format_of(device.capacity[name][1]["value"])
@@ -41,7 +41,7 @@ def shown(device: Device, amounts: Amounts) -> dict[str, str]:
 
 
 def _rounded(wanted: Fraction | None, capacity: Object) -> Fraction | None:
-    """None if the policy does not allow as much."""
+    """Rounds a request up to a valid amount, or returns None if it exceeds the policy's maximum."""
     policy = capacity.get("requestPolicy") or {}
     if wanted is None:
         return quantity.parse(policy.get("default") or capacity["value"])

@@ -1,4 +1,4 @@
-"""A pod's claims of devices on all nodes: why it cannot have them there, and what it has to be given.
+"""The DynamicResources plugin: filters and scores nodes by a pod's ResourceClaims.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources.
 """
@@ -35,19 +35,22 @@ from control_plane.scheduler.pod_info import PodInfo
 
 PLUGIN = "DynamicResources"
 NOT_HERE = "resourceclaim not available on the node"
-#: A pod's last try came to an end with a claim made; it has to go before the next.
+#: The previous attempt left a ResourceClaim behind, which must be deleted before the next one.
 LEFT_OVER = "cannot schedule extended resource claim"
-#: Pods that a claim can be reserved for.
+#: The maximum number of pods that a ResourceClaim can be reserved for.
 _MOST_USERS = 256
 
 
 class Mistake(str):
-    """A reason that keeps the pod from all nodes, not only from those that it is found on."""
+    """A filter reason that fails the whole scheduling attempt, not only the affected nodes."""
 
 
 class DevicePlan(msgspec.Struct, frozen=True):
-    """Claims to reserve for a pod; those without devices get an allocation first. ``mappings``: the last one
-    has to be made, for extended resources, and this is what the pod's status tells of it."""
+    """The ResourceClaims to reserve for a pod, each with a new allocation if it needs one.
+
+    If ``mappings`` is set, the last claim is for extended resources and must be created first. The mappings
+    are written to the pod's status.
+    """
 
     claims: tuple[tuple[Object, Object | None], ...]
     mappings: tuple[v1.ContainerExtendedResourceRequest, ...] = ()
@@ -66,8 +69,11 @@ def _now() -> datetime:
 
 
 class Devices:
-    """Look-ups by name and namespace; nothing is there by default. ``left_over``: claims that were made for
-    the extended resources of a pod, by its UID."""
+    """The scheduler's view of ResourceClaims, DeviceClasses and devices.
+
+    The lookup functions find nothing by default. ``left_over`` takes a pod's UID and returns the claims that
+    were created for its extended resources.
+    """
 
     def __init__(
         self,
@@ -85,14 +91,14 @@ class Devices:
         self._by_resource: dict[str, Object] | None = None
         self.slices = slices or Slices()
         self.ledger = Ledger()
-        #: Claims whose allocation is decided and not written yet.
+        #: UIDs of the claims whose allocation is decided but not yet written.
         self.promised: set[str] = set()
 
     def classes_changed(self) -> None:
         self._by_resource = None
 
     def claimed(self, info: PodInfo) -> dict[str, Object]:
-        """Extended resources that a claim stands for where the node has none of its own, with their class."""
+        """Returns the pod's extended resources that a DeviceClass can provide, each with its class."""
         if not info.extended:
             return {}
         if self._by_resource is None:
@@ -100,14 +106,14 @@ class Devices:
         return {name: self._by_resource[name] for name in info.extended if name in self._by_resource}
 
     def claims_of(self, info: PodInfo) -> Iterator[Object]:
-        """Those that are there, and that the pod itself asks for."""
+        """Yields the existing ResourceClaims that the pod references explicitly."""
         for name in resource_claims.claim_names(info.pod):
             claim = self._claim(name, info.namespace)
             if claim is not None and resource_claims.EXTENDED_ANNOTATION not in annotations_of(claim):
                 yield claim
 
     def problem(self, info: PodInfo) -> str:
-        """Why no node can take the pod; empty when that depends on the node."""
+        """Returns why the pod cannot run on any node, or an empty string."""
         for entry in info.resource_claims:
             name = resource_claims.claim_name(info.pod, entry)
             if name is None:
@@ -135,7 +141,7 @@ class Devices:
         return [claim for claim in found.values() if resource_claims.allocation_of(claim) is None]
 
     def refusals(self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs) -> dict[str, Mask]:
-        """Nodes where the pod's claims are not, or cannot get devices, by reason."""
+        """Returns the nodes on which the pod's claims are unavailable or unallocatable, by reason."""
         claimed = self.claimed(info)
         if not info.resource_claims and not claimed:
             return {}
@@ -171,7 +177,7 @@ class Devices:
     def _order(
         self, info: PodInfo, lacking: Mapping[str, Object]
     ) -> tuple[device_requests.Order | str, Object | None, list[v1.ContainerExtendedResourceRequest]]:
-        """What has to be found; also the claim to make for resources that a node lacks, with its mappings."""
+        """Returns the requests to allocate, plus a new claim and its mappings for ``lacking`` resources."""
         claims = self._without_devices(info)
         if not lacking:
             return device_requests.read(claims, self._class), None, []
@@ -182,7 +188,10 @@ class Devices:
     def _search(
         self, wanted: device_requests.Order, table: NodeTable, row: int, deadline: Deadline
     ) -> Search:
-        """Raises Refused."""
+        """Runs the allocator on one node.
+
+        Raises: Refused.
+        """
         parts = self.slices.at(table.nodes[row] or {}, table.static_version)
         if not parts and wanted.requests:
             raise Refused(IMPOSSIBLE)
@@ -191,7 +200,10 @@ class Devices:
         return search
 
     def plan(self, info: PodInfo, table: NodeTable, row: int, args: DynamicResourcesArgs) -> DevicePlan:
-        """For a node that does not refuse the pod. Raises Refused: time ran out."""
+        """Computes the allocations for a node that has passed the filter.
+
+        Raises: Refused if the search times out.
+        """
         lacking = {name: one for name, one in self.claimed(info).items() if lacks(table, name, row)}
         wanted, new, mappings = self._order(info, lacking)
         if isinstance(wanted, str):
@@ -212,9 +224,9 @@ class Devices:
         )
 
     def preferences(self, info: PodInfo, table: NodeTable, fits: Mask, args: DynamicResourcesArgs) -> Ints:
-        """Points for each row by the alternatives that the pod's claims get there; all 0 if they name none.
+        """Scores each node by the ``firstAvailable`` alternatives that the pod would get there.
 
-        Time that runs out costs nodes their points.
+        All scores are zero if there are no alternatives. A node whose search times out gains no points.
         """
         points = np.zeros(len(table.alive), dtype=np.int64)
         claims = list(self.claims_of(info)) if info.resource_claims else []
@@ -236,7 +248,7 @@ class Devices:
                 points[row] += device_requests.preference(claim, {one.wish.name for one in given})
         return points
 
-    # --- claims that have devices
+    # --- allocated claims
 
     def _unavailable(self, claim: Object, table: NodeTable, args: DynamicResourcesArgs) -> Mask:
         allocation = resource_claims.allocation_of(claim) or {}
@@ -252,7 +264,7 @@ class Devices:
         return here & False if state else ~here
 
     def idle(self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs) -> Object | None:
-        """A claim that keeps its pod away from nodes and that nobody else uses: it may get other devices."""
+        """Returns an allocated claim that keeps the pod off some nodes and has no other consumer."""
         for claim in self.claims_of(info):
             users = [user for user in resource_claims.users_of(claim) if user.get("uid") != info.uid]
             if (
@@ -265,14 +277,16 @@ class Devices:
 
 
 def lacks(table: NodeTable, resource: str, row: int) -> bool:
-    """No device plug-in offers it on the node."""
+    """Returns whether no device plugin offers the resource on the node."""
     column = table.allocatable.get(resource)
     return column is None or not column[row]
 
 
 def readiness(claim: Object) -> str | None:
-    """Of devices that have to be made ready first: empty when all are, None while they are not, or why they
-    never will be."""
+    """Checks the binding conditions of a claim's devices.
+
+    Returns an empty string if all are ready, None while some are pending, or a message if one has failed.
+    """
     status = claim.get("status") or {}
     known = {_device_of(one): {"status": one} for one in status.get("devices") or ()}
     for result in ((status.get("allocation") or {}).get("devices") or {}).get("results") or ():

@@ -1,4 +1,4 @@
-"""What claims ask for, read once for all nodes; and what they get, as their status tells it.
+"""Parses the requests of ResourceClaims once for all nodes, and builds their allocation status.
 
 Source: k8s.io/dynamic-resource-allocation/structured (allocator).
 """
@@ -15,16 +15,16 @@ from control_plane.api.meta import Object, key_of, name_of, new_uid
 from control_plane.scheduler.devices import capacity
 from control_plane.scheduler.devices.slices import Device
 
-#: Devices that a claim can have.
+#: The maximum number of devices in a ResourceClaim.
 MOST: Final = 32
-#: Alternatives that a request can have.
+#: The maximum number of alternatives in a request.
 _MOST_ALTERNATIVES: Final = 8
 
 
 class Wish(msgspec.Struct, eq=False):
-    """A request, or one of its alternatives. ``count`` 0: all devices there are.
+    """An exact device request, or one alternative of a request.
 
-    ``selectors``: expressions, each with what to call it in a message.
+    A ``count`` of 0 means all matching devices. Each selector is a label for messages and a CEL expression.
     """
 
     name: str
@@ -38,14 +38,17 @@ class Wish(msgspec.Struct, eq=False):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """``claim``: its number in the order."""
+    """A request with its alternatives. ``claim`` is the index of its ResourceClaim."""
 
     claim: int
     alternatives: tuple[Wish, ...]
 
 
 class Constraint(msgspec.Struct, frozen=True):
-    """Devices of some requests, or of all if none is named, have one attribute in common, or each another."""
+    """Requires devices to have matching or distinct values of an attribute.
+
+    It applies to all requests if ``requests`` is empty.
+    """
 
     requests: frozenset[str]
     attribute: str
@@ -56,14 +59,19 @@ class Constraint(msgspec.Struct, frozen=True):
 
 
 class Order(msgspec.Struct, frozen=True):
+    """The parsed requests and constraints of ResourceClaims that are allocated together."""
+
     claims: tuple[Object, ...]
     requests: tuple[Request, ...]
     constraints: tuple[tuple[Constraint, ...], ...]
 
 
 class Given(msgspec.Struct, frozen=True):
-    """A device for a wish. ``amounts``: of its capacities, if it is shared. ``counted``: it took from its
-    pool's counters."""
+    """A device that was chosen for a request.
+
+    ``amounts`` is the consumed capacity of a shared device. ``counted`` says whether it consumed the pool's
+    counters.
+    """
 
     wish: Wish
     device: Device
@@ -72,7 +80,7 @@ class Given(msgspec.Struct, frozen=True):
 
 
 def read(claims: Sequence[Object], device_class: Callable[[str], Object | None]) -> Order | str:
-    """Or why nothing can be allocated anywhere."""
+    """Parses ResourceClaims, or returns why they cannot be allocated on any node."""
     requests, constraints = [], []
     for number, claim in enumerate(claims):
         devices = claim["spec"].get("devices") or {}
@@ -125,11 +133,11 @@ def _selectors(spec: Object) -> list[tuple[int, str]]:
     return [(number, one["cel"]["expression"]) for number, one in enumerate(spec.get("selectors") or ())]
 
 
-# --- what they get
+# --- allocation results
 
 
 def allocation(claim: Object, given: Sequence[Given], node: str) -> Object:
-    """``status.allocation`` of a claim."""
+    """Builds the ``status.allocation`` of a ResourceClaim."""
     devices: Object = {"results": [_result(one) for one in given]}
     config = _config(claim, given)
     if config:
@@ -164,7 +172,7 @@ def _result(given: Given) -> Object:
 
 
 def _config(claim: Object, given: Sequence[Given]) -> list[Object]:
-    """Of the classes first, each once, then the claim's own, as far as they are about what was chosen."""
+    """Collects the configuration for the chosen devices: each class's once, then the claim's own."""
     spec = claim["spec"].get("devices") or {}
     chosen = {one.wish.name: one.wish for one in given}
     classes: dict[str, list[Wish]] = {}
@@ -191,12 +199,12 @@ def _config(claim: Object, given: Sequence[Given]) -> list[Object]:
 
 
 def has_choice(claim: Object) -> bool:
-    """Whether a request names alternatives."""
+    """Returns whether any request lists alternatives."""
     return any("firstAvailable" in one for one in (claim["spec"].get("devices") or {}).get("requests") or ())
 
 
 def preference(claim: Object, chosen: Container[str]) -> int:
-    """Points for the alternatives that a claim gets, by their names: most for the first of a request."""
+    """Scores the chosen alternatives. The first alternative of a request scores highest."""
     return sum(
         _MOST_ALTERNATIVES - place
         for request in (claim["spec"].get("devices") or {}).get("requests") or ()
@@ -206,7 +214,7 @@ def preference(claim: Object, chosen: Container[str]) -> int:
 
 
 def _node_selector(given: Sequence[Given], node: str) -> v1.NodeSelector | None:
-    """Where the devices can be used; None if that is everywhere."""
+    """Returns the selector for the nodes that can use the devices, or None if all nodes can."""
     term: Object = {}
     for one in given:
         place = one.device.place

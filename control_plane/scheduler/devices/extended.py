@@ -1,7 +1,7 @@
-"""Extended resources that DeviceClasses stand for.
+"""Translates extended resource requests into ResourceClaims. It does no I/O.
 
-A pod that asks for ``example.com/gpu: 1`` may go to a node that has no such resource of its own, if the class
-finds a device there: the scheduler claims it for the pod. Pure.
+A pod that requests ``example.com/gpu: 1`` can run on a node without that resource if a DeviceClass provides a
+matching device there. The scheduler then creates a claim for the pod.
 
 Source: k8s.io/kubernetes/pkg/scheduler/framework/plugins/dynamicresources/extendeddynamicresources.go,
 k8s.io/dynamic-resource-allocation/deviceclass/extendedresourcecache.
@@ -25,7 +25,7 @@ from control_plane.api.resource_claims import CLASS_PREFIX, EXTENDED_ANNOTATION,
 
 
 def by_resource(classes: Iterable[Object]) -> dict[str, Object]:
-    """Of several classes for one resource the newest counts: one takes the place of another that way."""
+    """Maps extended resources to DeviceClasses. The newest wins, so that a class can be replaced."""
     found: dict[str, Object] = {}
     for one in sorted(classes, key=name_of, reverse=True):
         found[CLASS_PREFIX + name_of(one)] = one
@@ -40,16 +40,16 @@ def _made(one: Object) -> str:
 
 
 class Wanted(NamedTuple):
-    """What a claim asks for, and which of it each container gets, as the pod's status says it."""
+    """The requests of a generated claim, and their mapping to containers for the pod's status."""
 
     requests: list[Object]
     mappings: list[v1.ContainerExtendedResourceRequest]
 
 
 def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
-    """``classes``: by the resources that have to be claimed.
+    """Builds device requests for the extended resources that are the keys of ``classes``.
 
-    Init containers are over when others start, and use the devices of those first.
+    Init containers exit before later containers start, so they reuse those containers' devices first.
     """
     spec = pod["spec"]
     inits = len(spec.get("initContainers") or ())
@@ -82,7 +82,7 @@ def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
                 }
                 (extra if brief[index] else lasting)[index] = made
                 users.append((index, made))
-        # They run one after the other: the largest extra is enough for all.
+        # Init containers run one at a time, so the largest extra request is enough for all.
         largest = max(extra.values(), key=lambda one: int(one["exactly"]["count"]), default=None)
         requests += [*([largest] if largest is not None else []), *lasting.values()]
         for index, request in users:
@@ -98,7 +98,7 @@ def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
 
 
 def claim_for(pod: v1.Pod, requests: list[Object]) -> Object:
-    """Not made yet: it has no name, and a UID that nobody else knows."""
+    """Builds the ResourceClaim to create. It has no name yet, and a temporary UID."""
     return {
         "metadata": {
             "generateName": f"{name_of(pod)}-extended-resources-",

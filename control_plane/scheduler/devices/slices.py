@@ -1,6 +1,6 @@
-"""Devices as their drivers publish them: pools, put together out of ResourceSlices, and who reaches what.
+"""Assembles ResourceSlices into device pools and finds the devices that each node can access.
 
-A pool counts in its newest generation, and only once all of its slices are there.
+Only the newest generation of a pool is used, and only when all of its slices are present.
 
 Source: k8s.io/dynamic-resource-allocation/structured (pools).
 """
@@ -22,6 +22,8 @@ INVALID: Final = "invalid"
 
 
 class DeviceId(NamedTuple):
+    """Identifies a device within the cluster."""
+
     driver: str
     pool: str
     name: str
@@ -31,13 +33,16 @@ class DeviceId(NamedTuple):
 
 
 def full_name(name: str, driver: str) -> str:
-    """Names of attributes and capacities without a domain have the driver's."""
+    """Qualifies an attribute or capacity name with the driver's domain if it has none."""
     return name if "/" in name else f"{driver}/{name}"
 
 
 class Device(msgspec.Struct, eq=False):
-    """``place``: what says on which nodes it is, the device itself or its slice. Attributes and capacities go
-    by their full names; a capacity comes with the name that it was published under."""
+    """A published device, with cached selector results.
+
+    ``place`` holds the node selection fields, from the device or its slice. Attributes and capacities are
+    keyed by qualified name. Each capacity also keeps its published name.
+    """
 
     id: DeviceId
     spec: Object
@@ -51,14 +56,14 @@ class Device(msgspec.Struct, eq=False):
     _selected: dict[str, bool | str] = msgspec.field(default_factory=dict)
 
     def selected(self, expression: str) -> bool | str:
-        """Whether a selector wants it, or why nobody can tell. It is asked once."""
+        """Returns whether a CEL selector matches, or an error message. The result is cached."""
         found = self._selected.get(expression)
         if found is None:
             found = self._selected[expression] = self._select(expression)
         return found
 
     def _select(self, expression: str) -> bool | str:
-        # Only now: a scheduler of a cluster without devices does without expressions.
+        # Imported late so that clusters without devices never load CEL.
         from control_plane.lib.cel import devices as selectors
         from control_plane.lib.cel.errors import CompileError, EvaluationError
 
@@ -73,7 +78,10 @@ class Device(msgspec.Struct, eq=False):
 
 
 class Pool(msgspec.Struct, eq=False):
-    """``consumers``: its devices that take from the counters. ``problem``: why none is given away."""
+    """A resource pool with its shared counters and the devices that consume them.
+
+    ``problem`` says why no device can be allocated from it, or is empty.
+    """
 
     name: str
     counters: Counters
@@ -82,7 +90,7 @@ class Pool(msgspec.Struct, eq=False):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """What one node reaches of a pool."""
+    """The devices of a pool that one node can access."""
 
     pool: Pool
     devices: tuple[Device, ...]
@@ -98,7 +106,7 @@ def _counters(sets: Iterable[Object], name: str) -> Counters:
 
 
 def _reaches(place: Object, node: v1.Node) -> bool:
-    """Whether a slice, or a device, is there for a node."""
+    """Returns whether a slice or device is available on a node."""
     if place.get("nodeName"):
         return bool(place["nodeName"] == name_of(node))
     terms = (place.get("nodeSelector") or {}).get("nodeSelectorTerms") or ()
@@ -112,7 +120,7 @@ def read_devices(slice_: Object, rules: Iterable[Object] = ()) -> tuple[Device, 
     for device in spec.get("devices") or ():
         id_ = DeviceId(driver, pool, device["name"])
         taints = [rule["spec"]["taint"] for rule in rules if device_taints.selects(rule, *id_)]
-        # What names the driver's domain itself counts more than the short form.
+        # A fully qualified name takes precedence over its short form.
         attributes, capacity = (
             sorted((device.get(field) or {}).items(), key=lambda item: "/" in item[0])
             for field in ("attributes", "capacity")
@@ -135,7 +143,7 @@ def read_devices(slice_: Object, rules: Iterable[Object] = ()) -> tuple[Device, 
 
 
 class Slices:
-    """What all nodes reach. Slices that did not change are not read again."""
+    """Caches the devices that each node can access. Unchanged slices are not parsed again."""
 
     def __init__(
         self, slices: Callable[[], Iterable[Object]] = tuple, rules: Callable[[], Iterable[Object]] = tuple
@@ -144,19 +152,22 @@ class Slices:
         self._read: dict[ObjectKey, tuple[tuple[str, str], tuple[Device, ...]]] = {}
         self._is_current = False
         self._version = -1
-        #: Devices by their slice, with their pool; those of one node by its name, and those of several.
+        #: Each slice's devices and pool. Node-local slices are keyed by node name.
         self._local: dict[str, list[tuple[int, Pool, tuple[Device, ...]]]] = {}
         self._wide: list[tuple[int, Pool, tuple[Device, ...]]] = []
         self._parts: dict[str, tuple[Part, ...]] = {}
 
     def changed(self, *, rules: bool = False) -> None:
-        """``rules``: it was a rule about taints, not a slice."""
+        """Invalidates the cache. ``rules`` means that a DeviceTaintRule changed, not a slice."""
         self._is_current = False
         if rules:
             self._read.clear()
 
     def at(self, node: v1.Node, version: int) -> tuple[Part, ...]:
-        """``version``: of the nodes' labels. Pools that have to prepare devices first come last."""
+        """Returns a node's devices by pool. Pools with binding conditions come last.
+
+        ``version`` must change whenever node labels do.
+        """
         if not self._is_current:
             self._gather()
         if version != self._version or not self._is_current:
