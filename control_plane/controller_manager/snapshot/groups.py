@@ -44,6 +44,7 @@ class Groups(SnapshotReconciler):
     """Reconciles VolumeGroupSnapshots and their contents. ``look_at`` enqueues a member snapshot."""
 
     reference_field = "volumeGroupSnapshotRef"
+    class_resource = GROUP_CLASSES
     class_field = "volumeGroupSnapshotClassName"
 
     def __init__(
@@ -172,33 +173,24 @@ class Groups(SnapshotReconciler):
             await self._make_members(group, content)
         await self._write_status(group, group_rules.status_of(group, content))
 
-    async def _with_class(self, group: Object) -> tuple[Object, Object]:
-        """Returns the group and its class, setting the default class if it has none.
+    def _class_not_found(self, name: str) -> rules.Fault:
+        message = (
+            "failed to get group snapshot class with error "
+            f'{GROUP_CLASSES.resource}.{GROUP_CLASSES.group} "{name}" not found'
+        )
+        return rules.Fault("GetGroupSnapshotClassFailed", message, unready=False)
 
-        Raises: Fault.
-        """
-        name = group["spec"].get("volumeGroupSnapshotClassName")
-        if name:
-            found = await self._store.find(GROUP_CLASSES, name)
-            if found is None:
-                message = (
-                    "failed to get group snapshot class with error "
-                    f'{GROUP_CLASSES.resource}.{GROUP_CLASSES.group} "{name}" not found'
-                )
-                raise rules.Fault("GetGroupSnapshotClassFailed", message, unready=False)
-            return group, found
+    def _default_class(self, group: Object) -> Object:
         try:
             source = self._volumes_of(group)[0]["spec"].get("csi")
             if not source:
                 raise ValueError(
                     f"snapshotting non-CSI volumes is not supported, group snapshot:{key_of(group)}"
                 )
-            found = group_rules.default_class(self._classes.lister.list(), source["driver"])
+            return group_rules.default_class(self._classes.lister.list(), source["driver"])
         except ValueError as error:
             message = f"Failed to set default group snapshot class with error {error}"
             raise rules.Fault("SetDefaultGroupSnapshotClassFailed", message, unready=False) from error
-        patch = {"spec": {"volumeGroupSnapshotClassName": name_of(found)}}
-        return await self._store.patch(GROUP_SNAPSHOTS, group, patch), found
 
     def _volumes_of(self, group: Object) -> list[Object]:
         """Returns the PVs of the selected PVCs, sorted by PVC name. There is at least one.

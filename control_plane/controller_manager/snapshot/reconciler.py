@@ -5,7 +5,8 @@ from __future__ import annotations
 import abc
 from typing import Final
 
-from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, uid_of
+from control_plane.api.meta import Object, ObjectKey, is_deleting, key_of, name_of, uid_of
+from control_plane.api.resources import GroupVersionResource
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
@@ -26,6 +27,7 @@ class SnapshotReconciler(abc.ABC):
     reference_field: str
     #: The field in the spec of both kinds that names the snapshot class.
     class_field: str
+    class_resource: GroupVersionResource
 
     def __init__(
         self, context: ControllerContext, name: str, store: Store, snapshots: Informer, contents: Informer
@@ -65,6 +67,25 @@ class SnapshotReconciler(abc.ABC):
         if name := snapshot["spec"].get(self.class_field):
             spec[self.class_field] = name
         return await self._store.patch(self._contents.resource, content, {"spec": spec})
+
+    async def _with_class(self, snapshot: Object) -> tuple[Object, Object]:
+        """Returns the snapshot and its class, setting the default class if it has none."""
+        if name := snapshot["spec"].get(self.class_field):
+            found = await self._store.find(self.class_resource, name)
+            if found is None:
+                raise self._class_not_found(name)
+            return snapshot, found
+        default = self._default_class(snapshot)
+        patch = {"spec": {self.class_field: name_of(default)}}
+        return await self._store.patch(self._snapshots.resource, snapshot, patch), default
+
+    @abc.abstractmethod
+    def _class_not_found(self, name: str, /) -> rules.Fault:
+        """Returns upstream's error for a snapshot class that does not exist."""
+
+    @abc.abstractmethod
+    def _default_class(self, snapshot: Object, /) -> Object:
+        """Returns the default class of the source volume's driver, or raises the error to report."""
 
     @abc.abstractmethod
     async def _sync_content(self, content: Object, /) -> None:

@@ -45,6 +45,7 @@ class Snapshots(SnapshotReconciler):
     """
 
     reference_field = "volumeSnapshotRef"
+    class_resource = SNAPSHOT_CLASSES
     class_field = "volumeSnapshotClassName"
 
     def __init__(self, context: ControllerContext, *, with_groups: bool = False) -> None:
@@ -160,29 +161,20 @@ class Snapshots(SnapshotReconciler):
         await self._write_status(snapshot, content)
         await self._free_claim(snapshot)
 
-    async def _with_class(self, snapshot: Object) -> tuple[Object, Object]:
-        """Returns the snapshot and its class, setting the default class if it has none.
+    def _class_not_found(self, name: str) -> rules.Fault:
+        message = (
+            "Failed to get snapshot class with error "
+            f'volumesnapshotclass.snapshot.storage.k8s.io "{name}" not found'
+        )
+        return rules.Fault("GetSnapshotClassFailed", message, unready=False)
 
-        Raises: Fault.
-        """
-        name = snapshot["spec"].get("volumeSnapshotClassName")
-        if name:
-            found = await self._store.find(SNAPSHOT_CLASSES, name)
-            if found is None:
-                message = (
-                    "Failed to get snapshot class with error "
-                    f'volumesnapshotclass.snapshot.storage.k8s.io "{name}" not found'
-                )
-                raise rules.Fault("GetSnapshotClassFailed", message, unready=False)
-            return snapshot, found
+    def _default_class(self, snapshot: Object) -> Object:
         try:
             volume = self._volume(snapshot)
         except ValueError as error:
             message = f"Failed to set default snapshot class with error {error}"
             raise rules.Fault("SetDefaultSnapshotClassFailed", message, unready=False) from error
-        found = rules.default_class(self._classes.lister.list(), volume["spec"]["csi"]["driver"])
-        patch = {"spec": {"volumeSnapshotClassName": name_of(found)}}
-        return await self._store.patch(SNAPSHOTS, snapshot, patch), found
+        return rules.default_class(self._classes.lister.list(), volume["spec"]["csi"]["driver"])
 
     def _volume(self, snapshot: Object) -> Object:
         """Returns the PV of the snapshot's source PVC.
