@@ -261,7 +261,7 @@ class Devices:
         if state is None and since:
             late = self._now() - parse_time(since) > timedelta(seconds=args.binding_seconds)
             state = "device binding timeout" if late else None
-        return here & False if state else ~here
+        return here | True if state else ~here
 
     def idle(self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs) -> Object | None:
         """Returns an allocated claim that keeps the pod off some nodes and has no other consumer."""

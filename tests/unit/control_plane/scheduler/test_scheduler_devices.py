@@ -346,3 +346,22 @@ def test_devices_that_have_to_be_prepared_say_when_they_are() -> None:
     ]
     assert "binding failed: reason=No" in (readiness(claim) or "")
     assert resource_claims.allocation_of(claim)
+
+
+@pytest.mark.parametrize("cause", ["failure", "timeout"])
+def test_a_claim_whose_device_did_not_bind_fits_no_node_and_can_be_deallocated(cause: str) -> None:
+    slow = device("x", bindingConditions=["Ready"], bindingFailureConditions=["Broken"])
+    world = World([slice_("a", slow, allNodes=True)])
+    world.claim("c", request())
+    allocation = world.allocate("a")["c"]
+    assert world.refused() == {}
+    assert world.devices.idle(world.pod(), world.table, ARGS) is None
+    if cause == "timeout":
+        allocation["allocationTimestamp"] = "2000-01-01T00:00:00Z"
+    else:
+        broken = [{"type": "Broken", "status": "True"}]
+        world.claims["c"]["status"]["devices"] = [
+            {"driver": DRIVER, "pool": "a", "device": "x", "conditions": broken}
+        ]
+    assert world.refused() == {NOT_HERE: 2}
+    assert world.devices.idle(world.pod(), world.table, ARGS) is world.claims["c"]
