@@ -53,3 +53,10 @@ def test_every_line_of_a_pod_is_there_once_with_its_names(
         lambda found: {("cp1", "kube-apiserver"), ("w1", "kubelet"), ("w1", "containerd")} <= found,
         what="journals of all nodes",
     )
+
+
+def test_a_long_journal_message_arrives_whole(cluster: Cluster, store: log_stores.Loki) -> None:
+    message = "long" * 2000
+    fields = f"OBJECT_SYSTEMD_UNIT=kubelet.service MESSAGE={message}"
+    cluster.on("w1", f"printf '%s\\n' {fields} | logger --journald")
+    eventually(lambda: any(text == message for text, _ in list(store.lines)), what="the long message")
