@@ -1,6 +1,6 @@
-"""Writes requirements/: the packages of both sides, each at one version, with the hashes of its files.
+"""Writes the lock files in requirements/ for the admin host and the nodes, with versions and hashes.
 
-Run ``make lock`` after a change of a dependency, and now and then for what these depend on.
+Run ``make lock`` after changing a dependency, and periodically to update transitive ones.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def main() -> None:
     extras = itertools.chain.from_iterable(project["optional-dependencies"].values())
     everything = "\n".join([*project["dependencies"], *extras])
     FOLDER.mkdir(exist_ok=True)
-    # One resolution for all, so that both sides have the versions that the tests ran with.
+    # Resolve everything together, so that the admin host and the nodes get the tested versions.
     overridden = re.findall(r"^[\w-]+", OVERRIDES.read_text(), re.MULTILINE)
     versions = _compile(everything, "--overrides", str(OVERRIDES)).splitlines()
     together = FOLDER / ".together"

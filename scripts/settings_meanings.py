@@ -1,4 +1,4 @@
-"""What each setting means, section by section of docs/settings.md; `settings_page` writes it."""
+"""The description of each setting, by section. `settings_page` renders docs/settings.md from it."""
 
 from __future__ import annotations
 

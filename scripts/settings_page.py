@@ -1,7 +1,6 @@
-"""Writes docs/settings.md: run ``python -m scripts.settings_page`` after a change of a setting.
+"""Writes docs/settings.md. Run ``python -m scripts.settings_page`` after changing a setting.
 
-Names, defaults and values are the schema's (`kubeforge.config.schema`); what each setting means stands in
-`settings_meanings`.
+Names, defaults and values come from `kubeforge.config.schema`, and descriptions from `settings_meanings`.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ PAGE = Path(__file__).parents[1] / "docs/settings.md"
 
 
 def fields(kind: type[msgspec.Struct], prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """Name, type and default of each setting, those of groups dotted."""
+    """Yield each setting's dotted name, type and default."""
     hints = typing.get_type_hints(kind, include_extras=True)
     for field in msgspec.structs.fields(kind):
         own_table = field.type is kubelets.KubeletSettings
@@ -38,7 +37,10 @@ def fields(kind: type[msgspec.Struct], prefix: str = "") -> Iterator[tuple[str, 
 
 
 def render() -> str:
-    """Return the page. Raises: KeyError for a setting of no section, or a section's that there is not."""
+    """Return the page.
+
+    Raises: KeyError for an undocumented setting, or a documented one that does not exist.
+    """
     left = {name for name, _, _ in fields(schema.ClusterSettings)}
     parts = [meanings.HEAD]
     for section in meanings.SECTIONS:

@@ -15,7 +15,9 @@ OLDEST = (1, 34)
 
 
 class UpstreamSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """`components` applies to every machine that has no entry in `machines`.
+    """Selects the components that run upstream's binaries, and where those come from.
+
+    `components` applies to every machine that has no entry in `machines`.
 
     The binaries are in the directory `path`. Without one, they come from the release archive of `version`.
     """

@@ -1,5 +1,4 @@
-"""Machines and cluster settings as frozen values, and what follows from them (who runs etcd, the API's
-address)."""
+"""The immutable model of machines and settings, with derived facts such as the etcd members."""
 
 from __future__ import annotations
 
@@ -17,9 +16,9 @@ CONTROL_PLANE_TAINT = {"key": "node-role.kubernetes.io/control-plane", "value": 
 
 
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
-    """What the operator named: inventories as for `ansible -i`, and how vaults are opened.
+    """The inventories that the user named, as for `ansible -i`, and the vault password options.
 
-    `ask_vault_password` None asks when a vault is met, no file has its password and somebody is there.
+    If `ask_vault_password` is None, an interactive run prompts for a vault that no password file opens.
     """
 
     paths: tuple[str, ...]
@@ -28,8 +27,10 @@ class Sources(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """One machine as the inventory has it; `variables` are its Ansible variables, ours decoded besides.
-    `size` is that of a local pool, `second` its address of the other IP family where it is known."""
+    """A machine in the inventory, with its Ansible `variables` and the decoded KubeForge ones.
+
+    `size` comes from its local pool. `second` is its address in the other IP family, if known.
+    """
 
     name: str
     address: str
@@ -60,8 +61,11 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Inventory(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole inventory; `others` are hosts in groups that are not ours, left alone. `counts` are those of
-    the pools as they were written: `kubeforge watch` may have changed them since."""
+    """The cluster's settings and machines.
+
+    `others` are ignored hosts in unrelated groups. `counts` has the pool sizes as written, before any scaling
+    by `kubeforge watch`.
+    """
 
     path: Path
     settings: schema.ClusterSettings
@@ -107,7 +111,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def api_host(self) -> str:
-        """The name or address under which everyone reaches the API."""
+        """The name or address at which all clients reach the API."""
         api = self.settings.api
         if api.host:
             return api.host
@@ -129,7 +133,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def node_extras(self) -> tuple[str, ...]:
-        """Extras of this project that machines install: a cloud's client library, and what sends traces."""
+        """The project's extras that nodes need, for the cloud's client library and for tracing."""
         settings = self.settings
         kubelets = [machine.kubelet for machine in self.machines]
         kubelets += [pool.kubelet for pool in settings.cloud.pools]
@@ -153,7 +157,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         return dns.service_address(self.settings.dns, self.settings.service_cidr.first)
 
     def node_taints(self, machine: Machine) -> tuple[Mapping[str, str], ...]:
-        """Taints a node registers with: its own, else the control plane's where workers exist to run pods."""
+        """Return a node's configured taints, or the control-plane taint if there are workers to run pods."""
         if machine.taints is not None:
             return machine.taints
         dedicated = "control_plane" in machine.groups and "workers" not in machine.groups and self.workers

@@ -1,7 +1,7 @@
-"""The stages of `kubeforge up`, in order: the only place where they meet.
+"""The stages of `kubeforge up` in order. This is the only place that connects them.
 
-Each takes what the earlier ones returned and adds its own frozen result; nothing is mutated across stages.
-All are idempotent, so that a run that stopped anywhere is finished by the next one.
+Each stage takes the earlier results and adds its own immutable one. All are idempotent, so the next run
+finishes an interrupted one.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from kubeforge.state.remote import renewals, session
 
 
 class Context(msgspec.Struct, frozen=True, kw_only=True):
-    """What every stage may use; `held` is the hold on the cluster that all operators share."""
+    """What every stage may use. `held` is the cluster-wide lock that administrators share."""
 
     state: states.ClusterState
     reporter: progress.Reporter
@@ -57,9 +57,11 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What the stages returned so far; `inventory` is complete once machines are provisioned. Those that are
-    `leaving` are not in it, but in a cloud. Of others, those `departing` leave the cluster before any that
-    stays is changed, and `departing_last` once new nodes are there for their pods."""
+    """The results of the stages so far. `inventory` is complete once machines are provisioned.
+
+    `leaving` names cloud machines that are no longer in the inventory. `departing` members are removed before
+    any other machine changes, and `departing_last` once new nodes can take their pods.
+    """
 
     inventory: model.Inventory
     leaving: tuple[str, ...] = ()
@@ -85,8 +87,11 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """One step of the pipeline: `run` returns the outcome with its own result added, `note` says it in a few
-    words. A stage that is not `needed` is passed over in silence."""
+    """One step of the pipeline.
+
+    `run` returns the outcome with its result added, and `note` summarizes it. A stage that is not `needed` is
+    skipped silently.
+    """
 
     name: str
     run: Callable[[Context, Outcome], Outcome]
@@ -99,13 +104,13 @@ def _with(outcome: Outcome, **results: Any) -> Outcome:
 
 
 def read(context: Context, outcome: Outcome) -> Outcome:
-    """Have the settings' add-ons and images at hand before anything is changed."""
+    """Load the add-ons and locate the image archives before anything is changed."""
     archives.paths(outcome.inventory)
     return _with(outcome, sources=extension_sources.read(outcome.inventory))
 
 
 def provision(context: Context, outcome: Outcome) -> Outcome:
-    """Make machines exist."""
+    """Create or start the machines."""
     provider = provisioning.provider(outcome.inventory, context.state)
     if provider is None:
         return outcome
@@ -124,7 +129,7 @@ def provision(context: Context, outcome: Outcome) -> Outcome:
     remade = [machine.name for machine in present if before.get(machine.name, "") != machine.identity]
     if new or remade:
         ansible.forget_connections(context.state)
-    # The node of a machine that vanished would keep its identity under the new one.
+    # Delete the Nodes of recreated machines, which would keep the old machine's identity.
     drain.forget(context.state, [name for name in remade if name in before])
     return _with(
         outcome,
@@ -134,10 +139,10 @@ def provision(context: Context, outcome: Outcome) -> Outcome:
 
 
 def check_machines(context: Context, outcome: Outcome) -> Outcome:
-    """Find out what the machines are and refuse those that are not fit."""
-    example_addresses.refuse(outcome.inventory)  # the lock would be taken there, too
+    """Gather facts and run the preflight checks."""
+    example_addresses.refuse(outcome.inventory)  # before locking would connect to them
     if context.held:
-        context.held.join(outcome.inventory.control_plane)  # those that were just made
+        context.held.join(outcome.inventory.control_plane)  # includes newly created machines
     own = identity.own(context.state)
     found = preflight.run(outcome.inventory, context.state.known_hosts, context.reporter.step, own)
     told = next((fact.identity.cluster for fact in found.values() if fact.identity), None)
@@ -171,9 +176,9 @@ def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
 
 
 def depart(context: Context, outcome: Outcome) -> Outcome:
-    """Take machines out of the cluster that are not in the inventory as they were."""
+    """Remove machines that were dropped from the inventory, or whose roles or address changed."""
     _leave(context, outcome, outcome.departing)
-    # Those that join anew have nothing any more of what was found on them.
+    # Machines that rejoin have been reset, so their facts are stale.
     again = {
         member.name: preflight.ask(machine, context.state.known_hosts)
         for member in outcome.departing
@@ -194,7 +199,7 @@ def _leave(context: Context, outcome: Outcome, leaving: tuple[members.Member, ..
 
 
 def make_pki(context: Context, outcome: Outcome) -> Outcome:
-    """Make and renew keys and certificates."""
+    """Create and renew keys and certificates."""
     if context.state.is_new:
         states.write_atomic(context.state.unborn, "")
     renewals.take_over(outcome.inventory, context.state, context.now)
@@ -206,7 +211,7 @@ def make_pki(context: Context, outcome: Outcome) -> Outcome:
 
 
 def make_bundle(context: Context, outcome: Outcome) -> Outcome:
-    """Make what the nodes need to be offline."""
+    """Build the bundles that let nodes install offline."""
     target_of = targets(outcome)
     made = bundle.run(
         list(target_of.values()),
@@ -239,7 +244,7 @@ def upgrade_etcd(context: Context, outcome: Outcome) -> Outcome:
 
 
 def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
-    """Bring this release to the machines that run another one, so that the cluster works on."""
+    """Roll out this release to the machines that run another one."""
     assert outcome.upgrade is not None
     _publish(context, outcome)
     changed = upgrade.run(
@@ -249,8 +254,7 @@ def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
 
 
 def run_converge(context: Context, outcome: Outcome) -> Outcome:
-    """Bring machines to what the roles say; addons go in as soon as the API answers, because kubelets wait
-    for them."""
+    """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
     _publish(context, outcome)
     _move_data(context, outcome)
     stop = threading.Event()
@@ -281,7 +285,7 @@ def _roll_out(context: Context, outcome: Outcome) -> converge.Result:
 
 
 def _publish(context: Context, outcome: Outcome) -> None:
-    """Before any machine works with its keys: nobody's computer is the only place that has them."""
+    """Copy the state to the control plane before its keys are used, so they are never only local."""
     members.join(context.state, outcome.inventory)
     backups.seal(outcome.inventory.settings, context.state)
     if backups.lacks_keys(outcome.inventory.settings, context.state):
@@ -290,12 +294,12 @@ def _publish(context: Context, outcome: Outcome) -> None:
             f"passphrase: {encryption.HINT}"
         )
     if context.held:
-        context.held.join(outcome.inventory.control_plane)  # also those that have just left and join anew
+        context.held.join(outcome.inventory.control_plane)  # includes machines that rejoin
         context.held.publish(outcome.inventory.settings.name, new=True)
 
 
 def _move_data(context: Context, outcome: Outcome) -> None:
-    """One machine with the embedded store goes over to etcd before others join it there."""
+    """Migrate the control-plane machine from SQLite to etcd before other members join."""
     inventory, own = outcome.inventory, identity.own(context.state)
     if not any(immutable_settings.moves(inventory, fact) for fact in outcome.facts.values()):
         return
@@ -313,17 +317,17 @@ def _move_data(context: Context, outcome: Outcome) -> None:
 
 
 def update_packages(context: Context, outcome: Outcome) -> Outcome:
-    """Bring the distribution's updates."""
+    """Install the distribution's updates."""
     return _with(outcome, updated=os_updates.run(outcome.inventory, context.state, context.reporter.step))
 
 
 def carry_images(context: Context, outcome: Outcome) -> Outcome:
-    """Bring the images of archives to the nodes that lack them."""
+    """Load the archives' images on the nodes that lack them."""
     return _with(outcome, images=archives.run(outcome.inventory, context.state, context.reporter.step))
 
 
 def apply_addons(context: Context, outcome: Outcome) -> Outcome:
-    """Put the cluster's own objects into the API and label the nodes."""
+    """Apply the built-in objects and label the nodes."""
     token = outcome.pki.bootstrap_token if outcome.pki else ""
     changed = addons.run(outcome.inventory, context.state, token, context.reporter.step)
     pki.joined(context.state)
@@ -334,24 +338,24 @@ def apply_addons(context: Context, outcome: Outcome) -> Outcome:
 
 
 def run_verify(context: Context, outcome: Outcome) -> Outcome:
-    """Prove that the cluster does its job."""
+    """Verify that the cluster works."""
     return _with(outcome, verify=verify.run(outcome.inventory, context.state, context.reporter.step))
 
 
 def retire(context: Context, outcome: Outcome) -> Outcome:
-    """Empty the nodes that are no longer asked for, or otherwise, and delete their machines.
+    """Drain surplus and outdated nodes, and delete their machines.
 
-    It is last, so that new ones do the work by then.
+    This runs late, so that their replacements are already working.
     """
     if outcome.departing_last:
         _leave(context, outcome, outcome.departing_last)
-        # Those that stay let their traffic through until now.
+        # The remaining machines still allow traffic from the removed ones.
         _roll_out(context, outcome)
     gone = {member.name for member in outcome.departing_last}
     if leaving := [name for name in outcome.leaving if name not in gone]:
         _delete(context, outcome.inventory, leaving)
     if context.held:
-        # Other operators know by it which machines there are.
+        # Publish the new membership for other administrators.
         context.held.publish(outcome.inventory.settings.name, new=False)
     return outcome
 
@@ -370,7 +374,7 @@ def _delete(context: Context, inventory: model.Inventory, leaving: Sequence[str]
 
 
 def extend(context: Context, outcome: Outcome) -> Outcome:
-    """Bring the add-ons to what the settings list, now that the cluster is proven to work."""
+    """Reconcile the configured add-ons."""
     result = extensions.run(outcome.sources, context.state, context.reporter.step)
     for note in result.notes:
         context.reporter.note(f"warning: {note}")
@@ -378,7 +382,7 @@ def extend(context: Context, outcome: Outcome) -> Outcome:
 
 
 def _has_extensions(outcome: Outcome, *, first: bool) -> bool:
-    """Whether add-ons are to be looked after, `first` those of clusters that get network or proxy by them."""
+    """Return whether add-ons are due at this point. They go `first` if they provide networking."""
     comes_first = network_plugins.comes_by_addon(outcome.inventory.settings)
     return comes_first == first and bool(outcome.sources or outcome.extended)
 
@@ -426,7 +430,7 @@ STAGES = (
         "converge",
         run_converge,
         _converge_note,
-        # The upgrade has done it all, but for machines that were not there yet.
+        # An upgrade has already converged all machines except new ones.
         needed=lambda o: not (o.upgrade and o.upgrade.complete(o.inventory)),
     ),
     Stage(
@@ -471,9 +475,9 @@ def run(
     *,
     packages: bool = False,
 ) -> Outcome:
-    """Run `stages` in order; with `packages` the distribution's updates too.
+    """Run `stages` in order. With `packages`, also install the distribution's updates.
 
-    Raises: errors.KubeforgeError from the first that fails; the reporter has been told which.
+    Raises: errors.KubeforgeError from the first stage that fails, after reporting the failure.
     """
     outcome = Outcome(inventory=inventory, packages=packages)
     for stage in stages:
@@ -493,7 +497,7 @@ def run(
 
 
 def up_to(name: str) -> tuple[Stage, ...]:
-    """Return the stages up to and with `name`.
+    """Return the stages up to and including `name`.
 
     Raises: errors.UsageError for an unknown name.
     """

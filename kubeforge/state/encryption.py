@@ -1,7 +1,7 @@
-"""What leaves the operator's computer with keys in it is sealed with a passphrase, in Ansible's vault format:
-`ansible-vault decrypt` opens it without KubeForge.
+"""Encrypts keys that leave the admin host with a passphrase, in Ansible's vault format.
 
-The passphrase is never an argument, which other users of the computer could read.
+`ansible-vault decrypt` can open them without KubeForge. The passphrase is never a command-line argument,
+which other users could read.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ HINT = f"set {VARIABLE} to the passphrase, or {FILE_VARIABLE} to a file that con
 
 
 def passphrase(environment: Mapping[str, str] = os.environ) -> str:
-    """Return the operator's passphrase, "" when there is none.
+    """Return the configured passphrase, or an empty string.
 
     Raises: errors.StateError when the file that should hold it cannot be read, or is empty.
     """
@@ -47,14 +47,20 @@ def is_sealed(data: bytes) -> bool:
 
 
 def seal(data: bytes, passphrase: str) -> bytes:
-    """Raises: errors.StateError without a passphrase."""
+    """Encrypt data as an Ansible vault.
+
+    Raises: errors.StateError without a passphrase.
+    """
     from ansible.parsing import vault
 
     return bytes(_vault(passphrase).encrypt(data, vault.VaultSecret(passphrase.encode())))
 
 
 def unseal(data: bytes, passphrase: str) -> bytes:
-    """Raises: errors.StateError: the passphrase is a wrong one, or `data` is no vault."""
+    """Decrypt an Ansible vault.
+
+    Raises: errors.StateError if the passphrase is wrong or `data` is not a vault.
+    """
     from ansible.errors import AnsibleError
 
     if not is_sealed(data):
@@ -66,7 +72,7 @@ def unseal(data: bytes, passphrase: str) -> bytes:
 
 
 def _vault(passphrase: str) -> vault.VaultLib:
-    # Ansible takes a third of a second to load, and most verbs need no vault.
+    # Ansible takes a third of a second to import, and most commands need no vault.
     from ansible.parsing import vault
 
     if not passphrase:

@@ -1,6 +1,6 @@
-"""Whose machine is this: a cluster's identity, in its state folder and on each of its machines.
+"""A cluster's identity, which is stored in its state directory and on each of its machines.
 
-The name of a cluster is for people, and two can have the same. The id is made once, by the first `up`.
+Names need not be unique, so the first `up` generates an ID.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from kubeforge.state import local as states
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What the state folder knows: who made the cluster, and when; `hardened`: with the defaults of
-    `kubeforge.config.hardening`."""
+    """A cluster's ID, name, creator and creation time.
+
+    `hardened` means that it was created with the defaults of `kubeforge.config.hardening`.
+    """
 
     id: str
     name: str
@@ -30,7 +32,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """`/etc/kubeforge/machine.json`."""
+    """The content of `/etc/kubeforge/machine.json`: a machine's cluster, roles and release."""
 
     cluster: Cluster
     role: str
@@ -38,7 +40,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def release(text: str) -> str:
-    """Return the release that `machine.json` tells, "" for an older machine's or none."""
+    """Return the release in `machine.json`, or an empty string if the text is missing or invalid."""
     try:
         return msgspec.json.decode(text, type=Machine).release
     except msgspec.DecodeError:
@@ -46,19 +48,21 @@ def release(text: str) -> str:
 
 
 class Own(msgspec.Struct, frozen=True):
-    """How machines of this cluster are known: by its id; older ones by their authorities' certificates, of
-    which these are the checksums."""
+    """Identifies this cluster's machines: by its ID, or older ones by CA certificate checksums."""
 
     id: str = ""
     authorities: frozenset[str] = frozenset()
 
 
 NOBODY = Own()
-"""Of a cluster that no machine is in yet."""
+"""Matches no machine, for a cluster that has none yet."""
 
 
 def read(state: states.ClusterState) -> Cluster | None:
-    """Raises: errors.StateError when the file is damaged."""
+    """Return the cluster's identity, or None if it has none yet.
+
+    Raises: errors.StateError when the file is damaged.
+    """
     try:
         return msgspec.json.decode(state.identity.read_bytes(), type=Cluster)
     except FileNotFoundError:
@@ -93,7 +97,7 @@ def own(state: states.ClusterState) -> Own:
 def ensure(
     state: states.ClusterState, name: str, now: datetime.datetime, told: Cluster | None = None
 ) -> Cluster:
-    """Return the cluster's identity; a new one is made, or taken over from what its machines have `told`."""
+    """Return the cluster's identity. If it has none, save the machines' (`told`) or generate one."""
     found = read(state)
     if found is None:
         found = told or Cluster(
@@ -109,7 +113,7 @@ def ensure(
 
 
 def operator() -> str:
-    """Return who works on this computer, and which it is."""
+    """Return `user@host` for the current administrator."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # in a container, say, whose user has no name

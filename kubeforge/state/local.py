@@ -1,8 +1,8 @@
-"""The cluster's state folder: `.kubeforge/<cluster>/` beside the inventory.
+"""The cluster's state directory: `.kubeforge/<cluster>/` next to the inventory.
 
-It holds what cannot be found out again (CA keys, the provider's SSH key) and what speeds a second run up
-(bundle, generated inventory, logs). Folders are 0700 and files 0600; files are replaced atomically, so that a
-run that is killed at any moment leaves each file either old or new. One run at a time holds `lock`.
+It holds irreplaceable data (CA keys, the provider's SSH key), and the bundle, generated inventory and logs.
+Directories are 0700 and files 0600. Files are replaced atomically, so a killed run leaves each either old or
+new. `lock` allows one run at a time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ADOPTED = "adopted"
 PRIVATE_DIR = 0o700
 PRIVATE_FILE = 0o600
 BOOTSTRAP_KUBECONFIG = "bootstrap-kubelet.conf"
-"""Among a machine's files while its kubelet has to join."""
+"""A machine has this file until its kubelet has joined."""
 
 
 def write_atomic(path: Path, data: bytes | str, mode: int = PRIVATE_FILE) -> bool:
@@ -36,7 +36,7 @@ def write_atomic(path: Path, data: bytes | str, mode: int = PRIVATE_FILE) -> boo
 
 
 def make_dir(path: Path) -> Path:
-    """Make `path` and its missing parents, each 0700."""
+    """Create `path` and its missing parents with mode 0700."""
     missing = []
     current = path
     while not current.exists():
@@ -48,11 +48,11 @@ def make_dir(path: Path) -> Path:
 
 
 class Busy(errors.StateError):
-    """Another run on this computer holds the folder."""
+    """Another run on this host holds the state directory's lock."""
 
 
 class ClusterState:
-    """The paths inside one cluster's state folder, and its lock."""
+    """The paths in one cluster's state directory, and its lock."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -63,22 +63,22 @@ class ClusterState:
 
     @property
     def identity(self) -> Path:
-        """Which cluster this is."""
+        """The cluster's ID and name."""
         return self.root / "cluster.json"
 
     @property
     def revision(self) -> Path:
-        """Which of the cluster's revisions this copy was last; see `kubeforge.state.remote.revisions`."""
+        """The remote revision last synced; see `kubeforge.state.remote.revisions`."""
         return self.root / "revision.json"
 
     @property
     def replaced(self) -> Path:
-        """What `kubeforge state pull --force` or `push --force` has put something else in the place of."""
+        """A copy of the state that `kubeforge state pull --force` or `push --force` overwrote."""
         return self.root / "replaced.tar.gz"
 
     @property
     def members(self) -> Path:
-        """The machines that are in the cluster; see `kubeforge.operations.membership.members`."""
+        """The machines that are in the cluster; see `kubeforge.inventory.members`."""
         return self.root / "members.json"
 
     @property
@@ -102,12 +102,12 @@ class ClusterState:
 
     @property
     def pools(self) -> Path:
-        """How large pools were made; see `kubeforge.inventory.pool_sizes`."""
+        """The autoscaled pool sizes; see `kubeforge.inventory.pool_sizes`."""
         return self.root / "pools.json"
 
     @property
     def watched(self) -> Path:
-        """Which inventory `kubeforge watch` has brought last."""
+        """The hash of the inventory that `kubeforge watch` last applied."""
         return self.root / "watched"
 
     @property
@@ -116,22 +116,22 @@ class ClusterState:
 
     @property
     def bootstrap_token(self) -> Path:
-        """What kubelets join with, while a run brings some in."""
+        """The kubelets' bootstrap token, which exists while nodes are joining."""
         return self.pki / "bootstrap-token"
 
     @property
     def encryption(self) -> Path:
-        """How the API servers encrypt at rest; it is there once that was asked for."""
+        """The API servers' encryption configuration, if encryption at rest was ever enabled."""
         return self.pki / "encryption.yaml"
 
     @property
     def verify_kubelets(self) -> Path:
-        """It is there from when on API servers verify kubelets; see `kubeforge.stages.preflight.kubelets`."""
+        """Exists once API servers verify kubelets; see `kubeforge.stages.preflight.kubelets`."""
         return self.root / "verify-kubelets"
 
     @property
     def machines(self) -> Path:
-        """One tree a machine that mirrors its /etc/kubernetes."""
+        """A directory for each machine that mirrors its /etc/kubernetes."""
         return self.root / "files"
 
     @property
@@ -140,7 +140,7 @@ class ClusterState:
 
     @property
     def scheduler_plugins(self) -> Path:
-        """An archive of Python packages, where the settings list some."""
+        """The archive of scheduler plugins, if any are configured."""
         return self.root / "scheduler-plugins.zip"
 
     @property
@@ -167,13 +167,12 @@ class ClusterState:
 
     @property
     def is_new(self) -> bool:
-        """Whether no run has made keys for a cluster yet; an authority may be there already, an operator's
-        own."""
+        """Whether no run has issued the cluster's credentials yet. A custom CA may already exist."""
         return not self.super_kubeconfig.exists()
 
     @property
     def unborn(self) -> Path:
-        """It is there until the API has answered for the first time: nothing in a cloud is its own yet."""
+        """Exists until the API first responds. Until then, controllers have created no cloud resources."""
         return self.root / "unborn"
 
     @property
@@ -184,7 +183,7 @@ class ClusterState:
         return self.root.is_dir()
 
     def prepare(self) -> None:
-        """Make the folder; its parent gets a .gitignore, because keys must never reach a repository."""
+        """Create the directory, with a .gitignore in its parent so that keys are never committed."""
         try:
             make_dir(self.root)
             ignore = self.root.parent / ".gitignore"
@@ -200,7 +199,7 @@ class ClusterState:
 
     @contextlib.contextmanager
     def lock(self) -> Iterator[None]:
-        """Hold the folder for one run; the kernel releases it when the process ends, however it ends.
+        """Lock the directory for one run. The kernel releases the lock however the process exits.
 
         Raises: Busy when another run holds it.
         """
@@ -222,7 +221,7 @@ class ClusterState:
             os.close(handle)
 
     def remove(self) -> None:
-        """Delete the folder, and `.kubeforge` itself when this was the last cluster in it."""
+        """Delete the directory, and `.kubeforge` if this was its last cluster."""
         shutil.rmtree(self.root, ignore_errors=False)
         parent = self.root.parent
         if [entry.name for entry in parent.iterdir()] in ([], [".gitignore"]):
@@ -230,6 +229,6 @@ class ClusterState:
 
 
 def remove_tree(path: Path) -> None:
-    """Delete a folder with all it holds; one that is not there is fine."""
+    """Delete a directory recursively, if it exists."""
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(path)

@@ -1,5 +1,5 @@
-"""The pytest plug-in: a Kubernetes API for tests of whatever is written against one.
+"""A pytest plugin that provides a Kubernetes API for tests.
 
-`plugin` has the fixtures and imports nothing until one of them is used. All that a test changes is put back:
-its namespace is removed, cluster-wide objects are as they were (`journal`), accidents are over (`accidents`).
+`plugin` has the fixtures and imports nothing until one is used. After each test, its namespace is deleted,
+cluster-scoped objects are restored (`journal`), and injected faults are cancelled (`fault_injection`).
 """

@@ -1,4 +1,4 @@
-"""`kube-apiserver` beside the stand-in for etcd: uses the store that it names, not `--etcd-servers`."""
+"""Runs kube-apiserver for envtest, with the datastore that the etcd stand-in names."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _FLAG = "--etcd-servers"
 
 
 def replaced(arguments: list[str]) -> list[str]:
-    """The arguments with the stand-in's store. Raises: OSError."""
+    """Return the arguments with `--etcd-servers` replaced by the stand-in's datastore.
+
+    Raises: OSError.
+    """
     result: list[str] = []
     rest = iter(arguments)
     for argument in rest:
@@ -22,7 +25,7 @@ def replaced(arguments: list[str]) -> list[str]:
             result.append(argument)
             continue
         address = value if given else next(rest, "")
-        # Never by a proxy: it is on this computer.
+        # The stand-in is local, so bypass any proxy.
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(address.split(",")[0].rstrip("/") + etcd.DATASTORE, timeout=10) as answer:
             result.append(f"--datastore={answer.read().decode()}")

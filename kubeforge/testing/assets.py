@@ -1,4 +1,4 @@
-"""The folder for KUBEBUILDER_ASSETS, from which Go's envtest takes its programs: `kubeforge dev --assets`.
+"""Builds the KUBEBUILDER_ASSETS directory for Go's envtest: `kubeforge dev --assets`.
 
 Source: sigs.k8s.io/controller-runtime/pkg/envtest (BinaryAssetsDirectory).
 """
@@ -16,9 +16,10 @@ from kubeforge.stages.bundle import cache
 
 
 def make(root: Path | None = None) -> Path:
-    """Return the folder for the programs that this computer has, in the cache (`root`).
+    """Return a directory of wrapper scripts in the cache at `root`.
 
-    Where there is no etcd, the API server keeps the data itself. Without kubectl suites that call it fail.
+    Without etcd on this host, the API server uses its embedded datastore. Without kubectl, suites that call
+    it fail.
 
     Raises: errors.DevError.
     """
@@ -36,7 +37,7 @@ def make(root: Path | None = None) -> Path:
 
 
 def _programs() -> dict[str, str]:
-    """Scripts by the names of the programs that they run."""
+    """Return each program's wrapper script, by name."""
     python = [sys.executable, "-P", "-m"]
     etcd, kubectl = shutil.which("etcd"), shutil.which("kubectl")
     if etcd:

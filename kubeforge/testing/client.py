@@ -1,4 +1,4 @@
-"""A small blocking client for the fixtures: one kept connection, JSON both ways."""
+"""A small blocking JSON client for the fixtures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _JSON = "application/json"
 
 
 class Refused(Exception):
-    """The server's answer is an error: `code` and its message."""
+    """An error response, with its status `code` and message."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -24,7 +24,7 @@ class Refused(Exception):
 
 
 class Client:
-    """Not shared between threads."""
+    """An API client with one keep-alive connection. It is not thread-safe."""
 
     def __init__(self, kubeconfig: Path) -> None:
         self._config = load_kubeconfig(str(kubeconfig))
@@ -34,7 +34,10 @@ class Client:
     def __call__(
         self, method: str, path: str, body: object = None, *, content: str = _JSON, accept: str = _JSON
     ) -> Any:
-        """The answer as JSON. Raises: Refused, OSError."""
+        """Send a request and return the decoded response.
+
+        Raises: Refused, OSError.
+        """
         headers = {"User-Agent": _AGENT, "Accept": accept}
         if body is not None:
             headers["Content-Type"] = content
@@ -42,7 +45,7 @@ class Client:
         try:
             answer = self._send(method, path, data, headers)
         except (http.client.HTTPException, ConnectionError):
-            # A kept connection that the server has closed meanwhile.
+            # The server closed the idle connection.
             self.close()
             answer = self._send(method, path, data, headers)
         text = answer.read()
@@ -63,7 +66,10 @@ class Client:
         return self._connection.getresponse()
 
     def merge(self, path: str, patch: object) -> Any:
-        """Raises: Refused, OSError."""
+        """Apply a JSON merge patch.
+
+        Raises: Refused, OSError.
+        """
         return self("PATCH", path, patch, content="application/merge-patch+json")
 
     def has(self, path: str) -> Any:
@@ -76,7 +82,7 @@ class Client:
             return None
 
     def close(self) -> None:
-        """Once more asked, it connects anew."""
+        """Close the connection. The next request reconnects."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None

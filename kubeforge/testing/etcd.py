@@ -1,7 +1,7 @@
-"""A stand-in for etcd, for envtest on computers without one: it says that it is healthy, and where the data
-is to be. `apiserver` asks for that and keeps the data itself.
+"""A stand-in for etcd, for running envtest on hosts without it.
 
-Only the standard library is loaded: suites start one for each package of tests.
+It only reports its health and a data location, where `apiserver` then keeps its embedded datastore. It
+imports only the standard library, because suites start one for each test package.
 
 Source: sigs.k8s.io/controller-runtime/pkg/internal/testing/controlplane/etcd.go.
 """
@@ -46,11 +46,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write((answer or "only KubeForge's kube-apiserver works with this stand-in").encode())
 
     def log_message(self, format: str, *args: object) -> None:
-        """Nobody looks at it."""
+        """Disable request logging."""
 
 
 def main(arguments: list[str]) -> int:
-    """Serves until it is told to end."""
+    """Serve until terminated."""
     if {"--help", "-h"} & set(arguments):
         print(_HELP)
         return 0

@@ -13,7 +13,7 @@ _UNDERSCORE = re.compile("_([a-z])")
 
 
 class Order:
-    """A rule at work."""
+    """An active fault injection rule."""
 
     def __init__(self, client: Client, name: str) -> None:
         self._client = client
@@ -21,11 +21,11 @@ class Order:
 
     @property
     def happened(self) -> int:
-        """How often it has happened."""
+        """The number of times that the fault was injected."""
         return int(self._client("GET", _DOOR + self._name)["rules"][0]["happened"])
 
     def cancel(self) -> None:
-        """From now on it does not happen any more. Once more does nothing."""
+        """Remove the rule. Repeated calls do nothing."""
         try:
             self._client("DELETE", _DOOR + self._name)
         except Refused as error:
@@ -34,8 +34,10 @@ class Order:
 
 
 class Accidents:
-    """`test`: its name, from which chances are drawn, so that the same test has the same accidents each time;
-    `user`: whose requests are concerned."""
+    """Injects faults into the requests of `user` for one test.
+
+    The name `test` seeds the random choices, so a test gets the same faults on every run.
+    """
 
     def __init__(self, client: Client, prefix: str, test: str, user: str) -> None:
         self._client = client
@@ -46,8 +48,9 @@ class Accidents:
         self._lost: list[str] = []
 
     def __call__(self, *, seed: int | None = None, **rule: Any) -> Order:
-        """Order an accident until the test ends; the fields are those of rules, in Python's spelling:
-        `kube_faults(refuse=429, retry_after=2, verbs=["update"], count=3)`.
+        """Add a fault rule until the test ends. Its fields are in snake case.
+
+        For example: `kube_faults(refuse=429, retry_after=2, verbs=["update"], count=3)`.
 
         Raises: ValueError for a rule that the server does not understand.
         """
@@ -68,7 +71,7 @@ class Accidents:
         return order
 
     def lose_node(self, name: str) -> None:
-        """From now on a simulated node is silent, as after a power cut, until the test ends."""
+        """Make a simulated node unresponsive, as after a power failure, until the test ends."""
         self._lost.append(name)
         self._set_state(name, "lost")
 
@@ -76,7 +79,7 @@ class Accidents:
         self._client.merge(f"/api/v1/nodes/{node}", {"metadata": {"annotations": {_STATE: state}}})
 
     def cancel(self) -> None:
-        """Ends all."""
+        """Remove all rules and restore lost nodes."""
         for order in self._orders:
             order.cancel()
         for node in self._lost:

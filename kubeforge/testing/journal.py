@@ -1,7 +1,6 @@
-"""Puts back what a test has written: new objects are removed, cluster-wide ones are as they were.
+"""Undoes a test's writes by deleting new objects and restoring cluster-scoped ones.
 
-The server notes tests' writes in its audit log, with its answers: a test that writes nothing costs a look at
-a file.
+The writes and their responses come from the server's audit log, so a read-only test costs one file read.
 
 Source: k8s.io/apiserver/pkg/apis/audit/v1 (the form of events).
 """
@@ -22,12 +21,12 @@ _NEVER_ROTATED = 1_000_000  # megabytes; the log is gone with the cluster
 _AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
 _TRIES = 5
 _NAMESPACES = "/api/v1/namespaces"
-#: What the server fills in by itself.
+#: Fields that the server sets.
 _OWN_FIELDS = ("uid", "resourceVersion", "creationTimestamp", "generation", "selfLink")
 
 
 def flags(log: Path) -> tuple[str, ...]:
-    """Flags of `control_plane.dev` that make the server write the journal; writes its policy beside it."""
+    """Write the audit policy, and return the `control_plane.dev` flags that enable the audit log."""
     passing = [
         {"group": "authentication.k8s.io"},
         {"group": "authorization.k8s.io"},
@@ -56,7 +55,7 @@ def flags(log: Path) -> tuple[str, ...]:
 
 
 class Touched(NamedTuple):
-    """An object that was written: the path to its like, in the version that was used, and its name."""
+    """A written object: its collection's path in the API version used, and its name."""
 
     collection: str
     name: str
@@ -67,7 +66,7 @@ class Touched(NamedTuple):
 
 
 class Journal:
-    """Of one worker's tests, who are `user`."""
+    """Tracks the writes of one worker's tests, which authenticate as `user`."""
 
     def __init__(self, log: Path, user: str, client: Client, namespaces: removal.Namespaces) -> None:
         self._user = user
@@ -82,14 +81,17 @@ class Journal:
         self._file.close()
 
     def begin(self) -> None:
-        """What was written until now is to stay: fixtures of a wider scope have made it."""
+        """Take all writes so far as the baseline, because wider-scoped fixtures made them."""
         for event in self._events():
             if not _is_namespaced(event):
                 for one in _touched(event):
                     self._known[_key(event, one)] = self._client.has(one.path)
 
     def put_back(self) -> None:
-        """Undoes what was written since `begin`, the last first. Raises: Refused, OSError, TimeoutError."""
+        """Undo the writes since `begin`, in reverse order.
+
+        Raises: Refused, OSError, TimeoutError.
+        """
         made: dict[Touched, None] = {}
         changed: dict[Touched, Any] = {}
         for event in self._events():
@@ -105,7 +107,7 @@ class Journal:
                 continue
             removal.remove(self._client, one.path)
             if one.collection.endswith("/customresourcedefinitions"):
-                removal.wait_gone(self._client, one.path)  # the next test may make it anew
+                removal.wait_gone(self._client, one.path)  # the next test may recreate it
         for one, before in changed.items():
             for left in reversed(range(_TRIES)):
                 try:
@@ -131,7 +133,7 @@ class Journal:
             self._client("PUT", f"{one.path}/status", {**now, "status": before["status"]})
 
     def _events(self) -> Iterator[dict[str, Any]]:
-        """Successful writes of this worker since the last look."""
+        """Yield this worker's successful writes since the last call."""
         lines = (self._rest + self._file.read()).split(b"\n")
         self._rest = lines.pop()
         for line in lines:
@@ -167,7 +169,7 @@ def _is_namespaced(event: dict[str, Any]) -> bool:
 
 
 def _touched(event: dict[str, Any]) -> Iterator[Touched]:
-    """The objects that a write was about."""
+    """Yield the objects that an audit event changed."""
     about = event["objectRef"]
     answer = event.get("responseObject") or {}
     group = about.get("apiGroup", "")

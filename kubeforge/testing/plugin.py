@@ -1,6 +1,4 @@
-"""The fixtures. All who have the package installed load this module with each pytest: only when a fixture
-is used is anything else imported.
-"""
+"""The pytest fixtures. Every pytest run loads this module, so all other imports are lazy."""
 
 from __future__ import annotations
 
@@ -50,7 +48,7 @@ def kube_cluster(kube_options: Options, tmp_path_factory: pytest.TempPathFactory
 
 @pytest.fixture
 def kube_namespace(kube_cluster: Session, request: pytest.FixtureRequest) -> Iterator[str]:
-    """A namespace for this test alone. Afterwards all that the test has written is as it was before."""
+    """A namespace for this test alone. The test's writes are undone afterwards."""
     name = kube_cluster.begin(request.node.name)
     yield name
     kube_cluster.end(name)

@@ -1,6 +1,4 @@
-"""Removes what tests leave behind, though nobody is there any more who would do so: an operator that has
-ended with its test removes its finalizers from nothing.
-"""
+"""Deletes leftover test objects, including finalizers whose operator stopped with its test."""
 
 from __future__ import annotations
 
@@ -11,7 +9,8 @@ import time
 
 from kubeforge.testing.client import Client, Refused
 
-#: A namespace takes the server dozens of requests: it goes when no test has begun or ended for so long.
+#: Deleting a namespace takes dozens of requests, so it waits until no test has started or finished for this
+#: many seconds.
 _QUIET = 0.3
 _GONE = 10.0
 _POLL = 0.01
@@ -21,7 +20,7 @@ _SERVED = re.compile(r"^(orphan|foregroundDeletion|([\w.-]+\.)?(k8s|kubernetes)\
 
 
 def remove(client: Client, path: str) -> None:
-    """Returns when it is gone, or when only the cluster's own controllers still have to do with it.
+    """Delete an object and remove all finalizers except those of built-in controllers.
 
     Raises: Refused, OSError.
     """
@@ -37,12 +36,15 @@ def remove(client: Client, path: str) -> None:
         try:
             client.merge(path, {"metadata": {"finalizers": served}})
         except Refused as error:
-            if error.code != 404:  # somebody was faster
+            if error.code != 404:  # already deleted
                 raise
 
 
 def wait_gone(client: Client, path: str) -> None:
-    """Raises: Refused, OSError, TimeoutError."""
+    """Wait until an object no longer exists.
+
+    Raises: Refused, OSError, TimeoutError.
+    """
     deadline = time.monotonic() + _GONE
     while client.has(path) is not None:
         if time.monotonic() > deadline:
@@ -51,7 +53,7 @@ def wait_gone(client: Client, path: str) -> None:
 
 
 class Namespaces:
-    """Removes namespaces in the background, when tests leave the server time for it. `client` is its own."""
+    """Deletes namespaces in the background while tests are idle. It needs its own `client`."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -60,11 +62,11 @@ class Namespaces:
         self._thread.start()
 
     def remove(self, name: str) -> None:
-        """Returns at once."""
+        """Queue a namespace for deletion."""
         self._names.put(name)
 
     def close(self) -> None:
-        """What is still there goes with the cluster."""
+        """Stop the thread. Remaining namespaces disappear with the cluster."""
         self._names.put("")
         self._thread.join()
         self._client.close()
@@ -81,4 +83,4 @@ class Namespaces:
                 try:
                     remove(self._client, f"/api/v1/namespaces/{waiting.pop()}")
                 except (Refused, OSError):
-                    return  # the cluster has ended: the tests tell
+                    return  # the cluster has stopped, which the tests report

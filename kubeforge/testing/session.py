@@ -1,4 +1,4 @@
-"""What the fixtures of one worker process share: who it is in the cluster, and how a test begins and ends."""
+"""The state that one pytest worker's fixtures share: its identity, and test setup and teardown."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ODD = re.compile("[^a-z0-9]+")
 
 
 class Session:
-    """`kubeconfig` and `server` are for those who want the cluster itself, as its administrator."""
+    """A worker's use of the test cluster. `kubeconfig` and `server` give admin access to it."""
 
     def __init__(self, cluster: Cluster, worker: str) -> None:
         self.kubeconfig = Path(cluster.kubeconfig)
@@ -39,7 +39,7 @@ class Session:
         self._client.close()
 
     def _identity(self) -> dict[str, Any]:
-        """An administrator that the journal knows from others; as the content of a kubeconfig."""
+        """Create this worker's admin service account for the journal to track, and return its kubeconfig."""
         subject = {"kind": "ServiceAccount", "namespace": NAMESPACE, "name": self._worker}
         role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
         accounts = f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts"
@@ -57,11 +57,11 @@ class Session:
         try:
             self._client("POST", collection, {"metadata": {"name": name}, **more})
         except Refused as error:
-            if error.code != 409:  # there already
+            if error.code != 409:  # already exists
                 raise
 
     def begin(self, test: str) -> str:
-        """Make a namespace for a test, with the account that pods need. Return its name."""
+        """Create a test's namespace with its default service account, and return its name."""
         self._journal.begin()
         readable = _ODD.sub("-", test.lower()).strip("-")[:40].strip("-")
         name = f"{readable or 'test'}-{self._worker}-{next(self._numbers)}"
@@ -70,18 +70,20 @@ class Session:
         return name
 
     def end(self, namespace: str) -> None:
-        """Remove what the test has made, and put back what it has changed."""
+        """Delete what the test created, and restore what it changed."""
         self._namespaces.remove(namespace)
         self._journal.put_back()
 
     def advance_clock(self, duration: str) -> None:
-        """Set the clock of controllers, scheduler and nodes forward, by `1h30m` for instance: what is due in
-        that time happens at once. All workers have the same clock."""
+        """Advance the clock of controllers, scheduler and nodes by a duration such as `1h30m`.
+
+        Everything due in that time happens immediately. All workers share the clock.
+        """
         node = self._client("GET", "/api/v1/nodes?limit=1")["items"][0]["metadata"]["name"]
         self._client("POST", f"/api/v1/nodes/{node}/proxy/clock?advance={duration}")
 
     def write_kubeconfig(self, namespace: str, folder: Path) -> Path:
-        """A kubeconfig whose namespace is the test's. Each has its own path, by which clients remember it."""
+        """Write a kubeconfig for the test's namespace. Its path is unique, because clients cache by path."""
         self._config["contexts"][0]["context"]["namespace"] = namespace
         path = folder / f"{namespace}.conf"
         path.touch(mode=0o600)
@@ -90,7 +92,7 @@ class Session:
 
     @contextlib.contextmanager
     def accidents(self, namespace: str, test: str) -> Any:
-        """Those that a test orders; over when it ends."""
+        """Yield a test's fault injector, and cancel its faults afterwards."""
         ordered = accidents.Accidents(self._client, namespace, test, self.user)
         try:
             yield ordered

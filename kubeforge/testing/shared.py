@@ -1,5 +1,7 @@
-"""One cluster for all worker processes of a test run: the first that needs it starts it, and ends it when no
-other uses it any more. A lock that all users hold tells, however they end.
+"""Shares one cluster among the worker processes of a test run.
+
+The first worker starts it, and stops it once no other uses it. A shared file lock tracks the users, even if
+they crash.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ class Cluster(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
-    """The cluster that all processes with the same `folder` share. Raises: errors.DevError."""
+    """Yield the cluster that all processes with the same `folder` share, starting it if necessary.
+
+    Raises: errors.DevError.
+    """
     folder = folder / "kubeforge"
     folder.mkdir(mode=0o700, exist_ok=True)
     ready = folder / "cluster.json"
@@ -35,7 +40,7 @@ def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
     users = os.open(folder / "users", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         with _alone(folder):
-            fcntl.flock(users, fcntl.LOCK_SH)  # waits for one that is ending just now
+            fcntl.flock(users, fcntl.LOCK_SH)  # waits for a cluster that is shutting down
             cluster = _found(ready)
             if cluster is None:
                 running, cluster = _start(folder, options)

@@ -1,4 +1,4 @@
-"""Reads the releases that Helm keeps in a cluster, without asking Helm, which takes longer.
+"""Reads Helm releases directly from their Secrets, which is faster than running Helm.
 
 Source: helm.sh/helm pkg/storage/driver (secrets.go, util.go): Secrets `sh.helm.release.v1.<name>.v<revision>`
 with the release as JSON, compressed, in base64.
@@ -36,12 +36,12 @@ class Release(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> list[Object]:
-    """Raises: ValueError."""
+    """Parse the objects in a multi-document YAML text. Raises: ValueError."""
     return [one for one in yamltext.load_all(text.encode()) if isinstance(one, dict)]
 
 
 async def history(api: rest.Client, name: str, namespace: str) -> list[Release]:
-    """The revisions that no later one has superseded, the newest first: each may have a megabyte."""
+    """Return the revisions, newest first. Superseded ones are skipped, as each can be a megabyte."""
     selector = f"owner=helm,name={name},status!=superseded"
     found = (await api.list(SECRETS, namespace, label_selector=selector)).items
     releases = [
@@ -52,12 +52,12 @@ async def history(api: rest.Client, name: str, namespace: str) -> list[Release]:
 
 
 def deployed(found: Sequence[Release]) -> Release | None:
-    """The newest one, if it is what the cluster has."""
+    """Return the newest revision if its status is `deployed`."""
     return found[0] if found and found[0].status == "deployed" else None
 
 
 async def unlock(api: rest.Client, release: Release) -> None:
-    """Note that a revision has failed that nobody works at any more: Helm would wait for it for ever."""
+    """Mark an abandoned pending revision as failed, because it would block Helm forever."""
     content = _decode(release.secret)
     content["info"] = {**content["info"], "status": "failed", "description": "interrupted"}
     packed = base64.b64encode(gzip.compress(msgspec.json.encode(content)))

@@ -1,4 +1,4 @@
-"""How add-ons are: those of the settings, and KubeForge's own beside them."""
+"""Reports the health of configured and built-in add-ons."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ _API_SERVICES = GroupVersionResource("apiregistration.k8s.io", "v1", "apiservice
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One add-on; `problem` is empty when it is healthy. `due`: the next `up` changes that. Ours come from
-    OWN: `up` does not wait for them, and their services have a health of their own."""
+    """An add-on's status. `problem` is empty if it is healthy, and `due` means that `up` will fix it.
+
+    Built-in add-ons have the source OWN. `up` does not wait for them, and their services are reported
+    separately.
+    """
 
     name: str
     source: str
@@ -35,7 +38,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def rows(api: rest.Client, inventory: model.Inventory) -> tuple[Row, ...]:
-    """Ours first, the others in the order of the list, last those that have left it."""
+    """Return built-in add-ons, then configured ones in order, then those that are no longer listed."""
     served = kinds.Kinds(api)
     noted = await applied_records.read(api)
     found = await _own(api, inventory)

@@ -1,4 +1,4 @@
-"""Reads what the add-ons of an inventory are made of, before anything is changed."""
+"""Reads the add-ons' manifests, charts and values before anything is changed."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ _FILE_LIMIT = 64 * 2**20
 
 
 class Addon(msgspec.Struct, frozen=True, kw_only=True):
-    """An add-on with its `manifests`, or the `chart` as helm is to be told of it, with `values` as JSON.
-    `digest` changes with whatever it is made from."""
+    """A loaded add-on: either `manifests`, or a `chart` reference for Helm with `values` as JSON.
+
+    `digest` covers all of its inputs.
+    """
 
     settings: addons.AddonSettings
     manifests: tuple[documents.Manifest, ...] = ()
@@ -39,7 +41,10 @@ class Addon(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(inventory: model.Inventory) -> tuple[Addon, ...]:
-    """Raises: errors.ConfigError with every fault: files and programs that are missing, unfit manifests."""
+    """Load all configured add-ons.
+
+    Raises: errors.ConfigError with every missing file, missing program and invalid manifest.
+    """
     problems: list[str] = []
     found = tuple(_read(one, inventory, problems) for one in inventory.settings.addons)
     if problems:
@@ -50,7 +55,7 @@ def read(inventory: model.Inventory) -> tuple[Addon, ...]:
 
 
 def fingerprint(inventory: model.Inventory) -> str:
-    """Another one when files of add-ons have changed; of Kustomize's folders, the one that is listed."""
+    """Return a hash of the add-ons' local files. For Kustomize, only the listed directory counts."""
     home = inventory.path.parent
     named = [
         text
@@ -130,7 +135,7 @@ def _texts(addon: addons.AddonSettings, home: Path, told: list[str]) -> Iterator
 
 
 def _unfit(manifests: list[documents.Manifest]) -> Iterator[str]:
-    """What can be created once and not kept."""
+    """Yield an error for each object that cannot be tracked because it is unnamed or duplicated."""
     seen: dict[tuple[str, ...], str] = {}
     for one in manifests:
         place = f"{one.path}:{one.line()}"
@@ -178,7 +183,7 @@ def _chart(addon: addons.AddonSettings, home: Path, told: list[str]) -> Addon:
 
 
 def _plain(value: Any) -> Any:
-    """As helm reads it: in YAML a key may be a number, or `on`, which is true."""
+    """Convert keys to strings as Helm does. YAML keys can be numbers, or booleans such as `on`."""
     if isinstance(value, dict):
         return {_key(key): _plain(one) for key, one in value.items()}
     if isinstance(value, list | tuple):
@@ -191,7 +196,7 @@ def _key(key: Any) -> str:
 
 
 def _digest(path: Path) -> str:
-    """Of a file, or of all files of a folder with their names."""
+    """Hash a file, or the names and contents of all files in a directory."""
     if path.is_file():
         return hashlib.sha256(path.read_bytes()).hexdigest()
     whole = hashlib.sha256()

@@ -1,7 +1,7 @@
-"""The stage: brings the cluster's add-ons to what the settings list, one after another.
+"""The stage that reconciles the cluster's add-ons with the settings, one at a time.
 
-What it has applied it notes in the cluster (`notes`), before and after: a run that stopped anywhere is
-finished by the next one, from any operator's computer.
+Progress is recorded in the cluster before and after each change (`applied_records`), so any admin host can
+finish an interrupted run.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ _NAMESPACE_SECONDS = 60.0
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """What was done; `notes` are for people: what stays that they might not expect."""
+    """The changes that were made. `notes` warn about objects that were kept."""
 
     changes: tuple[applying.Change, ...] = ()
     notes: tuple[str, ...] = ()
 
 
 def is_noted(state: states.ClusterState) -> bool:
-    """Whether the cluster has add-ons that were once listed. Raises: errors.VerifyError."""
+    """Return whether the cluster has records of applied add-ons. Raises: errors.VerifyError."""
 
     async def look() -> bool:
         async with own.client(state) as api:
@@ -59,9 +59,9 @@ def is_noted(state: states.ClusterState) -> bool:
 
 
 def plan(addons: Sequence[sources.Addon], state: states.ClusterState) -> list[tuple[str, applying.Change]]:
-    """Tell what `run` would do, by add-on; changes nothing.
+    """Return what `run` would change in each add-on.
 
-    Raises: errors.VerifyError when the API cannot be asked.
+    Raises: errors.VerifyError if the API is unavailable.
     """
 
     async def work() -> list[tuple[str, applying.Change]]:
@@ -113,7 +113,7 @@ class _Run:
         self._served = kinds.Kinds(api)
         self._changes: list[applying.Change] = []
         self._said: list[str] = []
-        #: Objects that any add-on has made: several may share a namespace, and the last one takes it along.
+        #: Objects created by any add-on. A shared namespace is deleted with the last add-on that uses it.
         self._ours: set[objects.Key] = set()
 
     async def all(self) -> Result:
@@ -123,7 +123,7 @@ class _Run:
         done: list[tuple[notes.Note, notes.Note]] = []
         for place, addon in enumerate(self._addons):
             done.append(await self._apply(addon, place, noted.get(addon.name)))
-        # Objects may have moved from one add-on to another: so only now.
+        # Prune last, because objects may have moved between add-ons.
         kept = [key for _, after in done for key in after.objects]
         for stored, after in done:
             await self._drop(after.name, [key for key in stored.objects if key not in kept])
@@ -137,7 +137,7 @@ class _Run:
     async def _apply(
         self, addon: sources.Addon, place: int, before: notes.Note | None
     ) -> tuple[notes.Note, notes.Note]:
-        """Return what is noted now, which still has objects that are to go, and what is to be noted then."""
+        """Apply an add-on, and return its records for before and after pruning."""
 
         def tell(text: str) -> None:
             self._progress(addon.name, text)
@@ -169,7 +169,7 @@ class _Run:
         return stored, after
 
     async def _make(self, namespace: objects.Key, note: notes.Note) -> bool:
-        """Make it when it is missing; tell whether it is the add-on's."""
+        """Create the namespace if it is missing, and return whether the add-on owns it."""
         deadline = time.monotonic() + _NAMESPACE_SECONDS
         while found := await applying.current(self._api, NAMESPACES, namespace):
             if not is_deleting(found) or time.monotonic() > deadline:
@@ -224,7 +224,7 @@ class _Run:
         return msgspec.structs.replace(note, unfinished=False, digest=addon.digest, revision=now.revision)
 
     async def _watch(self, addon: sources.Addon, namespace: str, tell: Callable[[str], None]) -> None:
-        """Tell what helm waits for: it says nothing itself."""
+        """Report what Helm is waiting for, because Helm prints nothing."""
         watched: list[waiting.Watched] = []
         while True:
             await asyncio.sleep(_POLL)
@@ -234,14 +234,14 @@ class _Run:
                     tell(waiting.summary(found))
 
     async def _watched(self, name: str, namespace: str) -> list[waiting.Watched]:
-        """Of a revision that helm is at, or was."""
+        """Return the objects to watch in a pending or failed revision."""
         found = await releases.history(self._api, name, namespace)
         if not found or found[0].status == "deployed":
             return []
         return await dry_run.watched(self._served, found[0], namespace)
 
     async def _remove(self, note: notes.Note, kept: Sequence[objects.Key]) -> None:
-        """An add-on that left the list, or became another one."""
+        """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if note.chart:
             namespace = note.namespace or "default"
             if await releases.history(self._api, note.name, namespace):

@@ -1,4 +1,4 @@
-"""Waits until objects do what they are for, and says why they do not: in the words of their pods."""
+"""Waits for objects to become ready, and explains failures with the status of their pods."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ class Unready(msgspec.Struct, frozen=True):
 
 
 async def unready(api: rest.Client, watched: Iterable[Watched]) -> list[Unready]:
-    """Those that are not ready now."""
+    """Return the objects that are not ready."""
     found = []
     for resource, key in watched:
         obj = await applying.current(api, resource, key)
         if obj is None:
-            if key.kind != "Job":  # which may delete itself when it is done
+            if key.kind != "Job":  # a finished Job may delete itself
                 found.append(Unready(key, "it does not exist"))
             continue
         obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
@@ -52,9 +52,9 @@ async def unready(api: rest.Client, watched: Iterable[Watched]) -> list[Unready]
 async def until_ready(
     api: rest.Client, addon: str, watched: Sequence[Watched], deadline: float, tell: Callable[[str], None]
 ) -> None:
-    """Return when all are.
+    """Wait until all objects are ready.
 
-    Raises: errors.VerifyError: one has failed, or `deadline` (monotonic seconds) has come.
+    Raises: errors.VerifyError if one fails or `deadline` (monotonic seconds) passes.
     """
     began = time.monotonic()
     left = list(watched)
@@ -84,7 +84,7 @@ def summary(found: Sequence[Unready]) -> str:
 
 
 def failure(addon: str, found: Sequence[Unready], what: str) -> errors.VerifyError:
-    """One line with the first few; the hint has the command that tells more."""
+    """Build an error that names the first few objects, with a kubectl command as its hint."""
     first = found[0]
     told = "; ".join(map(str, found[:_SHOWN]))
     more = f" (and {len(found) - _SHOWN} more)" if len(found) > _SHOWN else ""
@@ -96,7 +96,7 @@ def failure(addon: str, found: Sequence[Unready], what: str) -> errors.VerifyErr
 
 
 async def _of_pods(api: rest.Client, obj: Object) -> str:
-    """What the pods of a workload say; where there are none, what was said of it last."""
+    """Explain a workload's state from its pods' status, or else from the latest warning Event."""
     namespace = obj["metadata"].get("namespace", "")
     selector = ((obj.get("spec") or {}).get("selector") or {}) if obj["kind"] != "Pod" else {}
     labels = selector.get("matchLabels") if isinstance(selector, dict) else None

@@ -1,4 +1,4 @@
-"""Takes admission webhooks of add-ons out of the way before the rest of `up` needs the API.
+"""Removes add-ons' broken or obsolete admission webhooks before the rest of `up` needs the API.
 
 Add-ons are reconciled last, after the cluster has passed its checks. A broken webhook fails those checks, so
 the run that should remove or fix it would never get there. The API server never sends changes of webhook
@@ -101,8 +101,9 @@ async def _find(api: rest.Client, listed: Mapping[str, sources.Addon]) -> tuple[
 
 
 def clear(found: Sequence[Webhook], state: states.ClusterState) -> list[str]:
-    """Delete those that are no longer wanted, and those that cannot be called, which the add-on's stage
-    installs again. Return a line for each.
+    """Delete webhooks that are obsolete or cannot be called, and return a line for each.
+
+    The add-on stage reinstalls those that are still wanted.
 
     Raises: errors.VerifyError.
     """

@@ -1,2 +1,1 @@
-"""What a cluster needs inside the API before it is one: join permissions, network and DNS roles, the DNS
-Service."""
+"""The API objects that every cluster needs: join permissions, network and DNS RBAC, the DNS Service."""

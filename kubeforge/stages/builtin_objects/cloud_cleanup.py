@@ -1,4 +1,4 @@
-"""What the controllers of a cluster made in its cloud goes before the cluster: no stack knows of it."""
+"""Deletes the cloud resources that a cluster's controllers created, which no Pulumi stack tracks."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ _FORCE = "kubeforge down --force skips them; {where}"
 
 
 def where(provider: str, name: str) -> str:
-    """Tell how people find by hand what a cluster made."""
+    """Explain how to find a cluster's cloud resources by hand."""
     return providers.CLOUDS[provider].traces.format(name=name)
 
 
 def release(
     state: states.ClusterState, progress: Progress, *, provider: str, name: str, force: bool = False
 ) -> dict[str, int] | None:
-    """Delete load balancers of Services and disks of persistent volumes. Return the disks that stay because
-    their volumes say so, with their gibibytes; None when, with `force`, anything may stay.
+    """Delete the load balancers of Services and the disks of PersistentVolumes.
 
-    Raises: errors.VerifyError: the cluster does not answer, or does not get rid of its disks.
+    Returns the retained disks with their sizes in GiB, or None if `force` ignored a failure.
+
+    Raises: errors.VerifyError if the cluster is unavailable or does not delete its disks.
     """
     if not state.super_kubeconfig.exists() or state.unborn.exists():
         return {}
@@ -44,7 +45,7 @@ def release(
     except errors.VerifyError as error:
         fault = error
     else:
-        # Another run finds the API gone, and nothing left to ask it for.
+        # A later run must not query the API, which will be gone and has nothing left to delete.
         state.super_kubeconfig.unlink()
         return kept
     if not force:

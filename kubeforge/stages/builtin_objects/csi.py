@@ -1,7 +1,7 @@
-"""The CSI driver of a cluster's cloud, and what runs beside it. Pure.
+"""The CSI driver and sidecars for a cluster's cloud. No I/O.
 
-One template makes the objects of all clouds. The controllers run where the cloud gives machines an identity,
-on the control plane, and in its network, because the cloud answers no one farther away.
+One template serves all clouds. The controllers run on the control plane, which has a cloud identity, and on
+the host network, because the metadata service does not respond to pods.
 """
 
 from __future__ import annotations
@@ -30,6 +30,6 @@ def of(settings: schema.ClusterSettings) -> interface.Driver | None:
 
 
 def sidecars(settings: schema.ClusterSettings) -> dict[str, str]:
-    """Return the images of what runs beside the driver."""
+    """Return the images of the CSI sidecars."""
     given = msgspec.structs.asdict(settings.images.csi)
     return {name: given[name] or image for name, image in _SIDECARS.items()}

@@ -1,5 +1,4 @@
-"""Disks of persistent volumes go before the cluster that made them: nobody else knows them, and they cost
-money."""
+"""Deletes PersistentVolumes' disks before the cluster, since they are untracked and cost money."""
 
 from __future__ import annotations
 
@@ -22,20 +21,19 @@ from kubeforge import errors
 
 Progress = Callable[[str, str], None]
 DEADLINE = 300.0
-"""Seconds that pods may take to end, and a cloud to delete what they used; usual is a minute."""
+"""Seconds for pods to stop and the cloud to delete their disks. It usually takes a minute."""
 POLL = 1.0
 _PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 
 
 async def delete_all(api: rest.Client, progress: Progress) -> dict[str, int]:
-    """Delete the disks that a CSI driver made, and wait until none is left. Return those that stay, because
-    their volumes say Retain, with their gibibytes.
+    """Delete the provisioned disks and wait for that. Return the retained ones with their GiB.
 
     Raises: errors.VerifyError after DEADLINE; rest.Unavailable, api_errors.StatusError.
     """
     if not _made(await _volumes(api)):
         return _retained(await _volumes(api))
-    # Without a class, whatever starts anew meanwhile gets no new disk.
+    # Without a StorageClass, pods that restart meanwhile get no new disks.
     drivers = {volume["spec"]["csi"]["driver"] for volume in _made(await _volumes(api))}
     for one in (await api.list(STORAGE_CLASSES)).items:
         if one["provisioner"] in drivers:
@@ -59,7 +57,7 @@ async def delete_all(api: rest.Client, progress: Progress) -> dict[str, int]:
 
 
 async def _volumes(api: rest.Client) -> list[Object]:
-    """Volumes that a driver made on demand."""
+    """Return the dynamically provisioned CSI volumes."""
     return [
         volume
         for volume in (await api.list(PERSISTENT_VOLUMES)).items
@@ -89,7 +87,7 @@ def _title(volume: Object) -> str:
 
 
 async def _let_go(api: rest.Client, volumes: list[Object]) -> None:
-    """Delete the claims of `volumes` and the pods that use them; controllers and the driver do the rest."""
+    """Delete the volumes' PVCs and the pods that use them. Controllers and the driver do the rest."""
     owners = {volume["spec"]["claimRef"]["uid"] for volume in volumes if volume["spec"].get("claimRef")}
     claims = [one for one in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items if uid_of(one) in owners]
     names = {(claim["metadata"]["namespace"], name_of(claim)) for claim in claims}
@@ -106,7 +104,7 @@ async def _let_go(api: rest.Client, volumes: list[Object]) -> None:
 
 
 async def _delete(api: rest.Client, resource: GroupVersionResource, obj: Object) -> None:
-    """Ask once; what is gone by now is fine, and what is refused is still listed."""
+    """Request deletion and ignore errors, because an object that remains is listed again."""
     if not is_deleting(obj):
         with contextlib.suppress(api_errors.StatusError):
             await api.delete(resource, name_of(obj), obj["metadata"].get("namespace", ""))

@@ -1,7 +1,8 @@
-"""Nodes leave the cluster before their machines are deleted: cordoned, emptied by evictions, then forgotten.
+"""Cordons and drains nodes before their machines are removed, and then deletes the Nodes.
 
-Disruption budgets are kept: a pod that may not be evicted yet is asked for again until the deadline. Pods of
-DaemonSets and static pods stay; they end with the machine, as all do on one that is silent.
+Evictions respect PodDisruptionBudgets and are retried until the deadline. DaemonSet pods, static pods and all
+pods on an unreachable node are left to stop with the machine.
+
 Source: kubectl drain's rules.
 """
 
@@ -23,7 +24,7 @@ from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
 DEADLINE = 600.0
-"""Seconds that all nodes together may take to become empty."""
+"""Seconds allowed for draining all nodes."""
 POLL = 1.0
 _TOO_MANY_REQUESTS, _NOT_FOUND = 429, 404
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
@@ -39,10 +40,9 @@ def drain_all(
     timeout: float = DEADLINE,
     control_plane: bool = False,
 ) -> None:
-    """Empty the nodes `names`, whose machines will leave, within `timeout` seconds.
+    """Drain the nodes `names` within `timeout` seconds.
 
-    Raises: errors.VerifyError: pods do not leave in time, or there is one of the control plane among the
-        nodes and `control_plane` does not allow it.
+    Raises: errors.VerifyError on timeout, or for a control-plane node unless `control_plane` allows it.
     """
     if not names or not state.super_kubeconfig.exists():
         return
@@ -95,7 +95,7 @@ async def _guarded(
 
 
 class Drain:
-    """`blocked` tells by node and pod why pods have not left yet."""
+    """Drains a set of nodes. `blocked` records why pods remain, by node and pod."""
 
     def __init__(self, progress: Progress, *, control_plane: bool = False) -> None:
         self._progress = progress
@@ -160,13 +160,13 @@ async def _node(api: rest.Client, name: str) -> Object | None:
 
 
 async def _is_silent(api: rest.Client, name: str) -> bool:
-    """Tell whether nothing is heard of a node any more: then nobody ends its pods."""
+    """Return whether a node has stopped reporting, so that no kubelet will terminate its pods."""
     ready = meta.get_condition(await _node(api, name) or {}, "Ready")
     return ready is not None and ready.get("status") == "Unknown"
 
 
 def leaves(pod: Object) -> bool:
-    """Tell whether a pod must be gone before its node is."""
+    """Return whether a pod must be evicted before its node is removed."""
     metadata = pod["metadata"]
     if _MIRROR in metadata.get("annotations", {}):
         return False
@@ -177,7 +177,7 @@ def leaves(pod: Object) -> bool:
 
 
 async def _evict(api: rest.Client, pod: Object) -> str:
-    """Ask once; return why a disruption budget does not allow it yet, "" when the pod goes."""
+    """Request an eviction. Return why a PDB blocks it, or an empty string."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     eviction: Object = {
         "apiVersion": "policy/v1",
@@ -196,8 +196,7 @@ async def _evict(api: rest.Client, pod: Object) -> str:
 
 
 def nodes(state: states.ClusterState) -> dict[str, members.Member]:
-    """Return every node of the API as a machine, also those that nobody has noted; none when it does not
-    answer."""
+    """Return all Nodes as members, including unrecorded ones, or none if the API is unavailable."""
 
     async def ask() -> list[Object]:
         async with stage.client(state) as api:
@@ -226,7 +225,7 @@ def nodes(state: states.ClusterState) -> dict[str, members.Member]:
 
 
 async def _forget(state: states.ClusterState, names: Sequence[str]) -> None:
-    # A cloud-controller-manager does the same: what fails here, it does a little later.
+    # If this fails, a cloud-controller-manager deletes the Nodes a little later.
     with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
         async with stage.client(state) as api:
             for name in names:

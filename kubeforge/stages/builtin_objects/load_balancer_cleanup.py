@@ -1,5 +1,4 @@
-"""Load balancers of Services go before the cluster that made them: nobody else knows them, and a cloud keeps
-the network as long as they are there."""
+"""Deletes Services' load balancers, which are untracked and would block deleting the network."""
 
 from __future__ import annotations
 
@@ -13,14 +12,15 @@ from control_plane.client import rest
 
 Progress = Callable[[str, str], None]
 DEADLINE = 180.0
-"""Seconds that a cloud may take to delete them all; usual is half a minute."""
+"""Seconds for the cloud to delete them. It usually takes 30."""
 POLL = 1.0
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
 
 async def delete_all(api: rest.Client, progress: Progress) -> None:
-    """Delete all Services with a load balancer, and wait until none is left, or DEADLINE: what is there then
-    keeps the network from being deleted, and so is not forgotten.
+    """Delete all LoadBalancer Services and wait up to DEADLINE.
+
+    A timeout is no error, because a remaining load balancer is noticed when the network cannot be deleted.
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
@@ -46,6 +46,6 @@ async def _delete_all(api: rest.Client, progress: Progress) -> None:
         for one in found:
             if one["uid"] not in asked:
                 asked.add(one["uid"])
-                with contextlib.suppress(api_errors.StatusError):  # gone by now; else it is still listed
+                with contextlib.suppress(api_errors.StatusError):  # one that remains is listed again
                     await api.delete(SERVICES, one["name"], one["namespace"])
         await asyncio.sleep(POLL)

@@ -1,5 +1,4 @@
-"""Volumes and snapshots on the disks of machines that leave: their objects go too, for nobody else could
-remove them."""
+"""Deletes the volume and snapshot objects of removed machines, which no driver could finalize."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ from kubeforge.state import local as states
 
 
 def release(state: states.ClusterState, names: Sequence[str]) -> tuple[str, ...]:
-    """Give up the volumes of the nodes `names`; return which claims had them, for the operator to know."""
+    """Delete the local volumes of the nodes `names`, and return notes about the affected PVCs."""
     if not names or not state.super_kubeconfig.exists():
         return ()
     try:
@@ -38,13 +37,13 @@ async def _release(state: states.ClusterState, names: Sequence[str]) -> list[str
 
 
 async def release_node(api: rest.Client, name: str) -> str:
-    """Delete the objects of a node's volumes and snapshots. A volume with a claim goes when the claim does.
+    """Delete a node's volume and snapshot objects. A bound volume remains until its PVC is deleted.
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
     found = (await api.list(PERSISTENT_VOLUMES, label_selector=f"{node_storage.NODE_LABEL}={name}")).items
     for volume in found:
-        # In this order, because a service that still runs there holds on to what is not being deleted.
+        # Delete first, because a driver that still runs would restore the finalizer on a live volume.
         await api.delete(PERSISTENT_VOLUMES, name_of(volume))
         await _let_go(api, PERSISTENT_VOLUMES, name_of(volume), node_storage.FINALIZER)
     for content in await _snapshots(api, name):
@@ -60,7 +59,7 @@ async def release_node(api: rest.Client, name: str) -> str:
 
 
 async def _snapshots(api: rest.Client, node: str) -> list[Object]:
-    """Return the contents of snapshots that are on a node's disk; a cluster may have no such kind."""
+    """Return the VolumeSnapshotContents on a node's disk, or none if the CRD is missing."""
     try:
         found = (await api.list(CONTENTS, label_selector=f"{MANAGED_BY}={node}")).items
     except api_errors.StatusError as error:
@@ -71,7 +70,7 @@ async def _snapshots(api: rest.Client, node: str) -> list[Object]:
 
 
 async def _let_go(api: rest.Client, resource: GroupVersionResource, name: str, finalizer: str) -> None:
-    """Take off the finalizer that stood for the data; others take theirs off meanwhile."""
+    """Remove the driver's finalizer, retrying while other controllers remove theirs."""
     while True:
         try:
             metadata = (await api.get(resource, name))["metadata"]

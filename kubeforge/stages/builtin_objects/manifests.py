@@ -1,4 +1,4 @@
-"""Renders the addon templates to objects, and compares objects with what the API has; pure."""
+"""Renders the templates of built-in objects, and compares them with live objects. No I/O."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from kubeforge.stages.pki import apiserver_sans
 
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
 DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
-"""Control-plane machines take no traffic of load balancers, unless there are no others."""
+"""Excludes control-plane nodes from load balancers, in clusters that have workers."""
 MARK = ("app.kubernetes.io/managed-by", "kubeforge")
 MANAGED_BY = dict([MARK])
-"""What all objects of ours carry."""
+"""The label on every object that KubeForge manages."""
 ADDON_LABEL = "kubeforge.io/addon"
 _ADDONS = {
     "40-dns.yaml.j2": "cluster-dns",
@@ -38,7 +38,7 @@ _ADDONS = {
     "70-csi.yaml.j2": "csi-driver",
     "70-metrics.yaml.j2": "metrics-server",
 }
-"""Templates whose objects are an add-on, and its name."""
+"""The add-on name of each template that forms a built-in add-on."""
 _RBAC = "rbac.authorization.k8s.io/v1"
 _DEFAULT_CLASS = (
     "storageclass.kubernetes.io/is-default-class",
@@ -48,8 +48,7 @@ RETIRED: tuple[Object, ...] = (
     {"apiVersion": _RBAC, "kind": "ClusterRoleBinding", "metadata": {"name": "kubeforge:kube-network"}},
     {"apiVersion": _RBAC, "kind": "ClusterRole", "metadata": {"name": "kubeforge:kube-network"}},
 )
-"""Objects of former releases that nobody needs once every machine runs this one: rights of the identity that
-kube-network had on all machines."""
+"""The RBAC objects of kube-network's former shared identity, deleted once all machines are upgraded."""
 RESOURCES = {
     (resource.api_version, resource.kind): resource
     for resource in (*vars(api_resources).values(), snapshot_crds.DEFINITIONS, SNAPSHOT_CLASSES)
@@ -96,7 +95,7 @@ def leftovers(folder: Path, values: Mapping[str, Any]) -> list[Object]:
 
 
 def is_ours(actual: Object) -> bool:
-    """Tell whether KubeForge made an object, and not somebody who uses the same names."""
+    """Return whether KubeForge created an object, as opposed to a user who chose the same name."""
     return MANAGED_BY.items() <= (actual["metadata"].get("labels") or {}).items()
 
 
@@ -110,10 +109,13 @@ def values(
     has_default_class: bool = False,
     has_default_snapshots: bool = False,
 ) -> dict[str, Any]:
-    """Return what templates may use; an empty `bootstrap_token` leaves its Secret out, which counts for the
-    nodes that are `joining`. `optional` has the values that switch whole add-ons, as they are when these are
-    on. `has_default_class`: the cluster has a default StorageClass that is not ours; `has_default_snapshots`:
-    the same of VolumeSnapshotClasses for volumes on the nodes' disks."""
+    """Return the template variables.
+
+    `bootstrap_token` is valid for the `joining` nodes, and an empty one omits its Secret. `has_default_class`
+    means that the cluster has another default StorageClass, and `has_default_snapshots` the same for
+    node-storage's VolumeSnapshotClass. The variable `optional` holds the values that enable each optional
+    add-on.
+    """
     settings = inventory.settings
     storage = settings.node_storage
     has_storage = node_storage.is_on(storage, settings.provider)
@@ -126,7 +128,7 @@ def values(
         "csi": csi.of(settings),
         "metrics_server": True,
         "pod_security": "baseline",
-        # In a cloud nobody has it who did not ask for it.
+        # In a cloud, node-storage exists only if it was configured.
         "node_storage": has_storage or storage.enabled is not None,
         "encryption": True,
         "nginx_class": True,
@@ -176,7 +178,7 @@ def values(
 
 
 def has_default_class(classes: Iterable[Object]) -> bool:
-    """Tell whether one of the cluster's StorageClasses is the default one, and not that of node-storage."""
+    """Return whether a StorageClass other than node-storage is the default."""
     return any(
         (one["metadata"].get("annotations") or {}).get(key) == "true"
         for one in classes
@@ -186,7 +188,7 @@ def has_default_class(classes: Iterable[Object]) -> bool:
 
 
 def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str, str]:
-    """Labels that KubeForge gives a node, those included that a kubelet may not give itself."""
+    """Return a node's labels, including those that its kubelet may not set."""
     own = dict(machine.labels)
     if machine not in inventory.control_plane:
         return own
@@ -194,10 +196,10 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
 
 
 def merge_patch(wanted: Any, actual: Any) -> Any:
-    """Return the merge patch that makes `actual` hold all that `wanted` says, None when it does.
+    """Return the merge patch that makes `actual` contain `wanted`, or None if it already does.
 
-    Keys that only `actual` has are the server's or other people's business and stay. A list counts as equal
-    when it has as many items and each holds what is wanted of it, because the server adds defaults to items.
+    Keys that only `actual` has are kept. Lists of equal length are compared item by item in the same way,
+    because the server adds defaults to items.
     """
     if isinstance(wanted, dict) and isinstance(actual, dict):
         patch: dict[str, Any] = {}
@@ -218,7 +220,7 @@ def merge_patch(wanted: Any, actual: Any) -> Any:
 
 
 def title(obj: Object) -> str:
-    """Return how an object is named to the operator: `Service kube-system/kube-dns`."""
+    """Return an object's display name, such as `Service kube-system/kube-dns`."""
     meta = obj["metadata"]
     namespace = f"{meta['namespace']}/" if meta.get("namespace") else ""
     return f"{obj['kind']} {namespace}{meta['name']}"

@@ -9,6 +9,8 @@ from kubeforge.inventory import model
 
 
 class Target(NamedTuple):
+    """A Prometheus job with its port and the machines that serve it."""
+
     job: str
     port: int
     machines: tuple[model.Machine, ...]

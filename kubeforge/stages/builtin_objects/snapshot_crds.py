@@ -1,6 +1,6 @@
-"""The definitions of volume snapshots, which any driver may need: made where there are none, else left alone.
+"""Installs the VolumeSnapshot CRDs for any driver, unless a third party has.
 
-They stay when the volumes on the nodes' disks are switched off: all VolumeSnapshots would go with them.
+They stay when node-storage is disabled, because deleting them would delete all VolumeSnapshots.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _POLL: Final = 0.1
 
 
 async def is_others(api: rest.Client, obj: Object, label: tuple[str, str]) -> bool:
-    """Tell whether somebody else has made this definition, or replaced ours; `label` is on ours."""
+    """Return whether a third party created or replaced this CRD. Ours have `label`."""
     if obj["kind"] != DEFINITIONS.kind:
         return False
     try:
@@ -39,7 +39,7 @@ async def is_others(api: rest.Client, obj: Object, label: tuple[str, str]) -> bo
 
 
 async def has_other_default(api: rest.Client, driver: str, ours: str) -> bool:
-    """Tell whether another class than `ours` is the default one for the driver's snapshots."""
+    """Return whether a VolumeSnapshotClass other than `ours` is the driver's default."""
     try:
         found = (await api.list(SNAPSHOT_CLASSES)).items
     except api_errors.StatusError as error:
@@ -53,7 +53,7 @@ async def has_other_default(api: rest.Client, driver: str, ours: str) -> bool:
 
 
 async def create(api: rest.Client, resource: GroupVersionResource, obj: Object, namespace: str) -> None:
-    """Create an object; where its definition is new, each API server needs a moment until it serves it.
+    """Create an object, retrying until the API servers serve its new CRD.
 
     Raises: StatusError, Unavailable.
     """

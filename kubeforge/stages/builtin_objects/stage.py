@@ -1,7 +1,7 @@
-"""The stage: creates or corrects the addon objects through the API, waits for the nodes and labels them.
+"""The stage that applies the built-in objects, waits for the nodes and labels them.
 
-`apply_early` does the same while machines are still being converged, as soon as an API server answers,
-because kubelets cannot join before their token exists.
+`apply_early` applies the objects while machines are still converging, because kubelets cannot join before
+their bootstrap token exists.
 """
 
 from __future__ import annotations
@@ -29,18 +29,17 @@ from kubeforge.waiting import Wait
 
 Progress = Callable[[str, str], None]
 TOKEN_LIFE = datetime.timedelta(hours=2)
-"""Of a run that was given up; others remove it."""
+"""The bootstrap token's lifetime. It matters only after an aborted run, since others delete it."""
 API_DEADLINE = 90.0
 NODES_DEADLINE = 120.0
 POLL = 0.25
 FIELD_MANAGER = "kubeforge"
 _OF_CLASSES = ("parameters", "provisioner", "reclaimPolicy", "volumeBindingMode")
-"""Of StorageClasses, what the API lets nobody change."""
+"""The immutable fields of a StorageClass."""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """An object that was (or would be) created, corrected or labelled; `patch` is what differs. `addon` is
-    the one of ours that it is of, if any."""
+    """An actual or planned change to an object. `addon` names its built-in add-on, if any."""
 
     name: str
     action: str
@@ -51,9 +50,9 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def run(
     inventory: model.Inventory, state: states.ClusterState, bootstrap_token: str, progress: Progress
 ) -> tuple[Change, ...]:
-    """Apply all addons and label all nodes.
+    """Apply the built-in objects and label all nodes.
 
-    Raises: errors.VerifyError when the API does not answer or refuses, or nodes do not join in time.
+    Raises: errors.VerifyError if the API is unavailable or rejects a request, or nodes do not join in time.
     """
     return asyncio.run(_guarded(_run(inventory, state, bootstrap_token, progress), inventory))
 
@@ -61,14 +60,12 @@ def run(
 def apply_early(
     inventory: model.Inventory, state: states.ClusterState, bootstrap_token: str, stop: Event
 ) -> tuple[Change, ...]:
-    """Apply the addons once an API server answers, until `stop` is set; the stage itself tells what goes
-    wrong."""
+    """Apply the objects once an API server responds, unless `stop` is set first. `run` reports errors."""
     return asyncio.run(_early(inventory, state, bootstrap_token, stop))
 
 
 def apply(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> tuple[Change, ...]:
-    """Apply the addons and label all nodes once the API answers; what machines of an older release need
-    stays.
+    """Apply the objects and label all nodes, keeping what machines on an older release need.
 
     Raises: errors.VerifyError.
     """
@@ -76,7 +73,7 @@ def apply(inventory: model.Inventory, state: states.ClusterState, progress: Prog
 
 
 def differences(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
-    """Tell what `run` would change; changes nothing.
+    """Return what `run` would change.
 
     Raises: errors.VerifyError when the API does not answer.
     """
@@ -95,7 +92,7 @@ def client(state: states.ClusterState) -> rest.Client:
 
 
 def reason(error: Exception) -> str:
-    """Return why the API could not be asked, in a few words."""
+    """Return a short reason why an API request failed."""
     cause = error.__cause__
     inner = getattr(cause, "os_error", None) or cause
     return str(getattr(inner, "strerror", None) or inner or error)
@@ -169,7 +166,7 @@ async def _early(
             began = time.monotonic()
             try:
                 await api.raw("GET", "/readyz", timeout=5)
-                # What is switched off goes once its services have ended: until then they need their rights.
+                # Disabled add-ons keep their permissions until their services have stopped.
                 return tuple(await _apply(api, inventory, state, token, dry_run=False, removes=False))
             except (rest.Unavailable, api_errors.StatusError):
                 # A server that responds slowly needs its CPU time to start.
@@ -261,7 +258,7 @@ async def _remove_all(api: rest.Client, objects: Iterable[Object], *, dry_run: b
 
 
 async def _remove(api: rest.Client, obj: Object, *, dry_run: bool) -> bool:
-    """Delete an object of ours; tells whether there was one."""
+    """Delete an object if KubeForge manages it, and return whether there was one."""
     resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
     name, namespace = obj["metadata"]["name"], obj["metadata"].get("namespace", "")
     try:
@@ -277,7 +274,7 @@ async def _remove(api: rest.Client, obj: Object, *, dry_run: bool) -> bool:
 
 
 async def _end_tokens(api: rest.Client) -> None:
-    """Nobody has to join any more: remove the tokens that runs have made."""
+    """Delete KubeForge's bootstrap tokens, now that all nodes have joined."""
     found = await api.list(
         api_resources.SECRETS, "kube-system", field_selector="type=bootstrap.kubernetes.io/token"
     )
@@ -286,7 +283,7 @@ async def _end_tokens(api: rest.Client) -> None:
 
 
 async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) -> Change | None:
-    """Create or correct one object; None when it is right as it is."""
+    """Create or update an object. Return the change, or None if it is up to date."""
     resource = manifests.RESOURCES[obj["apiVersion"], obj["kind"]]
     meta = obj["metadata"]
     namespace = meta.get("namespace", "")
@@ -304,7 +301,7 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
         return Change(name=manifests.title(obj), action="create", addon=_addon(obj), patch=obj)
     wanted = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
     if others := _fixed(obj, actual):
-        # Volumes that there are do not need their class.
+        # Existing volumes do not need their StorageClass.
         if not dry_run:
             await api.delete(resource, meta["name"], namespace)
             await snapshot_crds.create(api, resource, obj, namespace)

@@ -28,7 +28,7 @@ class Volume(msgspec.Struct, frozen=True, order=True):
 
 
 class Unknown(Exception):
-    """The API server could not be asked."""
+    """The API server could not list the volumes."""
 
 
 def doomed(volumes: Iterable[Object], nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:

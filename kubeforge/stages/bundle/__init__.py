@@ -1,2 +1,1 @@
-"""What machines are given, so that they need no internet: wheels, images, checksums; see
-`kubeforge.stages.bundle.stage`."""
+"""Builds the wheels, images and checksums that machines get, so that they need no internet access."""

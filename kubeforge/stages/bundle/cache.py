@@ -1,8 +1,7 @@
-"""A content-addressed cache, `~/.cache/kubeforge`: a folder for each hash of everything its content depends
-on.
+"""A content-addressed cache in `~/.cache/kubeforge`, shared by all clusters and checkouts.
 
-An entry is made in a temporary folder and renamed when complete, so that an interrupted run leaves nothing
-half-made and two runs at once do no harm. All clusters and clones share it.
+Each entry is a directory named after the hash of its inputs. It is built under a temporary name and renamed
+when complete, so interrupted and concurrent runs are safe.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class Cache:
         self.root = root
 
     def entry(self, kind: str, key: Any, build: Callable[[Path], None]) -> Path:
-        """Return the folder for `key`, having `build` fill it when it is not there yet."""
+        """Return the directory for `key`, calling `build` to fill it if it does not exist."""
         place = self.root / kind / digest(key)[:32]
         if place.is_dir():
             return place

@@ -1,9 +1,7 @@
-"""The images that KubeForge builds itself, so that no registry is needed: the pod sandbox's and one to test
-with.
+"""Builds the pause image and the test image locally, so that no registry is needed.
 
-`pause`, `nettool` and `testserver` are small static C programs of the project; busybox is the system's own
-package busybox-static.
-Where busybox cannot be had (no apt, or another CPU than this computer's) the test image is made without it.
+`pause`, `nettool` and `testserver` are the project's small static C programs. busybox comes from the
+busybox-static package, and is omitted if there is no apt or the target has another architecture.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ Build = Callable[[Path, str], None]
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):
-    """An image of the project: its name, its file's name in the bundle and how the tar is made for a CPU."""
+    """A built-in image: its name, its file name in the bundle, and its build function."""
 
     name: str
     tar: str
@@ -155,7 +153,7 @@ def _busybox() -> tuple[bytes, list[str]] | None:
 
 
 def _apt(command: list[str], folder: Path | None = None) -> bool:
-    """Run apt-get, refreshing its package lists when it does not know a package; tell whether it worked."""
+    """Run apt-get, retrying after a package list update, and return whether it succeeded."""
     if shutil.which("apt-get") is None:
         return False
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}

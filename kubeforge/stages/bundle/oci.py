@@ -21,7 +21,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True):
-    """One entry of a layer: a file with `data`, a symbolic link to `link`, or else a folder."""
+    """A layer entry: a file with `data`, a symbolic link to `link`, or otherwise a directory."""
 
     path: str
     data: bytes | None = None

@@ -1,7 +1,6 @@
-"""The name of this release: its version and a checksum of all that machines get of it.
+"""Names this release by its version and a checksum of everything installed on machines.
 
-Two builds of one version are told apart by it; what changed on the operator's side alone makes no other
-release.
+The checksum distinguishes builds of one version. Changes that affect only the admin host do not alter it.
 """
 
 from __future__ import annotations
@@ -18,7 +17,10 @@ _LENGTH = 8
 
 @functools.cache
 def name() -> str:
-    """Raises: errors.BundleError when the installation lacks something."""
+    """Return the release's name.
+
+    Raises: errors.BundleError when the installation lacks something.
+    """
     version = wheel.inspect().version
     found = hashlib.sha256(version.encode())
     for part in _PARTS:

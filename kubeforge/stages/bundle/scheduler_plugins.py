@@ -1,7 +1,7 @@
-"""The scheduler's plug-ins of an inventory, in one archive that Python reads as it is.
+"""Packs the inventory's scheduler plugins into one archive that Python can import from.
 
-Machines install nothing: the scheduler looks for packages in the archive. Its wheels are therefore pure
-Python, and what they need is in this release or in the list as well.
+Nothing is installed on the machines. The wheels must therefore be pure Python, and their dependencies must be
+in this release or also listed.
 """
 
 from __future__ import annotations
@@ -36,10 +36,9 @@ Progress = Callable[[str], None]
 def run(
     settings: scheduler.SchedulerSettings, home: Path, state: states.ClusterState, progress: Progress
 ) -> None:
-    """Write the archive into the state, or take it away. `home`: the inventory's folder.
+    """Write or remove the archive in the state directory. `home` is the inventory's directory.
 
-    Raises: errors.ConfigError for packages that no scheduler could use, and for a configuration that ours
-    would refuse.
+    Raises: errors.ConfigError for unusable packages, or a configuration that the scheduler would reject.
     """
     if settings.plugins:
         files = {text: _wheel(home / text, progress) for text in settings.plugins}
@@ -55,7 +54,7 @@ def _refused(text: str) -> errors.ConfigError:
 
 
 def _wheel(path: Path, progress: Progress) -> Path:
-    """A wheel as it is, or that of a folder, made anew when the folder has changed."""
+    """Return a given wheel, or build one from a directory and cache it until the sources change."""
     if path.suffix == ".whl" and path.is_file():
         return path
     if not (path / "pyproject.toml").is_file():
@@ -82,7 +81,7 @@ def _wheel(path: Path, progress: Progress) -> Path:
 
 
 def _joined(files: Mapping[str, Path]) -> bytes:
-    """All wheels in one archive, byte for byte the same for the same wheels."""
+    """Merge all wheels into one reproducible archive."""
     contents: dict[str, bytes] = {}
     needed: dict[str, list[Requirement]] = {}
     present = {canonicalize_name(name) for name in _release()}
@@ -122,12 +121,12 @@ def _metadata(found: Mapping[str, bytes]) -> bytes:
 
 
 def _release() -> Sequence[str]:
-    """What every machine has installed."""
+    """Return the names of the packages that every node has."""
     return [re.split(r"[^\w.-]", one, maxsplit=1)[0] for one in wheel.inspect().requirements]
 
 
 def _judge(settings: scheduler.SchedulerSettings, plugins: Path | None) -> None:
-    """Have our scheduler read its configuration, where this computer has all of it."""
+    """Validate the configuration with our scheduler, if its dependencies are on the admin host."""
     if importlib.util.find_spec("uvloop") is None:
         return
     document = {

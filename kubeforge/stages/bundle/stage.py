@@ -1,10 +1,9 @@
-"""The stage: one bundle folder for each kind of machine (Python version and CPU) among the nodes.
+"""The stage that builds a bundle for each Python version and architecture among the nodes.
 
     bundle/<target>/wheels/*.whl  requirements.txt  images/*.tar  manifest.json
 
-Everything comes from the cache where its inputs are unchanged. `manifest.json` names each file's checksum and
-one for the whole (`bundle`) and for the Python part (`runtime`), by which machines tell whether they are up
-to date.
+Parts with unchanged inputs come from the cache. `manifest.json` has a checksum for each file, for the whole
+(`bundle`) and for the Python part (`runtime`), which show machines whether they are up to date.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ Progress = Callable[[str], None]
 
 
 class Bundle(msgspec.Struct, frozen=True, kw_only=True):
-    """A target's folder and checksums; `images` are names and tar files of the images it carries."""
+    """A target's directory and checksums. `images` has the name and tar file of each image."""
 
     target: wheels.Target
     folder: Path
@@ -42,7 +41,7 @@ def run(
     extras: Sequence[str] = (),
     store: cache.Cache | None = None,
 ) -> dict[wheels.Target, Bundle]:
-    """Return a bundle for each target, with what `extras` of the project need besides `node`.
+    """Return a bundle for each target, with the dependencies of the `node` extra and of `extras`.
 
     Raises: errors.BundleError.
     """

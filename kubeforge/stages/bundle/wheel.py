@@ -1,9 +1,7 @@
-"""The wheel that nodes install: `control_plane` alone, packed from this installation, byte for byte
-reproducible.
+"""Packs `control_plane` from this installation into the reproducible wheel that nodes install.
 
-It carries the name of the whole project, the requirements of its extra `node` and the services' entry points,
-and a local version made from its content: a changed service is another version, the operator's side may
-change without touching a node.
+The wheel has the project's name, the requirements of its `node` extra and the services' entry points. Its
+local version is a content hash, so it changes with a service but not with admin-only code.
 
 Source: PEP 427, PEP 440 (local versions).
 """
@@ -41,9 +39,9 @@ class NodePackage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def inspect(extras: Sequence[str] = ()) -> NodePackage:
-    """Read the package as it is installed or lies in the source tree.
+    """Read the package from the installation or the source tree.
 
-    `extras` are those whose requirements are installed besides `node`'s, where there are any.
+    The requirements of `extras` are added to those of `node`.
 
     Raises: errors.BundleError when the project's metadata cannot be found.
     """
@@ -62,7 +60,7 @@ def inspect(extras: Sequence[str] = ()) -> NodePackage:
 
 @functools.cache
 def _digests(folder: Path) -> dict[str, str]:
-    """Return the package's files with their digests; they are asked for twice in a run."""
+    """Return the digest of each file in the package. A run needs them twice."""
     return {
         str(path.relative_to(folder.parent)): hashlib.sha256(path.read_bytes()).hexdigest()
         for path in sorted(folder.rglob("*"))

@@ -1,7 +1,6 @@
-"""The nodes' Python dependencies: chosen once for a target by uv, and downloaded by pip.
+"""Resolves the nodes' Python dependencies with uv, and downloads them with pip.
 
-Versions and hashes are those of `requirements/node.txt`, whatever the index offers by now. Both are ordinary
-package clients and use the operator's own index settings.
+Versions and hashes are pinned by `requirements/node.txt`. Both tools use the user's package index settings.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _GLIBC = range(5, 29)
 """manylinux_2_5 to _2_28: the oldest supported system, Ubuntu 22.04, has glibc 2.35."""
 
 NOT_SOURCES = ("__pycache__", "build", "dist", "*.egg-info", ".git", ".venv", ".pytest_cache")
-"""What lies in a project's folder and does not belong to it."""
+"""Entries of a project directory that are not sources."""
 
 
 class Target(msgspec.Struct, frozen=True, order=True):
@@ -72,7 +71,7 @@ def resolve(requirements: Sequence[str], target: Target, lock: Path) -> str:
 
 
 def _pinned(lock: str) -> dict[str, str]:
-    """Return what a requirements file has of each package (`name==version`), without markers."""
+    """Return each `name==version` entry of a lock file with its hashes, without markers."""
     blocks = re.findall(r"^(\S+==\S+)[^\n]*\\\n((?: +--hash=.*\n)+)", lock, re.MULTILINE)
     return {package: f"{package} \\\n{hashes}" for package, hashes in blocks}
 
@@ -92,7 +91,10 @@ def download(locked: Path, folder: Path, target: Target) -> None:
 
 
 def build(source: Path, folder: Path) -> None:
-    """Have a project make its wheel, of a copy: builds leave things behind. Raises: errors.BundleError."""
+    """Build a project's wheel from a copy, because builds leave files behind.
+
+    Raises: errors.BundleError.
+    """
     with tempfile.TemporaryDirectory(prefix="kubeforge-wheel-") as name:
         copy = shutil.copytree(source, Path(name) / source.name, ignore=shutil.ignore_patterns(*NOT_SOURCES))
         command = [*_pip(), "wheel", "--quiet", "--no-deps", "--wheel-dir", str(folder), str(copy)]

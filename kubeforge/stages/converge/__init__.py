@@ -1,2 +1,1 @@
-"""Drives Ansible: writes its inventory (`variables`), runs it and reads its events (`ansible`), keeps the
-stage."""
+"""Configures machines with Ansible. `variables` generates its inventory, and `ansible` runs it."""

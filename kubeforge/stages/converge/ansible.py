@@ -1,7 +1,7 @@
-"""Runs ansible-playbook as a subprocess and yields its events while it works.
+"""Runs ansible-playbook as a subprocess and streams its events.
 
-It gets a configuration of its own, so that nothing on the operator's computer changes how it runs.
-Interrupted, it is asked to stop, then made to. It does not outlive this process.
+It gets its own configuration, so the user's Ansible settings have no effect. On an interrupt it is asked to
+stop and then killed. It never outlives this process.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from kubeforge.state import run_logs
 
 OnEvent = Callable[[events.Event], None]
 GRACE = 10.0
-"""Seconds that an interrupted ansible-playbook gets to end by itself."""
+"""Seconds that an interrupted ansible-playbook gets to exit."""
 _DYING = 3.0
-"""Seconds to wait for the killed: they count until they are reaped, which a container's init may never do."""
+"""Seconds to wait after SIGKILL. Zombies stay in the group, and a container's init may never reap them."""
 _QUICK_START = str(Path(__file__).with_name("quick_start.py"))
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """How a playbook ended."""
+    """The result of a playbook run."""
 
     code: int
     failures: tuple[events.Failure, ...]
@@ -82,13 +82,13 @@ def configuration(state: states.ClusterState, machines: int) -> str:
 
 
 def control_folder(state: states.ClusterState) -> Path:
-    """Return the folder of SSH's control sockets: short, because a socket's path has at most 107 bytes."""
+    """Return the directory for SSH control sockets, whose paths are limited to 107 bytes."""
     name = hashlib.sha256(str(state.root).encode()).hexdigest()[:8]
     return Path(tempfile.gettempdir()) / f"kubeforge-{os.getuid()}" / name
 
 
 def forget_connections(state: states.ClusterState) -> None:
-    """Drop open SSH connections: the machines behind the addresses may be other ones now."""
+    """Drop persistent SSH connections, because the addresses may now belong to other machines."""
     states.remove_tree(control_folder(state))
 
 
@@ -120,7 +120,7 @@ def run(
         str(resources.path(playbook)),
     ]
     read_end, write_end = os.pipe()
-    # Settings that the operator has for Ansible and Python must not reach it.
+    # Do not pass on the user's Ansible and Python settings.
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("ANSIBLE_", "PYTHON"))}
     environment |= {
         **(secrets or {}),
@@ -191,7 +191,7 @@ def _log(log: TextIO, event: events.Event) -> None:
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:
-    """Return when none of its group is left, which may outlive it: the next run may begin at once."""
+    """Stop the whole process group, so that no worker overlaps with the next run."""
     for number in (signal.SIGINT, signal.SIGTERM):
         _signal_group(process, number)
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -204,9 +204,9 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def _signal_group(process: subprocess.Popen[bytes], number: int) -> bool:
-    """Return whether anybody was there."""
+    """Signal the process group, and return whether it still exists."""
     try:
         os.killpg(process.pid, number)
-    except (ProcessLookupError, PermissionError):  # the latter is macOS's word for a group of the dead
+    except (ProcessLookupError, PermissionError):  # macOS raises the latter for a group of zombies
         return False
     return True

@@ -1,6 +1,7 @@
-"""Scheduled backups: what machines are told, and the sealed keys that they put into each.
+"""The variables for scheduled backups, and the encrypted keys that each backup includes.
 
-Machines never have the passphrase: the keys are sealed here, once for each encryption configuration.
+Machines never get the passphrase. The keys are encrypted on the admin host, once for each encryption
+configuration.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from kubeforge.state import local as states
 
 
 def _sealed(state: states.ClusterState) -> Path | None:
-    """Where the sealed keys of today's configuration are, or belong; None where nothing is encrypted."""
+    """Return the path for the current keys' encrypted copy, or None without encryption at rest."""
     if not state.encryption.exists():
         return None
     digest = hashlib.sha256(state.encryption.read_bytes()).hexdigest()[:16]
@@ -27,7 +28,7 @@ def _sealed(state: states.ClusterState) -> Path | None:
 
 
 def seal(settings: schema.ClusterSettings, state: states.ClusterState) -> None:
-    """Seal the keys of Secrets with the operator's passphrase, unless they are.
+    """Encrypt the encryption-at-rest keys with the passphrase, unless that is already done.
 
     Raises: errors.StateError when a passphrase's file cannot be read.
     """
@@ -35,7 +36,7 @@ def seal(settings: schema.ClusterSettings, state: states.ClusterState) -> None:
     if path is None or not passphrase or not settings.backup.schedule:
         return
     if path.exists():
-        with contextlib.suppress(errors.StateError):  # sealed with another passphrase
+        with contextlib.suppress(errors.StateError):  # encrypted with another passphrase
             encryption.unseal(path.read_bytes(), passphrase)
             return
     for old in path.parent.glob("*.vault"):
@@ -44,13 +45,13 @@ def seal(settings: schema.ClusterSettings, state: states.ClusterState) -> None:
 
 
 def lacks_keys(settings: schema.ClusterSettings, state: states.ClusterState) -> bool:
-    """Tell whether scheduled backups have encrypted Secrets and not their keys."""
+    """Return whether scheduled backups contain encrypted Secrets without their keys."""
     path = _sealed(state)
     return bool(settings.backup.schedule) and path is not None and not path.exists()
 
 
 def variables(settings: schema.ClusterSettings, state: states.ClusterState, *, had: bool) -> dict[str, Any]:
-    """Return nothing for a cluster without a schedule; one that `had` one is told that it ended."""
+    """Return the backup variables. Without a schedule, they only disable one that the cluster `had`."""
     backup = settings.backup
     if not backup.schedule and not had:
         return {}

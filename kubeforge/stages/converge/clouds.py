@@ -1,4 +1,4 @@
-"""The configuration of the cloud-controller-manager, from what a stack has made.
+"""Builds the cloud-controller-manager's configuration from the settings and the stack's outputs.
 
 Source: the formats that each provider in `control_plane.cloud_controller_manager.providers` reads.
 """
@@ -11,7 +11,7 @@ from kubeforge.config import cloud, metal, providers, schema
 
 
 def configuration(settings: schema.ClusterSettings, outputs: cloud.CloudOutputs | None) -> str:
-    """Return the file's content; without `outputs`, before the stack is there, what is known by then."""
+    """Return the file's content. Before the stack exists, values from `outputs` are missing."""
     if found := providers.CLOUDS.get(settings.provider):
         return found.controller_config(settings.name, settings.cloud, outputs)
     return yaml.safe_dump(metal.cloud_config(settings.metal_load_balancer), sort_keys=False)

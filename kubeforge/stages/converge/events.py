@@ -1,4 +1,4 @@
-"""What ansible-playbook reports, as values, and the state that follows from it; pure."""
+"""Parses ansible-playbook's events, and derives failures and change counts. No I/O."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def failures(events: Iterable[Event]) -> list[Failure]:
 
 
 def failure(event: Event) -> Failure:
-    """Turn a failed result into something to tell."""
+    """Convert a failed result to a cause, an output excerpt and a hint."""
     if event.hidden:
         cause, excerpt = "failed; its output is hidden because it may contain secrets", ""
     else:
@@ -120,7 +120,7 @@ def failure(event: Event) -> Failure:
 
 
 def step_name(task: str) -> str:
-    """Return a task's name as shown; Ansible's own name for checking a role's arguments says too much."""
+    """Return a task's display name, shortening Ansible's name for role argument validation."""
     return task.partition(" - ")[0].replace("Validating arguments against arg spec 'main'", "Check arguments")
 
 
@@ -142,7 +142,7 @@ def _text(value: Any) -> str:
 
 
 def _cause(output: dict[str, Any]) -> str:
-    """Return what the module said on one line; a message that only announces a list gets the list."""
+    """Return a module's message on one line, with the first items if it introduces a list."""
     lines = [line.strip() for line in _text(output.get("msg") or output.get("reason")).splitlines()]
     if lines and lines[0].endswith(":"):
         return " ".join([lines[0], "; ".join(dict.fromkeys(lines[1:4]))])

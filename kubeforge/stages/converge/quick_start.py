@@ -1,7 +1,7 @@
-"""Runs ansible-playbook, the first argument, in this process: it starts a quarter sooner, and all that it
-starts stays in one process group.
+"""Runs ansible-playbook, given as the first argument, inside this process.
 
-The callback `kubeforge.machine.preload` switches the collector on again once the playbook is read.
+That cuts its startup time by a quarter and keeps all its children in one process group. The callback
+`kubeforge.machine.preload` re-enables garbage collection once the playbook is loaded.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ import sys
 if __name__ == "__main__":
     gc.disable()
     atexit.register(gc.freeze)
-    # Ansible would load it for a way of connecting that generated inventories never name.
-    sys.modules["paramiko"] = None  # type: ignore[assignment]  # how Python is told that there is none
-    # Each worker would make a session of its own to be rid of the terminal, which this process has none of.
-    # There no signal finds one that was forked a moment ago, and it goes on changing its machine.
+    # Ansible would import it for a connection plugin that generated inventories never use.
+    sys.modules["paramiko"] = None  # type: ignore[assignment]  # makes the import fail
+    # Workers call setsid to detach from the terminal, but this process has none. In its own session, a newly
+    # forked worker would miss our signal and keep changing its machine.
     os.setsid = lambda: None
     del sys.argv[0]
     runpy.run_path(sys.argv[0], run_name="__main__")

@@ -1,5 +1,4 @@
-"""The stage: brings every machine to what the roles say, and tells which step failed where, why and what to
-do."""
+"""The stage that applies the Ansible roles to every machine, and explains failed steps."""
 
 from __future__ import annotations
 
@@ -57,8 +56,7 @@ def play(
     log_name: str,
     arguments: Sequence[str] = (),
 ) -> Result:
-    """Run a playbook on machines as the last `up` left them; `arguments` are further ones of
-    ansible-playbook.
+    """Run a playbook with the existing generated inventory and extra ansible-playbook `arguments`.
 
     Raises: errors.ConvergeError naming the first machine that failed.
     """
@@ -84,7 +82,7 @@ def play(
 
 
 def error_of(done: ansible.Run) -> errors.ConvergeError:
-    """Tell the first failure, and on which other machines something failed."""
+    """Build an error from the first failure, naming the other machines that failed."""
     first = done.failures[0]
     others = [failure.machine for failure in done.failures[1:]]
     also = f" (also on {', '.join(others)})" if others else ""

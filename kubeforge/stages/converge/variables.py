@@ -1,5 +1,4 @@
-"""The inventory and variables that Ansible is given, generated from ours: the contract with playbooks and
-roles."""
+"""Generates Ansible's inventory and variables: the contract with the playbooks and roles."""
 
 from __future__ import annotations
 
@@ -92,7 +91,7 @@ def _software(found: Mapping[str, packages.Package]) -> dict[str, Any]:
 
 
 class _Text(str):
-    """What Ansible must not fill in, whatever signs there are."""
+    """A string that Ansible must not evaluate as a template."""
 
 
 class _Dumper(yaml.SafeDumper):
@@ -124,7 +123,7 @@ def dump(data: Mapping[str, Any]) -> str:
 def cluster_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
     settings = inventory.settings
     is_dual = settings.pod_cidr.second is not None
-    # The controller manager knows one size where there is one family.
+    # In a single-stack cluster, the controller manager accepts only one mask size.
     only_ipv6 = settings.pod_cidr.versions == (6,)
     driver = settings.cgroup_driver or ("cgroupfs" if settings.provider == "local" else "systemd")
     return {
@@ -198,7 +197,7 @@ def _dns(settings: schema.ClusterSettings) -> dict[str, Any]:
 
 
 def _scheduler(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Nothing where nobody asked for something."""
+    """Return the scheduler's variables, if plugins or a configuration are set."""
     found: dict[str, Any] = {}
     if settings.scheduler.plugins:
         found["kubeforge_scheduler_plugins"] = str(state.scheduler_plugins)
@@ -208,7 +207,7 @@ def _scheduler(settings: schema.ClusterSettings, state: states.ClusterState) -> 
 
 
 def _runtimes(settings: schema.ClusterSettings) -> dict[str, Any]:
-    """Nothing for clusters whose pods all run by containerd and runc."""
+    """Return the runtime variables, which are empty for plain containerd and runc."""
     found: dict[str, Any] = {}
     if settings.runtimes:
         found["kubeforge_runtimes"] = runtimes.handlers(settings.runtimes)
@@ -221,7 +220,7 @@ def _runtimes(settings: schema.ClusterSettings) -> dict[str, Any]:
 
 
 def _node_storage(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Nothing for a cluster that never had it; one that did is told to be without it from now on."""
+    """Return the variables that enable node-storage, or remove it from a cluster that had it."""
     name = "kubeforge_node_storage"
     is_on = disks.is_on(settings.node_storage, settings.provider)
     if not is_on and not _had(state, f"{name}:"):
@@ -230,7 +229,7 @@ def _node_storage(settings: schema.ClusterSettings, state: states.ClusterState) 
 
 
 def _monitoring(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """An empty list removes metrics-relay from a cluster that had it."""
+    """Return the relayed metrics. An empty list removes metrics-relay from a cluster that had it."""
     name = "kubeforge_relayed_metrics"
     if settings.monitoring.enabled:
         return {name: [f"{job}={port}" for job, port in monitoring.RELAYED.items()]}
@@ -238,14 +237,14 @@ def _monitoring(settings: schema.ClusterSettings, state: states.ClusterState) ->
 
 
 def _logs(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
-    """Nothing for a cluster whose logs never left it."""
+    """Return the variables that enable log shipping, or remove it from a cluster that had it."""
     if settings.logs.store:
         return {"kubeforge_logs": logs.variables(settings.logs)}
     return {"kubeforge_logs_leave": True} if _had(state, "kubeforge_logs:", "kubeforge_logs_leave:") else {}
 
 
 def gateway_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
-    """Nothing for clusters that never had gateways; one that had them before is told to be without."""
+    """Return the variables that enable the gateway, or remove it from a cluster that had it."""
     settings = inventory.settings.gateway
     if not settings.enabled:
         had = _had(state, "kubeforge_gateway:", "kubeforge_gateway_leaves:")
@@ -262,8 +261,10 @@ def gateway_variables(inventory: model.Inventory, state: states.ClusterState) ->
 
 
 def _sources(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
-    """Where the cluster's machines call each other from, also those that have still to leave it. A cloud's
-    come and go in one network, one's own beside them in others, and nothing changes on the rest for it."""
+    """Return the source addresses of the cluster's machines, including those not yet removed.
+
+    In a cloud, whole networks are returned, so that adding or removing a machine does not change the others.
+    """
     if inventory_clouds.is_cloud(inventory.settings):
         cloud = inventory.settings.cloud
         return [str(network) for network in (cloud.network, *cloud.access.nodes_from)]
@@ -273,10 +274,7 @@ def _sources(inventory: model.Inventory, state: states.ClusterState) -> list[str
 
 
 def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
-    """What a cluster with a cloud-controller-manager has besides; nothing for others.
-
-    One that had it before is told to be without it from now on.
-    """
+    """Return the variables that enable the cloud-controller-manager, or remove an existing one."""
     if not inventory.cloud_provider:
         had = _had(state, "kubeforge_cloud_provider:", "kubeforge_cloud_leaves:")
         return {"kubeforge_cloud_leaves": True} if had else {}
@@ -294,7 +292,7 @@ def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> d
 
 
 def _had(state: states.ClusterState, *keys: str) -> bool:
-    """Does the generated inventory of the last run have one of these variables?"""
+    """Return whether the last run's generated inventory has one of these variables."""
     try:
         text = (state.ansible / "inventory.yml").read_text()
     except FileNotFoundError:
@@ -308,7 +306,8 @@ def host_variables(
     state: states.ClusterState,
     bundle_of: Mapping[str, bundles.Bundle],
 ) -> dict[str, Any]:
-    # Last, because ssh takes the first it is given: whoever runs ansible by hand knows the hosts too.
+    # These go last, because ssh uses an option's first value. They also give manual Ansible runs the host
+    # keys.
     hosts = f"-o UserKnownHostsFile={shlex.quote(str(state.known_hosts))} -o StrictHostKeyChecking=accept-new"
     own_arguments = machine.variables.get("ansible_ssh_common_args", "")
     result: dict[str, Any] = {

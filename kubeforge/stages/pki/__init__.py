@@ -1,2 +1,1 @@
-"""Keys and certificates of a cluster: what shall be (`desired`), how it is made (`certificates`), the stage
-(`stage`)."""
+"""A cluster's keys and certificates. `desired` lists them, and `stage` issues and renews them."""

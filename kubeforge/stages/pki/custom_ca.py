@@ -1,4 +1,4 @@
-"""An authority of the operator's own, out of two files, that takes the place of one of the cluster's."""
+"""Loads and validates a custom CA that is to replace one of the cluster's."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from kubeforge import errors
 def read(
     certificate: Path, key: Path, now: datetime.datetime, renew_before: datetime.timedelta
 ) -> certificates.Authority:
-    """Raises: errors.ConfigError when the cluster could not live with it."""
+    """Load a CA from its certificate and key files.
+
+    Raises: errors.ConfigError if they are unreadable or the CA is unsuitable.
+    """
     try:
         pair = certificates.Pair(certificate.read_bytes(), key.read_bytes())
         authority = certificates.load_authority(pair)
@@ -46,7 +49,10 @@ def _problem(found: x509.Certificate, now: datetime.datetime, renew_before: date
 
 
 def _may_sign(found: x509.Certificate) -> bool:
-    """Source: RFC 5280, sections 4.2.1.3 and 4.2.1.9."""
+    """Return whether the certificate may sign other certificates.
+
+    Source: RFC 5280, sections 4.2.1.3 and 4.2.1.9.
+    """
     try:
         if not found.extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
             return False

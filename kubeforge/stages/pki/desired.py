@@ -1,8 +1,7 @@
-"""Which certificates, kubeconfigs and copies each machine shall have; pure tables, kubeadm's paths and
-identities.
+"""The certificates, kubeconfigs and shared files of each machine, with kubeadm's paths and subjects.
 
-A CA's key goes to no machine but those that sign, the control plane's: the controller manager signs what
-kubelets ask for, and each of these machines renews its own certificates (`control_plane.node.certificate_renewal`).
+Only control-plane machines get CA keys: the controller manager signs kubelet requests, and these machines
+renew their own certificates (`control_plane.node.certificate_renewal`).
 
 Source: kubernetes.io/docs/setup/best-practices/certificates.
 """
@@ -26,8 +25,10 @@ KUBELET_KUBECONFIG = "kubelet.conf"
 
 
 class Leaf(msgspec.Struct, frozen=True, kw_only=True):
-    """A certificate at `pki/<path>.crt` with its key at `pki/<path>.key`; `is_asked_by_all`: also by those
-    who know the authority before alone."""
+    """A certificate at `pki/<path>.crt`, with its key at `pki/<path>.key`.
+
+    `is_asked_by_all` appends the cross-signed CA, for clients that trust only the previous CA.
+    """
 
     path: str
     ca: Ca
@@ -44,8 +45,7 @@ class Kubeconfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """All that one machine shall have; `shared` are paths below the cluster's own pki folder, copied as they
-    are."""
+    """A machine's PKI files. `shared` lists paths that are copied from the cluster's pki directory."""
 
     shared: tuple[str, ...] = ()
     leaves: tuple[Leaf, ...] = ()
@@ -91,7 +91,7 @@ METRICS_SERVER = Leaf(
 
 
 def _of_node(name: str, machine: model.Machine) -> Kubeconfig:
-    """The service is known by its node: what one did is told apart, and one node's key is nobody else's."""
+    """Return a service's per-node kubeconfig, so that requests are attributable and no key is shared."""
     identity = f"system:{name}:{machine.name}"
     return Kubeconfig(path=f"{name}.conf", user=identity, subject=_client(identity, f"system:{name}s"))
 
@@ -118,7 +118,7 @@ def _control_plane_leaves(inventory: model.Inventory) -> tuple[Leaf, ...]:
     server = certificates.Subject(
         common_name="kube-apiserver", usages=("server",), sans=apiserver_sans.for_cluster(inventory)
     )
-    # Its rights are in templates/addons: kubelets' APIs and nothing else.
+    # templates/addons grants it access to the kubelet API and nothing else.
     kubelet = _client("kube-apiserver-kubelet-client")
     leaves = (
         Leaf(path="apiserver", ca="ca", subject=server, is_asked_by_all=True),
@@ -132,13 +132,13 @@ def _control_plane_leaves(inventory: model.Inventory) -> tuple[Leaf, ...]:
 
 
 def kubelet_certificate(inventory: model.Inventory) -> str:
-    """Return the file in which a kubelet keeps what it comes to the API with."""
+    """Return the path of the kubelet's current client certificate."""
     flags = inventory.settings.component_flags.get("kubelet", {})
     return f"{flags.get('cert-dir', '/var/lib/kubelet/pki')}/kubelet-client-current.pem"
 
 
 def wanted(inventory: model.Inventory, machine: model.Machine) -> Wanted:
-    """Return what `machine` shall have below its /etc/kubernetes."""
+    """Return the files that `machine` needs below /etc/kubernetes."""
     etcd = machine in inventory.etcd
     control_plane = machine in inventory.control_plane
     node = machine in inventory.cluster

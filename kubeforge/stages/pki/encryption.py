@@ -1,10 +1,10 @@
-"""How Secrets are encrypted in the datastore: the cluster's key, and the API servers' configuration.
+"""The key and the API server configuration for encrypting Secrets at rest.
 
-Every configuration reads what any other has written, so that a changed setting makes no data unreadable. The
-first file that a running cluster gets goes on writing plain values: an API server that still lacks the key
-could not read what the others write. The next run then switches over.
+Every configuration can read what any other wrote, so changing the setting never makes data unreadable. A
+running cluster's first configuration still writes plain text, because an API server without the key could not
+read the others' writes. The next run enables encryption.
 
-While the key is replaced there are two, of which the first writes; see `kubeforge.stages.pki.rotation`.
+During a rotation there are two keys, and the first encrypts; see `kubeforge.stages.pki.rotation`.
 
 Source: kubernetes.io/docs/tasks/administer-cluster/encrypt-data.
 """
@@ -25,7 +25,7 @@ _FIRST = "key1"
 
 
 class Key(msgspec.Struct, frozen=True):
-    """A key, by whose name values tell what they are sealed with."""
+    """An encryption key. Stored values refer to it by name."""
 
     secret: str
     name: str = _FIRST
@@ -42,7 +42,7 @@ def make_key(name: str = _FIRST) -> Key:
 
 
 def read(text: str) -> tuple[Key, ...]:
-    """Read the file of keys: a line for each, its secret and, but for the first a cluster had, its name.
+    """Parse the key file. Each line has a secret and a name, which the cluster's first key omits.
 
     Raises: ValueError.
     """
@@ -57,7 +57,7 @@ def write(keys: Sequence[Key]) -> str:
 
 
 def render(keys: Sequence[Key], first: str) -> str:
-    """``first``: the provider that writes, ``none`` for plain values."""
+    """Return the EncryptionConfiguration. `first` is the provider that writes, or `none`."""
     listed = {"keys": [{"name": key.name, "secret": key.secret} for key in keys]}
     readers: list[dict[str, object]] = [{name: listed} for name in PROVIDERS if name != first]
     providers: list[dict[str, object]] = [{first: listed}, *readers, {"identity": {}}]
@@ -70,6 +70,8 @@ def render(keys: Sequence[Key], first: str) -> str:
     }
 
     class Dumper(yaml.SafeDumper):
+        """Writes repeated values in full instead of as YAML aliases."""
+
         def ignore_aliases(self, data: object) -> bool:
             return True
 

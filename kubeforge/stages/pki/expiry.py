@@ -1,4 +1,4 @@
-"""What ends when, of the certificates that machines really have; pure but for the script they run."""
+"""Reads the expiry dates of the certificates on a machine from a script's output."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ for file in /etc/kubernetes/*.conf; do
 done
 true
 """
-"""Prints certificates, and no key."""
+"""Prints certificates, but never keys."""
 
 
 class Ending(msgspec.Struct, frozen=True, order=True):
-    """Something that ends; `renewed` by its own service, long before."""
+    """When a certificate or token expires. `renewed` means that its service renews it automatically."""
 
     when: datetime.datetime
     what: str
@@ -34,7 +34,7 @@ class Ending(msgspec.Struct, frozen=True, order=True):
 
 
 def read(machine: str, lines: Iterable[str]) -> Iterator[Ending]:
-    """Read what the script printed; a damaged certificate is the services' own trouble."""
+    """Parse the script's output. Damaged certificates are left for their services to report."""
     for line in lines:
         kind, _, value = line.partition("=")
         path, _, text = value.partition(" ")

@@ -1,8 +1,7 @@
-"""New keys in the place of old ones, as the state folder has it; pure but for its files.
+"""The steps of key rotation, as files in the state directory from which any run can resume.
 
-Whoever comes next sees there how far it is and goes on. First all machines learn of the new key (`begin`),
-then it is used (`use`), and once nothing needs the old one it is forgotten (`forget`); `up` carries out each
-step before the next begins.
+`begin` distributes the new key, `use` switches to it, and `forget` removes the old one once nothing needs it.
+`up` applies each step to all machines before the next begins.
 """
 
 from __future__ import annotations
@@ -25,21 +24,21 @@ _FORGETTING = "forgetting"
 
 
 class Ring(Protocol):
-    """A key that can be replaced."""
+    """A key that can be rotated."""
 
     def begin(self) -> None: ...
 
     def is_used(self) -> bool:
-        """Is the new key in use, or will be with the next `up`?"""
+        """Return whether the new key is in use, or will be after the next `up`."""
 
     def use(self) -> None: ...
 
     def forget(self) -> None:
-        """Once more changes nothing."""
+        """Remove the old key. Repeated calls do nothing."""
 
 
 class Forgetting:
-    """The last step, which leaves nothing by which the next run would see that it is not done everywhere."""
+    """A marker file for the last step, whose interruption would otherwise be undetectable."""
 
     def __init__(self, state: states.ClusterState, what: str) -> None:
         self._path = state.pki / _FORGETTING
@@ -56,13 +55,16 @@ class Forgetting:
 
 
 class Encryption:
-    """The key that Secrets are sealed with; of two, the first one seals."""
+    """Rotates the encryption-at-rest key. While there are two, the first encrypts."""
 
     def __init__(self, state: states.ClusterState) -> None:
         self._path = state.pki / encryption.KEY_PATH
 
     def keys(self) -> tuple[encryption.Key, ...]:
-        """Raises: errors.StateError when Secrets were never encrypted, or the file is damaged."""
+        """Return the keys, starting with the one that encrypts.
+
+        Raises: errors.StateError when Secrets were never encrypted, or the file is damaged.
+        """
         try:
             return encryption.read(self._path.read_text())
         except FileNotFoundError as error:
@@ -95,14 +97,14 @@ class Encryption:
 
 
 class ServiceAccounts:
-    """The key that tokens are signed with; beside it lies the next one, or the one before."""
+    """Rotates the service account signing key. The next or previous key is stored beside it."""
 
     def __init__(self, state: states.ClusterState, algorithm: str = "") -> None:
         self._algorithm = algorithm
         self._key, self._next, self._old = (state.pki / name for name in (SERVICE_ACCOUNTS, _NEXT, _OLD))
 
     def trusted(self) -> tuple[bytes, ...]:
-        """Return the keys (PEM) whose tokens count besides those of the one that signs."""
+        """Return the keys (PEM) that verify tokens in addition to the signing key."""
         return tuple(path.read_bytes() for path in (self._next, self._old) if path.exists())
 
     def begin(self) -> None:
@@ -127,10 +129,10 @@ class ServiceAccounts:
 
 
 class Authority:
-    """An authority. All certificates in its file are trusted; that of the key signs.
+    """Rotates a CA. All certificates in its file are trusted, and the one that matches the key signs.
 
-    The next one lies beside it until the old one is forgotten. The old key is gone as soon as the new one
-    signs: what it did last is to vouch for the new authority.
+    The next CA is stored beside it until the old one is removed. The old key cross-signs the new CA and is
+    deleted as soon as that takes over.
     """
 
     def __init__(
@@ -184,6 +186,6 @@ def _pem(certificate: x509.Certificate) -> bytes:
 
 
 def link(state: states.ClusterState) -> bytes:
-    """Return the certificate by which those who know the authority before alone believe the present one."""
+    """Return the cross-signed certificate that lets clients of the previous CA trust the current one."""
     path = state.pki / _LINK
     return path.read_bytes() if path.exists() else b""

@@ -1,6 +1,6 @@
-"""The stage: makes what is missing, renews what is due, removes what a machine must no longer have.
+"""The stage that issues missing certificates, renews expiring ones and removes obsolete files.
 
-A second run with nothing due leaves every byte as it is. With `dry_run` it only tells what it would do.
+If nothing is due, a second run changes no file. With `dry_run`, it only reports the changes.
 """
 
 from __future__ import annotations
@@ -22,12 +22,11 @@ from kubeforge.state import local as states
 _TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
 _TOKEN_ALPHABET = "abcdefghijklmnopqrstuvwxyz0123456789"
 OPERATOR = ""
-"""Stands for the operator's own files in `Change.machine`."""
+"""The value of `Change.machine` for files on the admin host."""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """One file that the stage made, replaced or removed (or would); `path` is below /etc/kubernetes on the
-    machine."""
+    """An actual or planned change to a file. `path` is relative to the machine's /etc/kubernetes."""
 
     machine: str
     path: str
@@ -36,7 +35,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """What the stage did, and the token that kubelets join with; "" when none has to."""
+    """The stage's changes, and the bootstrap token, which is empty if no node has to join."""
 
     changes: tuple[Change, ...]
     bootstrap_token: str
@@ -51,10 +50,10 @@ def run(
     dry_run: bool = False,
     joining: frozenset[str] | None = None,
 ) -> Result:
-    """Bring all keys and certificates in `state` up to what `inventory` asks for.
+    """Update the keys and certificates in `state` to match `inventory`.
 
-    The nodes that are `joining` get a new token. Where nobody has asked the machines, new ones are joining,
-    and those of a run that did not end keep its token.
+    The `joining` nodes get a new bootstrap token. If that is None, new machines are assumed to be joining,
+    and those of an unfinished run keep its token.
 
     Raises: errors.StateError when a CA is expired or damaged.
     """
@@ -62,7 +61,7 @@ def run(
 
 
 def access(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
-    """Make the operator's own kubeconfigs, with what is there of the cluster's keys.
+    """Issue the admin kubeconfigs from the cluster's CA.
 
     Raises: errors.StateError when the CA is expired or damaged.
     """
@@ -73,7 +72,7 @@ def access(inventory: model.Inventory, state: states.ClusterState, now: datetime
 
 
 def joined(state: states.ClusterState) -> None:
-    """Forget the token: every node has a certificate of its own."""
+    """Delete the bootstrap token, now that every node has its own certificate."""
     for path in (state.bootstrap_token, *state.machines.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")):
         path.unlink(missing_ok=True)
 
@@ -127,7 +126,7 @@ class _Run:
         certificate, key = self.state.pki / f"{path}.crt", self.state.pki / f"{path}.key"
         pair = _read_pair(certificate, key)
         if pair is None:
-            # A key alone is what a run leaves that was killed right here: nothing was signed with it yet.
+            # A run that was killed here leaves only a key, which has not signed anything.
             if certificate.exists():
                 raise errors.StateError(
                     f"the {name} CA in {self.state.pki} lacks its key",
@@ -187,7 +186,7 @@ class _Run:
         self.shared |= {"sa.key": pem, "sa.pub": public}
 
     def _encryption(self, *, fresh: bool) -> None:
-        """Made when it is asked for; kept after, as long as there may be data that it reads."""
+        """Write the encryption configuration once requested, and keep it while data may depend on it."""
         path = self.state.pki / encryption.KEY_PATH
         wanted = hardening.encryption(self.inventory.settings, self.state)
         existed = path.exists()
@@ -232,7 +231,7 @@ class _Run:
         tree = self.state.machines / machine.name
         want = desired.wanted(self.inventory, machine)
         keep: set[Path] = set()
-        # Machines that have etcd alone run nothing that could renew: theirs last as long as the authority.
+        # etcd-only machines run no renewal service, so their certificates last as long as the CA.
         renews = machine in self.inventory.cluster
         link = rotation.link(self.state)
         shared = want.shared
@@ -348,7 +347,7 @@ class _Run:
         )
 
     def _remove_strangers(self) -> None:
-        """Forget machines that left the inventory; their keys must not lie around."""
+        """Delete the keys of machines that are no longer in the inventory."""
         if not self.state.machines.is_dir():
             return
         known = {machine.name for machine in self.inventory.machines}

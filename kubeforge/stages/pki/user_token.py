@@ -1,4 +1,4 @@
-"""Signs the tokens of people, which the API servers check against their records; pure.
+"""Signs user tokens, which the API servers check against their records. No I/O.
 
 Source: RFC 7515, RFC 7518; `control_plane.apiserver.authentication.user_token` reads them.
 """
@@ -28,7 +28,7 @@ def sign(
     uid: str,
     expires: datetime.datetime,
 ) -> str:
-    """Return a JSON Web Token; `record` and `uid` name the ConfigMap without which it does not count."""
+    """Return a JWT that is valid only while the ConfigMap identified by `record` and `uid` exists."""
     claims = {
         "iss": ISSUER,
         "sub": user,

@@ -1,1 +1,1 @@
-"""What `up` would do, found out without doing it; see `kubeforge.stages.plan.stage`."""
+"""Computes what `up` would change, without changing anything."""

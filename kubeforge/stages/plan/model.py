@@ -1,4 +1,4 @@
-"""A plan as values, and how check-mode events become one; pure."""
+"""The plan's data types, and their conversion from Ansible's check-mode events. No I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _PACKAGE = re.compile(r"^package (\S+): (.+)$")
 _IMAGE = re.compile(r"^image (\S+): (.+)$")
 _SERVICE = re.compile(r"^(\S+): (start|restart|reload|enable|stop|disable)$")
 _LINES = 400
-"""A file's diff is cut after so many lines; the whole log has all of it."""
+"""The maximum number of lines in a file's diff. The log has the complete diff."""
 
 
 class Item(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,8 +40,7 @@ class MachinePlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole plan; `cluster` are things that concern no single machine, `upgrade` the order in which
-    machines are changed that run another release."""
+    """The whole plan. `cluster` has the cluster-wide items, and `upgrade` a pending release upgrade."""
 
     machines: tuple[MachinePlan, ...]
     cluster: tuple[Item, ...] = ()

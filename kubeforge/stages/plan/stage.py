@@ -1,7 +1,6 @@
-"""Finds out what `up` would do: the real stages, run on a copy of the state, and Ansible in check mode.
+"""Computes a plan by running the real stages on a copy of the state, with Ansible in check mode.
 
-Neither machines nor the cluster's state are written. Keys that would be made are made in the copy and thrown
-away.
+Neither the machines nor the real state change. New keys are created in the copy and discarded.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ def run(
     with shadow(state) as copy:
         identity.ensure(copy, inventory.settings.name, now)
         if clouds.is_cloud(inventory.settings):
-            # A stack that is kept elsewhere needs the passphrase that stays.
+            # A stack in a remote backend needs the real state's persistent passphrase.
             where = state if inventory.settings.cloud.backend else copy
             missing = _resources(inventory, where, found, cluster, progress)
         elif inventory.settings.provider == "libvirt":
@@ -99,7 +98,7 @@ def departures(inventory: inventories.Inventory, state: states.ClusterState) -> 
 
 @contextlib.contextmanager
 def shadow(state: states.ClusterState) -> Iterator[states.ClusterState]:
-    """A private copy of the state, gone afterwards; the bundle is left out, it comes from the cache."""
+    """Yield a temporary copy of the state. The bundle is omitted, because it comes from the cache."""
     with tempfile.TemporaryDirectory(prefix="kubeforge-plan-") as name:
         copy = states.ClusterState(Path(name) / "state")
         copy.root.mkdir(mode=0o700)
@@ -118,7 +117,7 @@ def shadow(state: states.ClusterState) -> Iterator[states.ClusterState]:
 def _machines(
     inventory: inventories.Inventory, state: states.ClusterState, found: dict[str, list[model.Item]]
 ) -> set[str]:
-    """Note which machines would be made or started; return those that cannot be looked at."""
+    """Add the machines to create or start to the plan, and return those that cannot be inspected."""
     provider = provisioning.provider(inventory, state)
     if provider is None:
         return set()
@@ -150,7 +149,7 @@ def _resources(
     cluster: list[model.Item],
     progress: Progress,
 ) -> set[str]:
-    """Note what would change in the cloud or on the hypervisor; return machines that cannot be looked at."""
+    """Add cloud or hypervisor changes to the plan, and return machines that cannot be inspected."""
     provider = provisioning.provider(inventory, state)
     if provider is None:
         return set()
@@ -175,7 +174,7 @@ def _keys(
     now: datetime.datetime,
     found: dict[str, list[model.Item]],
 ) -> list[model.Item]:
-    """Compare keys and certificates; addresses of machines that a cloud has not made yet are not known."""
+    """Plan key and certificate changes, unless new cloud machines have no addresses yet."""
     if all(machine.address for machine in inventory.machines):
         if (copy.ansible / "inventory.yml").exists():
             renewals.take_over(provisioning.reached(inventory, copy), copy, now)
@@ -201,7 +200,7 @@ def _check(
     cluster: list[model.Item],
     progress: Progress,
 ) -> tuple[upgrade.Upgrade | None, inventories.Inventory]:
-    """Note what would change on machines; return the inventory with what they told of themselves too."""
+    """Add machine changes to the plan. Return any upgrade, and the inventory with discovered addresses."""
     own = identity.own(state)
     facts = preflight.run(inventory, copy.known_hosts, progress, own)
     inventory = checks.with_second_addresses(inventory, facts)
@@ -244,7 +243,7 @@ def _check(
         log_name="plan",
         secrets=connection.secrets(inventory),
     )
-    # The copy goes away; what Ansible said stays readable.
+    # Keep Ansible's log, because the copy is deleted.
     if state.exists():
         states.write_atomic(run_logs.new(state, "plan"), done.log.read_bytes())
     if done.failures:
@@ -259,7 +258,7 @@ def _check(
 def _images(
     inventory: inventories.Inventory, state: states.ClusterState, found: dict[str, list[model.Item]]
 ) -> None:
-    """Note what nodes lack of the archives; before the first `up` there is no runtime to ask."""
+    """Add missing images to the plan. Before the first `up`, there is no runtime to query."""
     if not inventory.settings.images.archives or not state.super_kubeconfig.exists():
         return
     for name, missing in images.plan(provisioning.reached(inventory, state), state).items():
@@ -267,7 +266,7 @@ def _images(
 
 
 def _objects(inventory: inventories.Inventory, state: states.ClusterState, *, gone: bool) -> list[model.Item]:
-    """Compare the addon objects; where there is no cluster yet, all of them would be made."""
+    """Plan changes to the built-in objects. A new cluster gets all of them."""
     if not state.super_kubeconfig.exists():
         return [
             model.Item(
@@ -293,13 +292,13 @@ def _objects(inventory: inventories.Inventory, state: states.ClusterState, *, go
 def _extensions(
     listed: tuple[sources.Addon, ...], state: states.ClusterState, *, gone: bool
 ) -> list[model.Item]:
-    """What would become of the add-ons in the settings."""
+    """Plan changes to the configured add-ons."""
     if gone or not state.super_kubeconfig.exists():
         return [model.Item(kind="add-on", text=f"install {addon.name}") for addon in listed]
     try:
         changes = extensions.plan(listed, state)
     except errors.VerifyError as error:
-        # Without any add-on, `_objects` has said it.
+        # Without add-ons, it is enough that `_objects` reports the error.
         return [model.Item(kind="add-on", text=f"cannot be compared now: {error.message}")] if listed else []
     return [
         model.Item(kind="add-on", text=f"{name}: {change.action} {change.key}", diff=change.diff)

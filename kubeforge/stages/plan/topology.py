@@ -1,7 +1,7 @@
-"""A cluster's machines and network as a picture (SVG); pure.
+"""Draws a cluster's machines and network as SVG. No I/O.
 
-One column for each zone (or one for all machines of one's own), one row for each role or pool; the API's load
-balancer stands above all.
+There is a column for each zone, or one outside a cloud, and a row for each role or pool. The API's load
+balancer is at the top.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _COLOURS = {
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """A box: `column` counts zones from 0; None is across all."""
+    """A box in the diagram. `column` is a zero-based zone index, and None spans all columns."""
 
     title: str
     text: str
@@ -45,7 +45,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def draw(inventory: model.Inventory, present: Sequence[cloud.CloudMachine] = ()) -> str:
-    """The whole picture as SVG; `present` are a cloud's machines that were made."""
+    """Return the diagram as SVG. `present` lists the cloud machines that exist."""
     columns, nodes = _cloud(inventory, present) if clouds.is_cloud(inventory.settings) else _own(inventory)
     return _render(inventory.settings.name, columns, nodes)
 
@@ -91,7 +91,7 @@ def _own(inventory: model.Inventory) -> tuple[tuple[str, ...], list[Node]]:
 def _render(name: str, columns: Sequence[str], nodes: Sequence[Node]) -> str:
     rows = list(dict.fromkeys(node.row for node in nodes))
     rows.sort(key=lambda row: list(_TITLES).index(row) if row in _TITLES else len(_TITLES))
-    # Machines of one's own stand side by side, those of a zone below one another.
+    # In a single column, machines are side by side. In zone columns they are stacked.
     wide = 3 if len(columns) == 1 else 1
     cell = wide * (_BOX[0] + _GAP) + _GAP
     width = 2 * _MARGIN + len(columns) * (cell + _GAP) - _GAP

@@ -1,2 +1,1 @@
-"""Looks at every machine over SSH before anything is touched: facts (`facts`), judgement (`checks`), stage
-(`stage`)."""
+"""Inspects every machine over SSH before any change. `facts` collects, and `checks` evaluates."""

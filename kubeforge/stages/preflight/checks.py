@@ -1,4 +1,4 @@
-"""Whether machines are fit for what the inventory wants of them; pure, one line for each fault."""
+"""Checks that machines meet the requirements of their roles, with one line for each error. No I/O."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ MOUNTS = {
     "/var/lib/containerd": ("workers", GIB),
     "/var/lib/kubelet": ("workers", GIB // 8),
 }
-"""Folders that may be file systems of their own: whose role fills them, and what must be free."""
+"""Directories that may be separate file systems, with the role that fills each and the space it needs."""
 _SIGNALS = {"/var/lib/kubelet": "nodefs.available", "/var/lib/containerd": "imagefs.available"}
-"""What the kubelet calls the disks that it watches."""
+"""The kubelet's eviction signal for each directory."""
 _REMOVERS = {
     "kubeadm": "kubeadm reset",
     "k3s": "k3s-uninstall.sh or k3s-agent-uninstall.sh",
@@ -35,13 +35,13 @@ _REMOVERS = {
     "k0s": "k0s reset",
 }
 CLOCK_TOLERANCE = 60
-"""Seconds; certificates and etcd leases do not forgive much more."""
+"""The maximum clock skew in seconds. Certificates and etcd leases tolerate little more."""
 
 
 def problems(
     inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own = identity.NOBODY
 ) -> list[str]:
-    """Return every fault of the machines whose facts were found; `own` tells which are in this cluster."""
+    """Return every error in the machines' facts. `own` identifies this cluster's machines."""
     lines: list[str] = []
     for machine in inventory.machines:
         if machine.name in found:
@@ -118,7 +118,7 @@ def _needs_nftables(inventory: model.Inventory) -> bool:
 
 
 def with_second_addresses(inventory: model.Inventory, found: Mapping[str, facts.Facts]) -> model.Inventory:
-    """Return the inventory with the second address of each machine, where pods have two."""
+    """Return the inventory with each machine's secondary address, if the cluster is dual-stack."""
     if inventory.settings.pod_cidr.second is None:
         return inventory
     machines = tuple(
@@ -129,8 +129,7 @@ def with_second_addresses(inventory: model.Inventory, found: Mapping[str, facts.
 
 
 def _second(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
-    """Machines need both where they send each other pods' packets of both without a tunnel, and where they
-    tell each other who has a Service's address."""
+    """Check the secondary address, which dual-stack needs for direct routes and Service announcements."""
     if machine.second and fact.addresses and machine.second not in fact.addresses:
         yield f"no interface has the address {machine.second}; correct kubeforge_address"
     settings = inventory.settings
@@ -151,7 +150,7 @@ def _second(inventory: model.Inventory, machine: model.Machine, fact: facts.Fact
 
 
 def _new(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
-    """What is in the way on a machine that has not been in the cluster before: nothing of it is touched."""
+    """Check a new machine for conflicting software and data, which KubeForge never removes."""
     for other in fact.foreign:
         yield (
             f"{other.what} is or was installed here: {other.path}; uninstall it first "
@@ -200,7 +199,7 @@ def _full_disk(inventory: model.Inventory, machine: model.Machine, fact: facts.F
 
 
 def roles_of(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
-    """Return the parts a machine plays, stacked ones included."""
+    """Return a machine's roles, including stacked ones."""
     members = {
         "control_plane": inventory.control_plane,
         "etcd": inventory.etcd,

@@ -1,5 +1,4 @@
-"""What a machine says about itself, by one small shell script that changes nothing and needs no Python
-there."""
+"""Collects a machine's facts with one read-only shell script that needs no Python."""
 
 from __future__ import annotations
 
@@ -124,24 +123,24 @@ class Listener(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """Something that was there: `what` it belongs to, and where."""
+    """A file found on the machine, and the software that it belongs to."""
 
     what: str
     path: str
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine as it is; sizes in bytes, `time` in seconds since 1970, `clock_offset` in seconds.
+    """A machine's facts. Sizes are in bytes, `time` is Unix time, and `clock_offset` is in seconds.
 
-    `disk` is what is free of `disk_size`.
-
-    `identity` and `authorities` (checksums of their certificates) tell whose cluster it is in, `former` is
-    the release that it could go back to, `foreign` what of another Kubernetes lies there, `settings` what
-    somebody else's services use, `network` the first CNI configuration, `network_plugin` whose it is by the
-    settings, `mounts` the bytes that are free on file systems of their own, `kubelet_client` and
-    `kubelet_server` its kubelet's certificates (base64), `flags` what a control plane there runs with,
-    `beside` by address the one of the other IP family on the same interface, `versions` the minor
-    versions of etcd and containerd if they are installed.
+    - `disk` is the free part of `disk_size`. `mounts` has the free space of separate file systems.
+    - `identity` and `authorities` (CA certificate checksums) identify its cluster.
+    - `former` is the release that it can roll back to.
+    - `foreign` lists files of another Kubernetes, and `settings` third-party service configuration.
+    - `network` is the first CNI configuration, and `network_plugin` the configured plugin.
+    - `kubelet_client` and `kubelet_server` are the kubelet's certificates in base64.
+    - `flags` are the control plane's flags.
+    - `beside` maps each address to the other IP family's address on the same interface.
+    - `versions` has the minor versions of etcd and containerd, if installed.
     """
 
     uid: int = -1
@@ -190,15 +189,15 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def clock_offset(told: float, asked: float, answered: float) -> float:
-    """Return how far a machine's clock is off at least.
+    """Return a lower bound for a machine's clock skew.
 
-    It told its time somewhere between question and answer, which lie far apart where the machine is slow.
+    The machine read its clock at some point between request and response, which can be far apart.
     """
     return told - min(max(told, asked), answered)
 
 
 def parse(text: str) -> Facts:
-    """Read the script's output; lines that mean nothing to us are left out."""
+    """Parse the script's output, ignoring unknown lines."""
     values: dict[str, str] = {}
     listeners: list[Listener] = []
     found: dict[str, list[Found]] = {"foreign": [], "settings": []}
@@ -267,8 +266,10 @@ def parse(text: str) -> Facts:
 
 
 def _beside(words: list[str]) -> dict[str, str]:
-    """Return for each address that of the other IP family on its interface. A single one (/128, /32), as of
-    DHCP or a virtual one, comes after others, and one that is there for a time after those that stay."""
+    """Map each address to the other IP family's address on the same interface.
+
+    Host addresses (/32 and /128, from DHCP or a VIP) rank last, and dynamic addresses rank after static ones.
+    """
     known = [word.split(",") for word in words if word.count(",") == 2]
     found = {}
     for interface, own, _ in known:
@@ -283,7 +284,7 @@ def _beside(words: list[str]) -> dict[str, str]:
 
 
 def _identity(text: str) -> identity.Machine | None:
-    """A damaged file says nothing; the CA's checksum still does."""
+    """Parse the identity file. If it is damaged, the CA's checksum still identifies the cluster."""
     try:
         return msgspec.json.decode(text, type=identity.Machine) if text else None
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""What a running cluster cannot change: its machines' services say what they run with; pure."""
+"""Rejects changes to immutable settings by comparing them with the running services' flags. No I/O."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _REASONS = {
 
 
 def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
-    """One line for each setting that differs from what a machine of the control plane runs with.
+    """Yield an error for each setting that differs from what a control-plane machine runs with.
 
-    Flags that the inventory sets by `component_flags` are the operator's own business.
+    Flags set through `component_flags` are not checked.
     """
     settings = inventory.settings
     wanted = {
@@ -42,7 +42,7 @@ def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
         )
     for name, runs in _running(fact, own).items():
         if name in _NETWORKS and wanted[name].startswith(f"{runs},"):
-            continue  # The second IP family joins the first.
+            continue  # adding a second IP family is allowed
         if name in _NETWORKS and runs.startswith(f"{wanted[name]},"):
             yield (
                 f"the cluster runs with {name}: {runs}, and cannot return to one IP family, because "
@@ -67,7 +67,7 @@ def _moves_dns_service(inventory: model.Inventory, running: str) -> bool:
 
 
 def moves(inventory: model.Inventory, fact: facts.Facts) -> bool:
-    """Tell whether the machine has the embedded store, whose data `up` takes into etcd."""
+    """Return whether `up` must migrate this machine's data from SQLite to etcd."""
     return inventory.settings.datastore == "etcd" and fact.flags.get("datastore", "").startswith("sqlite:")
 
 

@@ -1,4 +1,4 @@
-"""What kubelets have to show: which still have to join, and whether API servers can verify them all."""
+"""Checks kubelet certificates: which nodes must still join, and whether all can be verified."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Authorities = Sequence[x509.Certificate]
 def joining(
     inventory: model.Inventory, found: Found, state: states.ClusterState, now: datetime.datetime
 ) -> frozenset[str]:
-    """Return the nodes without a certificate to come to the API with."""
+    """Return the nodes that have no valid client certificate."""
     authorities = _authorities(state)
     return frozenset(
         machine.name
@@ -34,15 +34,13 @@ def joining(
 def begin(
     inventory: model.Inventory, found: Found, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[str, ...]:
-    """Have the API servers verify kubelets from now on; return the machines for which that must wait.
+    """Enable the API servers' verification of kubelets, or return the machines that prevent it.
 
-    From then on a kubelet without a certificate of its own gives no logs and takes no exec. A new cluster
-    begins so; an older one goes over once each of its running kubelets can be verified, and never back.
+    Logs and exec then fail on a kubelet without a valid serving certificate. New clusters start with it
+    enabled. Older ones switch permanently once all running kubelets can be verified.
     """
     if "tls-cert-file" in inventory.settings.component_flags.get("kubelet", {}):
-        state.verify_kubelets.unlink(
-            missing_ok=True
-        )  # somebody's own, of an authority that is not known here
+        state.verify_kubelets.unlink(missing_ok=True)  # a custom certificate from an unknown CA
         return ()
     if state.verify_kubelets.exists():
         return ()
@@ -59,19 +57,19 @@ def begin(
 
 
 def are_known(fact: facts.Facts, authority: x509.Certificate, now: datetime.datetime) -> bool:
-    """Tell whether this authority signed all certificates that the machine's kubelet has."""
+    """Return whether this CA signed all of the kubelet's certificates."""
     has = filter(None, (fact.kubelet_client, fact.kubelet_server))
     return all(_valid(text, (authority,), now) for text in has)
 
 
 def _authorities(state: states.ClusterState) -> Authorities:
-    """There are two while one takes the other's place."""
+    """Return the cluster's CA certificates. There are two during a rotation."""
     path = state.pki / "ca.crt"
     return x509.load_pem_x509_certificates(path.read_bytes()) if path.exists() else ()
 
 
 def _valid(text: str, authorities: Authorities, now: datetime.datetime) -> x509.Certificate | None:
-    """Return the certificate when an authority of the cluster signed it and it has not ended."""
+    """Return the certificate if one of the CAs signed it and it has not expired."""
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(text))
     except ValueError:

@@ -1,4 +1,4 @@
-"""Whether a machine is this cluster's, another one's, or nobody's; pure."""
+"""Decides whether a machine belongs to this cluster, another one or none. No I/O."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from kubeforge.state import identity
 
 
 def is_ours(fact: facts.Facts, own: identity.Own) -> bool:
-    """By the cluster's id; where either has none, by its authorities, which several clusters may share."""
+    """Compare cluster IDs. If either is missing, compare CAs, which several clusters may share."""
     if fact.identity and own.id:
         return fact.identity.cluster.id == own.id
     return bool(fact.authorities & own.authorities)
 
 
 def problem(fact: facts.Facts, own: identity.Own) -> str:
-    """One line for a machine that is in another cluster, "" for any other."""
+    """Return an error if the machine belongs to another cluster, or an empty string."""
     if is_ours(fact, own):
         return ""
     if fact.identity:

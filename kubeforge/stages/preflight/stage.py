@@ -1,4 +1,4 @@
-"""The stage: asks all machines at once, judges what they say, and reports every fault together."""
+"""The stage that collects facts from all machines in parallel, and reports all errors together."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ Progress = Callable[[str, str], None]
 def run(
     inventory: model.Inventory, known_hosts: Path, progress: Progress, own: identity.Own = identity.NOBODY
 ) -> dict[str, facts.Facts]:
-    """Return the facts of every machine by name; `own` tells which are in this cluster already.
+    """Check all machines and return their facts by name. `own` identifies this cluster's machines.
 
-    Raises: errors.MachineError with one line for each fault of each machine.
+    Raises: errors.MachineError with one line for each error.
     """
     example_addresses.refuse(inventory)
     found, unreachable = ask_all(inventory, known_hosts, progress)
@@ -44,7 +44,7 @@ def run(
 def ask_all(
     inventory: model.Inventory, known_hosts: Path, progress: Progress
 ) -> tuple[dict[str, facts.Facts], list[ssh.Unreachable]]:
-    """Return the facts of those that answer, and why others do not."""
+    """Return the facts of reachable machines, and the errors of the others."""
     found: dict[str, facts.Facts] = {}
     unreachable: list[ssh.Unreachable] = []
     with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.machines))) as pool:

@@ -22,7 +22,10 @@ fi
 
 
 def is_passwordless(client: paramiko.SSHClient, machine: model.Machine) -> bool:
-    """Raises: ssh.Unreachable when every sudo waits for a name server; OSError, paramiko.SSHException."""
+    """Return whether the SSH user can run sudo without a password.
+
+    Raises: ssh.Unreachable when every sudo waits for a name server; OSError, paramiko.SSHException.
+    """
     verdict, _, hostname = ssh.run(client, PROBE).stdout.strip().partition(" ")
     if verdict == "unresolved":
         raise ssh.Unreachable(

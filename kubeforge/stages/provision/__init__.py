@@ -1,4 +1,4 @@
-"""Machines come to exist here: the pipeline's first stage; see `kubeforge.stages.provision.interface`."""
+"""Creates machines as local containers, libvirt VMs or cloud instances; see `interface`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kubeforge.stages.provision import interface
 
 
 def provider_for(settings: interface.ProvisionSettings) -> interface.Provider | None:
-    """Return the provider the settings name, or None where the machines are just there.
+    """Return the configured provider, or None for existing machines.
 
     Raises: interface.ProvisionError for a provider that is unknown.
     """

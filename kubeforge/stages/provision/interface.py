@@ -1,16 +1,12 @@
-"""What a provider of machines promises to the pipeline's first stage.
+"""The interface between machine providers and the pipeline.
 
-A provider makes machines exist and says how to reach them; it installs nothing of Kubernetes.
-`kubeforge.stages.provision` picks one by name (`provider_for`).  Bare metal needs none: the inventory's addresses
-are the machines.
+A provider creates machines and says how to reach them, but installs no Kubernetes. `provider_for` selects one
+by name. Bare metal needs none. Every provider keeps these invariants:
 
-Invariants every provider keeps:
-
-* `ensure` is idempotent: machines that already run as specified are left alone, stopped ones are started,
-  missing ones are made.  It returns when every machine answers over SSH.  It deletes none: that is for
-  `retire`, once their nodes are empty and new ones do the work.
-* `destroy` removes everything `ensure` made, also half-made things, and succeeds when nothing is there.
-* All calls block; the pipeline runs them in a thread when it needs its event loop.
+- `ensure` is idempotent. It leaves matching machines alone, starts stopped ones, creates missing ones, and
+  returns once all accept SSH. Only `retire` deletes machines, after they are drained and replaced.
+- `destroy` removes everything that `ensure` created, even partially, and succeeds if nothing exists.
+- All calls block. The pipeline runs them in a thread when it needs its event loop.
 """
 
 from __future__ import annotations
@@ -25,15 +21,13 @@ from kubeforge import errors
 from kubeforge.config import cloud, libvirt
 
 Progress = Callable[[str, str], None]
-"""Called as `progress(machine, step)`; machine is "" for what concerns all of them.  May be called from any
-thread.
-"""
+"""Called from any thread as `progress(machine, step)`. An empty name means all machines."""
 
 
 class MachineSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One machine that shall exist, as the inventory asks for it.
+    """A machine that the inventory asks for.
 
-    `memory` and `disk` are bytes, `cpus` whole or part cores; None leaves it to the provider.
+    `memory` and `disk` are bytes, and `cpus` may be fractional. None uses the provider's default.
     """
 
     name: str
@@ -56,11 +50,11 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The local provider's own settings (`provider: {local: ...}` in the cluster settings).
+    """The local provider's settings.
 
-    `network` is the subnet the machines share with this computer; its first address is the computer's own.
-    `network_second` is a second one, "" for none.
-    `image` is "full" (service packages inside, so that converging is quick) or "bare".
+    `network` is the subnet that the machines share with the host, which has its first address.
+    `network_second` is an optional subnet of the other IP family. `image` is "full" (packages preinstalled,
+    for speed) or "bare".
     """
 
     network: str = "10.77.0.0/24"
@@ -70,11 +64,10 @@ class LocalSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What `provider_for` needs to know.
+    """The settings from which `provider_for` builds a provider.
 
-    `provider` is "none" or a provider's name; `state_dir` is the cluster's state folder
-    (`.kubeforge/<cluster>`), in which the provider keeps its SSH key and nothing else that it could not
-    find out again.
+    `provider` is a provider's name or "none". In `state_dir` (`.kubeforge/<cluster>`), a provider keeps its
+    SSH key, and otherwise only what it can rediscover.
     """
 
     cluster_name: str
@@ -90,17 +83,17 @@ class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Provider(Protocol):
-    """Makes machines exist; see the module's invariants."""
+    """Creates and deletes machines. The module's docstring lists its invariants."""
 
     def ensure(self, specs: Sequence[MachineSpec], progress: Progress) -> tuple[Machine, ...]:
-        """Make `specs` exist, running and reachable; return them in the order given.
+        """Create or start the machines, wait until they are reachable, and return them in order.
 
         Raises: ProvisionError.
         """
         ...
 
     def exists(self) -> bool:
-        """Tell whether any machine of this cluster exists, running or not."""
+        """Return whether any machine of this cluster exists, running or not."""
         ...
 
     def describe(self) -> tuple[MachineState, ...]:
@@ -115,15 +108,14 @@ class Provider(Protocol):
         ...
 
     def retire(self, progress: Progress, names: Sequence[str] = ()) -> None:
-        """Delete the machines that are `leaving`, and `names` where the inventory names machines; none is
-        success.
+        """Delete the `leaving` machines, or `names` if the inventory lists machines. There may be none.
 
         Raises: ProvisionError.
         """
         ...
 
     def destroy(self, progress: Progress) -> None:
-        """Remove the cluster's machines, network and files; nothing there is success."""
+        """Remove the cluster's machines, network and files, if they exist."""
         ...
 
     def power_off(self, name: str) -> None:
@@ -136,8 +128,11 @@ class Provider(Protocol):
 
 
 class MachineState(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine as it is found; `leaving`: `retire` would delete it, because it is no longer asked for, or
-    otherwise. `identity` is another one for another machine of the same name, empty where there is none."""
+    """An existing machine, as its provider sees it.
+
+    `leaving` means that `retire` would delete it as unwanted or outdated. `identity`, if the provider has
+    one, distinguishes it from earlier machines of the same name.
+    """
 
     name: str
     address: str
@@ -147,8 +142,7 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """One resource that would be made, changed, made anew or deleted; `machine` if it is one, `why` in a few
-    words where that is not plain."""
+    """A planned change to a resource. `machine` is set for machines, and `why` is an optional reason."""
 
     action: Literal["create", "update", "replace", "delete"]
     kind: str
@@ -158,7 +152,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProvisionError(errors.ProvisionFailed):
-    """Machines could not be made or reached: which `machine`, and the `output` of the program that failed."""
+    """Provisioning failed. It carries the `machine` and the failed program's `output`."""
 
     def __init__(self, problem: str, *, machine: str = "", hint: str = "", output: str = "") -> None:
         super().__init__(f"{machine}: {problem}" if machine else problem, hint=hint)

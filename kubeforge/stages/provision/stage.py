@@ -1,5 +1,4 @@
-"""The pipeline's side of `kubeforge.stages.provision`: from inventory to machine specs and back to a complete
-inventory."""
+"""Converts the inventory to machine specs for a provider, and adds the results to the inventory."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from kubeforge.state import local as states
 
 
 def provider(inventory: model.Inventory, state: states.ClusterState) -> interface.Provider | None:
-    """Return the inventory's provider, None where the machines are just there.
+    """Return the inventory's provider, or None for existing machines.
 
     Raises: errors.ProvisionFailed.
     """
@@ -60,8 +59,7 @@ def _libvirt(inventory: model.Inventory) -> libvirt.LibvirtSettings:
 
 
 def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
-    """One line about what a cloud's machines cost, before a change and after; nothing for machines of one's
-    own."""
+    """Describe a cloud cluster's cost before and after a change. It is empty for other providers."""
     if not clouds.is_cloud(inventory.settings):
         return ""
     from kubeforge.stages.provision.stacks import prices
@@ -72,7 +70,7 @@ def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
 
 
 def specs(inventory: model.Inventory) -> tuple[interface.MachineSpec, ...]:
-    """Of all machines that the provider makes."""
+    """Return the specs of all machines that the provider creates."""
     return tuple(_spec(inventory, machine) for machine in inventory.machines if not hybrid.is_own(machine))
 
 
@@ -94,8 +92,7 @@ def _spec(inventory: model.Inventory, machine: model.Machine) -> interface.Machi
 def complete(
     inventory: model.Inventory, machines: tuple[interface.Machine, ...], state: states.ClusterState
 ) -> model.Inventory:
-    """Return the inventory with how each machine is reached; note their host keys for every SSH client of
-    ours."""
+    """Add connection details to the inventory, and host keys to the cluster's known_hosts."""
     if clouds.is_cloud(inventory.settings):
         return clouds.complete(inventory, state, clouds.read_outputs(state))
     by_name = {machine.name: machine for machine in machines}
@@ -118,8 +115,10 @@ def _reached(machine: model.Machine, made: interface.Machine | None) -> model.Ma
 
 
 def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
-    """Return the inventory with how machines are reached by what the state has, whether they exist or not;
-    where it has too little, without machines."""
+    """Add connection details from the state alone, without checking that the machines exist.
+
+    If the state has no SSH key, the result has no machines.
+    """
     if not inventory.settings.is_hosted:
         return inventory
     user = libvirt.USER if inventory.settings.provider == "libvirt" else "root"
@@ -136,7 +135,7 @@ def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inven
 
 
 def _merge_known_hosts(source: Path, target: Path) -> None:
-    """The provider's keys replace what was noted for the same addresses."""
+    """Merge the provider's host keys, replacing older keys for the same addresses."""
     fresh = [line for line in source.read_text().splitlines() if line.strip()]
     hosts = {line.split()[0] for line in fresh}
     old = target.read_text().splitlines() if target.exists() else []
@@ -145,16 +144,15 @@ def _merge_known_hosts(source: Path, target: Path) -> None:
 
 
 def failed(error: interface.ProvisionError) -> errors.ProvisionFailed:
-    """Turn a provider's error into ours, with the end of the output that tells why."""
+    """Convert a provider's error, appending the last lines of its output."""
     tail = "\n".join(error.output.strip().splitlines()[-10:])
     return errors.ProvisionFailed(f"{error}\n{tail}" if tail else str(error), hint=error.hint)
 
 
 def reached(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
-    """Return the inventory with how the last `up` reached each machine (the provider's keys and
-    addresses).
+    """Return the inventory with the SSH keys and addresses that the last `up` used.
 
-    Raises: errors.ConfigError when a machine has an example's address.
+    Raises: errors.ConfigError if a machine has an example address.
     """
     example_addresses.refuse(inventory)
     generated = state.ansible / "inventory.yml"

@@ -20,7 +20,10 @@ _API, _CONTROLLERS = "kube-apiserver", "kube-controller-manager"
 
 
 class Switch(msgspec.Struct, frozen=True, kw_only=True):
-    """`changes` pairs a machine with a sentence. The user must confirm `risks`."""
+    """A planned switch between our components and upstream's.
+
+    `changes` pairs a machine with a sentence. The user must confirm `risks`.
+    """
 
     changes: tuple[tuple[str, str], ...] = ()
     risks: tuple[str, ...] = ()

@@ -1,1 +1,1 @@
-"""Whether the cluster does its job: nodes Ready, DNS answers, a pod reaches a pod through a Service."""
+"""Checks that nodes are Ready, DNS resolves, and pods reach each other through a Service."""

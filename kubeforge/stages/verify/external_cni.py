@@ -1,4 +1,4 @@
-"""Clusters whose pod network people install themselves: nodes may wait for it, and nothing is wrong; pure."""
+"""Handles clusters with a user-installed CNI plugin, where waiting for it is not an error. No I/O."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from collections.abc import Collection, Mapping
 from kubeforge.config import network_plugins, schema
 
 _MISSING = "container runtime network not ready"
-"""How a kubelet's condition Ready begins to tell that there is no CNI configuration."""
+"""The start of the kubelet's Ready message when there is no CNI configuration."""
 _SECONDS = 60.0
 
 
 def lack_network(
     settings: schema.ClusterSettings, reasons: Mapping[str, str], waiting: Collection[str]
 ) -> bool:
-    """Whether all that the waiting nodes lack is a network that nobody but the user brings."""
+    """Return whether the waiting nodes lack only the CNI plugin that the user installs."""
     mine = settings.network.plugin == network_plugins.NONE
     return mine and all(reasons.get(name, "").startswith(_MISSING) for name in waiting)
 
 
 def patience(settings: schema.ClusterSettings) -> float:
-    """Seconds to wait for the network: one of the add-ons may have brought it just now."""
+    """Return how many seconds to wait for the network, which an add-on may just have installed."""
     return _SECONDS if settings.addons else 0.0
 
 
 def awaited(names: Collection[str]) -> str:
-    """What is told in place of a proof."""
+    """Return the message that is shown instead of a verification result."""
     several = len(names) > 1
     return (
         f"{len(names)} node{'s wait' if several else ' waits'} for a pod network; install your CNI "

@@ -1,7 +1,6 @@
-"""The stage: waits for Ready nodes, then has a pod resolve a name and reach a pod on another node by its
-Service.
+"""The stage that waits for Ready nodes, then tests DNS and cross-node Service traffic from a pod.
 
-What it makes is in a namespace of its own, removed whatever happens.
+The test objects are in their own namespace, which is always removed.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ NAMESPACE = "kubeforge-verify"
 NODES_DEADLINE = 120.0
 """Like the next two: seconds without any progress; see `kubeforge.waiting`."""
 CLOUD_DEADLINE = 660.0
-"""Of nodes that their cloud has to tell of first: new rights take it up to ten minutes to be known."""
+"""For nodes that the cloud must initialize. New cloud permissions take up to ten minutes to apply."""
 PODS_DEADLINE = 90.0
 POLL = 0.25
 _UNKNOWN = "node.cloudprovider.kubernetes.io/uninitialized"
@@ -47,7 +46,7 @@ _CHECKS = {
 
 
 class NodeInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A node as the summary shows it. `unknown`: the cloud controller manager has not told of it yet."""
+    """A node's summary. `unknown` means that the cloud controller manager has not initialized it."""
 
     name: str
     ready: bool
@@ -60,14 +59,14 @@ class NodeInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The nodes, and what was proven."""
+    """The nodes and the checks that passed."""
 
     nodes: tuple[NodeInfo, ...]
     checks: tuple[str, ...]
 
 
 def run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
-    """Prove that the cluster works.
+    """Verify that the cluster works.
 
     Raises: errors.VerifyError naming what does not, and where to look.
     """
@@ -164,8 +163,9 @@ async def _nodes_ready(
 
 
 async def _kubelets_reached(api: rest.Client, nodes: tuple[NodeInfo, ...]) -> None:
-    """Wait until API servers reach every kubelet, for logs and exec: one that has just joined gets the
-    certificate that they know it by a moment later.
+    """Wait until the API servers reach every kubelet, which logs and exec require.
+
+    A kubelet gets its serving certificate shortly after it joins.
 
     Raises: errors.VerifyError.
     """
@@ -218,7 +218,7 @@ async def _probe(api: rest.Client, inventory: model.Inventory, progress: Progres
 
 
 async def _service_account(api: rest.Client) -> None:
-    """Pods are admitted once the controller manager made the namespace's service account.
+    """Wait for the namespace's default service account, without which pods are not admitted.
 
     Raises: errors.VerifyError.
     """
@@ -239,7 +239,7 @@ async def _service_account(api: rest.Client) -> None:
 
 
 async def _outcome(api: rest.Client, node: str, hint: str) -> str:
-    """Wait until the client pod ended and return its output; `hint` says where to look if it failed.
+    """Wait for the client pod to exit and return its output. `hint` is used if it failed.
 
     Raises: errors.VerifyError.
     """
@@ -307,7 +307,10 @@ def failure(pod: Object) -> str:
 
 
 def _accepted(pod: Object) -> None:
-    """Raises: errors.VerifyError when a kubelet did not take the pod: it has an end, and no containers."""
+    """Raise errors.VerifyError if the kubelet rejected the pod, which then fails without containers.
+
+    Raises: errors.VerifyError when a kubelet did not take the pod: it has an end, and no containers.
+    """
     status = pod.get("status") or {}
     if status.get("phase") == "Failed" and not status.get("containerStatuses"):
         node = pod["spec"]["nodeName"]

@@ -1,1 +1,1 @@
-"""What all operators of a cluster share: its state, which lies on the control plane, and one lock."""
+"""The copy of the state on the control plane, and the lock that all administrators share."""

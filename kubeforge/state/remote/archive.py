@@ -1,9 +1,8 @@
-"""What of the state folder lies on the cluster too: all that cannot be found out again.
+"""Packs the irreplaceable parts of the state directory into the archive that the cluster stores.
 
-An archive comes from a machine, and whoever is root there could have changed it: only files that belong into
-one are taken out, and none of them is run here. Operators' kubeconfigs are not among them: everybody makes
-new ones. What describes a cloud's resources is only in a sealed archive: nobody changes that without the
-passphrase.
+Root on a machine could tamper with an archive, so only expected files are extracted and none is executed.
+Admin kubeconfigs are excluded, because each administrator issues their own. Cloud resource state is included
+only in encrypted archives, which cannot be altered without the passphrase.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ _SHARED = (
 )
 _SEALED = ("machines/passphrase", "machines/backend/.pulumi/meta.yaml", "machines/backend/.pulumi/stacks/**")
 _PASSING = ("pki/bootstrap-token", f"files/*/{states.BOOTSTRAP_KUBECONFIG}")
-"""There only while machines join."""
+"""Temporary files that exist only while machines join."""
 _NAME = re.compile(r"(?P<revision>\d{1,9})-(?P<digest>[0-9a-f]{16})\.tar\.gz(?P<sealed>\.vault)?")
 Files = Mapping[str, bytes]
 
 
 class Revision(msgspec.Struct, frozen=True, order=True):
-    """A state of the state; `digest` is of the files in it."""
+    """A numbered version of the state. `digest` covers its files."""
 
     number: int
     digest: str
@@ -70,7 +69,7 @@ def _matches(path: PurePosixPath, patterns: tuple[str, ...]) -> bool:
 
 
 def belongs(name: str, *, sealed: bool) -> bool:
-    """Tell whether a file of the state folder is in an archive."""
+    """Return whether a file of the state directory belongs in an archive."""
     path = PurePosixPath(name)
     if path.is_absolute() or ".." in path.parts or str(path) != name or _matches(path, _PASSING):
         return False
@@ -78,8 +77,8 @@ def belongs(name: str, *, sealed: bool) -> bool:
 
 
 def files(state: states.ClusterState, *, sealed: bool) -> dict[str, bytes]:
-    """Return what an archive of the folder has, by name."""
-    # Bundles are large, and nothing of them is wanted.
+    """Return the content of the files to archive, by name."""
+    # Do not walk the bundles, which are large and never archived.
     tops = [path for path in state.root.glob("*") if path not in (state.bundle, state.logs, state.ansible)]
     found = [one for top in tops for one in ([top] if top.is_file() else top.rglob("*")) if one.is_file()]
     names = {str(path.relative_to(state.root)): path for path in found}
@@ -94,12 +93,12 @@ def digest(content: Files) -> str:
 
 
 def lasting(content: Files) -> dict[str, bytes]:
-    """Return what could not be made again: all but the machines' certificates."""
+    """Return the irreplaceable files, which are all but the machines' certificates."""
     return {name: data for name, data in content.items() if not name.startswith("files/")}
 
 
 def pack(content: Files, passphrase: str) -> bytes:
-    """Return the archive; sealed when there is a passphrase."""
+    """Return the archive, encrypted if there is a passphrase."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w:gz") as tar:
         for name, data in content.items():
@@ -110,9 +109,9 @@ def pack(content: Files, passphrase: str) -> bytes:
 
 
 def unpack(data: bytes, passphrase: str) -> dict[str, bytes]:
-    """Return the files of an archive that belong there.
+    """Return the expected files from an archive.
 
-    Raises: errors.StateError: it is damaged, or the passphrase does not fit.
+    Raises: errors.StateError if it is damaged or the passphrase is wrong.
     """
     sealed = encryption.is_sealed(data)
     plain = encryption.unseal(data, passphrase) if sealed else data
@@ -129,7 +128,7 @@ def unpack(data: bytes, passphrase: str) -> dict[str, bytes]:
 
 
 def replace(state: states.ClusterState, content: Files, *, sealed: bool) -> None:
-    """Make the folder's files those of an archive; what no such archive has stays."""
+    """Replace the shared files with an archive's. Files that are never archived are kept."""
     state.prepare()
     for name in files(state, sealed=sealed).keys() - content.keys():
         (state.root / name).unlink()

@@ -1,5 +1,4 @@
-"""The state goes to the control plane and comes from it; neither side is overwritten while it has what the
-other lacks."""
+"""Pushes and pulls the state, without overwriting changes that only one side has."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from kubeforge.state.remote import archive, machines, revisions
 
 
 class Connection(msgspec.Struct, frozen=True):
-    """A control-plane machine that answers."""
+    """An SSH connection to a control-plane machine."""
 
     machine: model.Machine
     client: paramiko.SSHClient
@@ -32,7 +31,7 @@ class Connection(msgspec.Struct, frozen=True):
 def connected(
     control_plane: Sequence[model.Machine], state: states.ClusterState
 ) -> Iterator[tuple[list[Connection], list[ssh.Unreachable]]]:
-    """Connect to all that answer; nothing is written where there is no state yet."""
+    """Connect to all reachable machines, without creating a state directory."""
     asked = [machine for machine in control_plane if machine.address]
     found: list[Connection] = []
     problems: list[ssh.Unreachable] = []
@@ -55,7 +54,7 @@ def connected(
 
 
 class Newest(msgspec.Struct, frozen=True):
-    """The cluster's newest revision among what its machines say, and one that has it."""
+    """The newest revision on the control plane, and a machine that has it."""
 
     revision: archive.Revision | None
     source: Connection | None
@@ -63,8 +62,10 @@ class Newest(msgspec.Struct, frozen=True):
 
 
 def newest(connections: Sequence[Connection], cluster: identity.Cluster | None, name: str) -> Newest:
-    """Ask the machines; those of another cluster than `cluster`, or than any of this `name`, do not count,
-    nor do those where we cannot become root."""
+    """Find the newest revision.
+
+    Machines without root access are ignored, as are those of another cluster, judged by ID or else by `name`.
+    """
 
     def ours(one: machines.Found) -> bool:
         if one.cluster is None:
@@ -88,9 +89,9 @@ def newest(connections: Sequence[Connection], cluster: identity.Cluster | None, 
 def fetch(
     state: states.ClusterState, name: str, connections: Sequence[Connection], *, force: bool = False
 ) -> bool:
-    """Replace the folder's files by the cluster's where those are newer; tells whether it did.
+    """Pull the cluster's state if it is newer, and return whether it was.
 
-    For those who hold the folder's lock.
+    The caller must hold the state directory's lock.
 
     Raises: errors.StateError when both have changed, or the archive cannot be read or opened.
     """
@@ -141,11 +142,12 @@ def publish(
     new: bool,
     force: bool = False,
 ) -> archive.Revision | None:
-    """Put the state on every machine that has an older one; None when there is none to put it on.
+    """Push the state to machines with an older one. Return its revision, or None without any target.
 
-    Machines that are in no cluster get it only when they are `new` to this one.
+    Machines that belong to no cluster get it only with `new`.
 
-    Raises: ssh.Unreachable; errors.StateError: the cluster's is newer, or sealed and there is no passphrase.
+    Raises: ssh.Unreachable; errors.StateError if the cluster's state is newer, or encrypted with no
+    passphrase set.
     """
     top = newest(connections, identity.read(state), name)
     targets = [one for one in connections if (at := top.found.get(one.machine.name)) and (new or at.cluster)]
@@ -179,7 +181,7 @@ def publish(
 
 
 def _digests(state: states.ClusterState) -> tuple[str, str]:
-    """Return that of all the folder's files, and of those that could not be made again."""
+    """Return the digests of all shared files and of the irreplaceable ones."""
     files = archive.files(state, sealed=True)
     return archive.digest(files), archive.digest(archive.lasting(files))
 
@@ -189,17 +191,20 @@ def has_keys(state: states.ClusterState) -> bool:
 
 
 def is_there(state: states.ClusterState, name: str, connections: Sequence[Connection]) -> bool:
-    """Tell whether the state lies on the cluster."""
+    """Return whether the control plane has a copy of the state."""
     return newest(connections, identity.read(state), name).revision is not None
 
 
 def keep(state: states.ClusterState, data: bytes) -> None:
-    """Keep what was replaced on purpose, once."""
+    """Save the state that a forced sync overwrites. Only the latest copy is kept."""
     states.write_atomic(state.replaced, data)
 
 
 def _refuse_another(content: archive.Files, name: str, machine: model.Machine) -> None:
-    """Raises: errors.StateError: a machine can be in a cluster of another name."""
+    """Raise errors.StateError if the archive belongs to a cluster with another name.
+
+    Raises: errors.StateError: a machine can be in a cluster of another name.
+    """
     try:
         cluster = msgspec.json.decode(content["cluster.json"], type=identity.Cluster)
     except (KeyError, msgspec.DecodeError) as error:

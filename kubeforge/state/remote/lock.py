@@ -1,7 +1,7 @@
-"""One machine's part of the lock: a file there, locked by a process that lives as long as we write to it.
+"""One machine's part of the cluster lock: a file, locked by a process that we send heartbeats to.
 
-So no clocks are compared and nothing is left to clean up: when the operator's computer ends, loses its
-network or sleeps, the process ends within LEASE, and the kernel gives the file free; so does a reboot.
+No clocks are compared and nothing needs cleanup. If the admin host crashes, sleeps or loses its network, the
+process exits within LEASE and the kernel releases the file. So does a reboot.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from kubeforge.inventory import connection, model
 from kubeforge.ssh import framing
 
 LEASE = 60
-"""Seconds without a sign of life after which the lock is free."""
+"""Seconds without a heartbeat after which the lock is released."""
 BEAT = 10.0
 ANSWER = 20.0
 FILE = "/run/kubeforge.lock"
-# The first line says who comes; each further one is answered.
+# The first line identifies the holder. Each further line is a heartbeat and gets a reply.
 _HOLD = """
 IFS= read -r told
 exec 9<>{file}
@@ -37,12 +37,12 @@ fi
 
 
 def command(file: str = FILE, lease: float = LEASE) -> str:
-    """Return what holds the lock on a machine; by bash, as the standard's `read` knows no -t."""
+    """Return the command that holds the lock. It needs bash, because POSIX `read` has no -t."""
     return f"bash -c {shlex.quote(_HOLD.format(file=file, lease=lease))}"
 
 
 class Holder(msgspec.Struct, frozen=True, kw_only=True):
-    """Who works on the cluster: `since` is in UTC, `run` tells one run from another."""
+    """The lock's holder. `since` is in UTC, and `run` is unique to each run."""
 
     who: str
     since: str
@@ -57,14 +57,17 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Broken(Exception):
-    """The machine does not answer any more."""
+    """The connection to the machine was lost, or the lock expired."""
 
 
 class Held:
     """The lock on one machine, over a connection of its own."""
 
     def __init__(self, client: paramiko.SSHClient, machine: model.Machine, holder: Holder) -> None:
-        """Raises: Broken; errors.StateError when somebody else holds it."""
+        """Acquire the lock.
+
+        Raises: Broken; errors.StateError when somebody else holds it.
+        """
         line, password = connection.as_root(machine, command())
         try:
             self._command = framing.Command(client, line, ANSWER)
@@ -83,7 +86,7 @@ class Held:
         raise other.refusal()
 
     def beat(self) -> None:
-        """Raises: Broken."""
+        """Send a heartbeat. Raises: Broken."""
         try:
             self._command.send("\n")
             answer = self._command.stdout.readline()
@@ -93,9 +96,9 @@ class Held:
             raise Broken("the lock has expired")
 
     def release(self) -> None:
-        """End the process there; returns when it has."""
+        """Release the lock and wait for the remote process to exit."""
         try:
             self._command.channel.shutdown_write()
             self._command.stdout.read()
         except (OSError, EOFError, paramiko.SSHException):
-            return  # it ends by itself
+            return  # the lease expires anyway

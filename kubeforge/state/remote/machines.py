@@ -17,7 +17,7 @@ from kubeforge.state.remote import archive
 FOLDER = "/etc/kubeforge/state"
 TIMEOUT = 120.0
 _LOOK = f"cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo; ls {FOLDER} 2>/dev/null || true"
-# One file at a time is complete; older ones go once a newer one is there.
+# Write atomically, and delete older archives only once the new one is in place.
 _WRITE = """set -e
 umask 077
 mkdir -p {folder}
@@ -29,7 +29,7 @@ for old in {folder}/*.tar.gz*; do [ "$old" = {folder}/{file} ] || rm -f "$old"; 
 
 
 class Found(msgspec.Struct, frozen=True):
-    """What a machine says: whose it is, and the newest archive there."""
+    """The cluster that a machine belongs to, and its newest archive."""
 
     cluster: identity.Cluster | None = None
     revision: archive.Revision | None = None
@@ -56,7 +56,10 @@ def as_root(client: paramiko.SSHClient, machine: model.Machine, script: str, std
 
 
 def look(client: paramiko.SSHClient, machine: model.Machine) -> Found:
-    """Raises: ssh.Unreachable."""
+    """Read a machine's cluster identity and newest revision.
+
+    Raises: ssh.Unreachable.
+    """
     told, *files = as_root(client, machine, _LOOK).splitlines() or [""]
     revisions = [revision for file in files if (revision := archive.revision_of(file))]
     try:
@@ -67,7 +70,10 @@ def look(client: paramiko.SSHClient, machine: model.Machine) -> Found:
 
 
 def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision) -> bytes:
-    """Raises: ssh.Unreachable; errors.StateError when it is damaged."""
+    """Download a revision's archive.
+
+    Raises: ssh.Unreachable; errors.StateError when it is damaged.
+    """
     text = as_root(client, machine, f"base64 -w0 {FOLDER}/{revision.file}")
     try:
         return base64.b64decode(text, validate=True)
@@ -78,6 +84,9 @@ def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.R
 def write(
     client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision, data: bytes
 ) -> None:
-    """Raises: ssh.Unreachable."""
+    """Upload a revision's archive and delete older ones.
+
+    Raises: ssh.Unreachable.
+    """
     script = _WRITE.format(folder=FOLDER, file=revision.file)
     as_root(client, machine, script, base64.b64encode(data).decode())

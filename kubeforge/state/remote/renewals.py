@@ -1,6 +1,6 @@
-"""Certificates that machines renewed by themselves come into the state.
+"""Imports certificates that machines renewed themselves into the state.
 
-Otherwise `up` would find its own copies old, and replace what is new on all machines.
+Otherwise `up` would see its own copies as expiring, and replace fresh certificates on all machines.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _READ = "cd /etc/kubernetes && for file in {}; do [ -f $file ] && echo $file $(b
 
 
 def take_over(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
-    """Ask machines for what is due by the state; for what they have no better either, new ones are made."""
+    """Fetch newer versions of certificates that are due. The `pki` stage reissues the rest."""
     before = inventory.settings.pki.renew_before
 
     def ask(machine: model.Machine) -> None:
@@ -34,7 +34,7 @@ def take_over(inventory: model.Inventory, state: states.ClusterState, now: datet
         try:
             found = _read(machine, state, [file for one in due.values() for file in one.files])
         except ssh.Unreachable:
-            return  # who needs the machine says so
+            return  # the stages that need this machine report it
         with tempfile.TemporaryDirectory(prefix="kubeforge-") as folder:
             for file, data in found.items():
                 states.write_atomic(Path(folder) / file, data)
@@ -48,13 +48,16 @@ def take_over(inventory: model.Inventory, state: states.ClusterState, now: datet
 
 
 def _replaces(new: certificate_files.Held, old: certificate_files.Held) -> bool:
-    """Whether it is right in all else is judged as for any other, by the stage `pki`."""
+    """Return whether `new` has the same subject and expires later. The `pki` stage checks the rest."""
     same = certificates.subject_of(new.certificate) == certificates.subject_of(old.certificate)
     return same and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc
 
 
 def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
-    """Raises: ssh.Unreachable."""
+    """Download files from a machine.
+
+    Raises: ssh.Unreachable.
+    """
     script = _READ.format(" ".join(shlex.quote(file) for file in files))
     with ssh.connect(machine, state.known_hosts) as client:
         lines = machines.as_root(client, machine, script).splitlines()

@@ -1,6 +1,4 @@
-"""Which is newer, the state here or the cluster's; pure but for the note beside the state that says which of
-the cluster's revisions it was last.
-"""
+"""Decides whether the local or the remote state is newer, from the revision last synced."""
 
 from __future__ import annotations
 
@@ -12,12 +10,14 @@ from kubeforge.state import local as states
 from kubeforge.state.remote import archive
 
 Verdict = Literal["same", "fetch", "newer", "apart"]
-"""`fetch`: the cluster's is newer; `newer`: the one here is; `apart`: each has what the other lacks."""
+"""`fetch`: the remote state is newer. `newer`: the local one is. `apart`: they have diverged."""
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """The cluster's revision that the folder was the same as, with the digest of its files then; "" while
-    they are being replaced. `lasting` is the digest of those that could not be made again."""
+    """The remote revision last synced, with the local files' digest at that time.
+
+    `digest` is empty during a fetch. `lasting` is the digest of the irreplaceable files.
+    """
 
     revision: archive.Revision
     digest: str
@@ -28,7 +28,7 @@ def read(state: states.ClusterState) -> Seen | None:
     try:
         return msgspec.json.decode(state.revision.read_bytes(), type=Seen)
     except (FileNotFoundError, msgspec.DecodeError):
-        return None  # what is here is compared with the cluster's then
+        return None  # the contents are compared instead
 
 
 def note(state: states.ClusterState, seen: Seen) -> None:
@@ -36,7 +36,10 @@ def note(state: states.ClusterState, seen: Seen) -> None:
 
 
 def compare(here: str, seen: Seen | None, cluster: archive.Revision | None, lasting: str = "") -> Verdict:
-    """`here` is the digest of the files in the folder, "" when there is no state; `lasting` as in `Seen`."""
+    """Compare the local and remote states.
+
+    `here` is the local files' digest, or empty without a state. `lasting` covers the irreplaceable ones.
+    """
     if seen is not None and not seen.digest:  # a fetch was interrupted
         here = ""
     if not here:
@@ -52,5 +55,5 @@ def compare(here: str, seen: Seen | None, cluster: archive.Revision | None, last
     if cluster == seen.revision or cluster.number < seen.revision.number:
         return "newer"
     if lasting and lasting == seen.lasting:
-        return "fetch"  # an `up` that was interrupted had made certificates, and no machine got them
+        return "fetch"  # an interrupted `up` issued certificates that no machine received
     return "apart"

@@ -1,6 +1,6 @@
-"""A verb's hold on its cluster: the lock on every control-plane machine, and the state that lies there.
+"""Holds the cluster lock on every control-plane machine for one command, and publishes the state.
 
-Machines that do not answer, or are not there yet, are asked again as long as the verb runs.
+Machines that are unreachable or do not exist yet are retried for as long as the command runs.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class _Keeper:
         self._release()
 
     def end(self) -> None:
-        """Give the lock free; a machine that does not answer is not waited for."""
+        """Release the lock, without waiting for an unreachable machine."""
         self._ended.set()
         if self._thread.ident is None:
             self._release()
@@ -85,12 +85,12 @@ class _Keeper:
 
 
 class Session:
-    """To be used by `with`, while the state folder's own lock is held."""
+    """A context manager for the cluster lock. The state directory's lock must already be held."""
 
     def __init__(self, state: states.ClusterState, what: str, now: datetime.datetime) -> None:
         self.state = state
         self.fetched = False
-        """Whether the state is another one than the inventory was read with."""
+        """Whether a newer state was fetched after the inventory was loaded."""
         self.holder = lock.Holder(
             who=identity.operator(),
             since=now.astimezone(datetime.UTC).strftime("%Y-%m-%d %H:%M UTC"),
@@ -111,19 +111,19 @@ class Session:
             raise self._lost from error
 
     def leave(self, *names: str) -> None:
-        """Give machines free before they are switched off; all of them without a name."""
+        """Release the lock on machines before they are shut down, or on all if none is named."""
         for key, keeper in list(self._keepers.items()):
             if not names or keeper.machine.name in names:
                 keeper.end()
                 del self._keepers[key]
 
     def lost(self, error: errors.StateError) -> None:
-        """Somebody else took the lock while this computer could not be heard: end the run as Ctrl-C does."""
+        """Abort the run like Ctrl-C, because someone else took the lock while we were disconnected."""
         self._lost = error
         _thread.interrupt_main()
 
     def join(self, control_plane: Sequence[model.Machine]) -> None:
-        """Take the lock on machines that have not been asked yet.
+        """Acquire the lock on machines that are not yet part of the session.
 
         Raises: errors.StateError naming who has it.
         """
@@ -136,7 +136,7 @@ class Session:
             return
         for keeper in new:
             self._keepers[keeper.machine.name, keeper.machine.ssh_host] = keeper
-        # Of two that come at once, the one that gets the first machine has them all.
+        # If two runs race, the one that locks the first machine wins.
         new[0].take()
         with futures.ThreadPoolExecutor(max_workers=len(new)) as pool:
             list(pool.map(_Keeper.take, new[1:]))
@@ -144,7 +144,7 @@ class Session:
             keeper.start()
 
     def connections(self) -> list[exchange.Connection]:
-        """The machines that answer."""
+        """Return the connections to the reachable machines."""
         return [
             exchange.Connection(keeper.machine, keeper.client)
             for keeper in self._keepers.values()
@@ -152,8 +152,7 @@ class Session:
         ]
 
     def publish(self, name: str, *, new: bool, force: bool = False) -> archive.Revision | None:
-        """Put the state on the control plane; on machines that are `new` to it too, where preflight has found
-        them to be nobody else's.
+        """Push the state to the control plane. `new` includes machines that preflight found unclaimed.
 
         Raises: errors.StateError.
         """

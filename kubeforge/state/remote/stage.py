@@ -1,4 +1,4 @@
-"""The working copy of the state: brought up to the cluster's before a verb begins."""
+"""Updates the local state from the control plane before a command runs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kubeforge.state.remote import exchange
 
 
 def control_plane(inventory: model.Inventory, state: states.ClusterState) -> tuple[model.Machine, ...]:
-    """Return the machines that have the state and the lock, as far as it is known how to reach them."""
+    """Return the control-plane machines for which connection details are known."""
     found = provisioning.known(inventory, state).control_plane
     return tuple(machine for machine in found if not example_addresses.is_example(inventory, machine))
 
@@ -24,11 +24,11 @@ def control_plane(inventory: model.Inventory, state: states.ClusterState) -> tup
 def refresh(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[ssh.Unreachable, ...]:
-    """Fetch the state where there is none here, or an older one; return why machines do not answer.
+    """Fetch the state if it is missing or outdated, and return the errors of unreachable machines.
 
-    For verbs that change nothing and hold no lock.
+    This is for read-only commands, which hold no lock.
 
-    Raises: errors.StateError when the one here and the cluster's went apart.
+    Raises: errors.StateError if the local and remote states have diverged.
     """
     with exchange.connected(control_plane(inventory, state), state) as (connections, problems):
         if not connections or not exchange.is_there(state, inventory.settings.name, connections):
@@ -37,7 +37,7 @@ def refresh(
             with state.lock():
                 update(inventory, state, connections, now)
         except states.Busy:
-            pass  # the run that holds it keeps the folder as new as the cluster's
+            pass  # the run that holds the lock keeps the state current
     return tuple(problems)
 
 
@@ -49,9 +49,9 @@ def update(
     *,
     force: bool = False,
 ) -> bool:
-    """Fetch what is newer, and make what no archive has: kubeconfigs of the operator, Ansible's inventory.
+    """Fetch a newer state, and regenerate the admin kubeconfigs and Ansible inventory that it omits.
 
-    The kubeconfigs are made anew when they end soon, too: whoever comes after a year gets in.
+    Expiring kubeconfigs are also reissued, so that an administrator who returns after a year has access.
     """
     fetched = bool(connections) and exchange.fetch(state, inventory.settings.name, connections, force=force)
     if fetched or (state.revision.exists() and not state.super_kubeconfig.exists()):

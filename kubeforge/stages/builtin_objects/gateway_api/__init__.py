@@ -1,1 +1,1 @@
-"""Gateway API's definitions: schemas of `gateways` and `routes` → `definitions`, which `up` installs."""
+"""The Gateway API CRDs. `crds` builds them from the schemas in the other modules."""

@@ -1,6 +1,6 @@
-"""Gateway API's definitions, for clusters with gateways that have none yet.
+"""The Gateway API CRDs, for clusters that enable the gateway and do not have them.
 
-Where somebody else has installed some, whatever their version, all are left alone: releases do not mix.
+If a third party has installed any of them, none is touched, because releases must not be mixed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ VERSION = "v1.6.3"
 _BUNDLE, _CHANNEL = "gateway.networking.k8s.io/bundle-version", "gateway.networking.k8s.io/channel"
 _LABELS = {"app.kubernetes.io/managed-by": "kubeforge"}
 _DIRECT = {**_LABELS, "gateway.networking.k8s.io/policy": "Direct"}
-"""It holds for what it names alone. Source: GEP-713."""
+"""Labels a direct policy, which affects only its targets.
+
+Source: GEP-713.
+"""
 _APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _APPROVED = "https://github.com/kubernetes-sigs/gateway-api/pull/4530"
 _AGE = {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}
@@ -36,7 +39,7 @@ _HOSTS = (_column("Hostnames", ".spec.hostnames"), _AGE)
 
 
 async def wanted(api: rest.Client) -> list[Object]:
-    """What `up` has to see to: all definitions, or none.
+    """Return the CRDs that `up` must apply: all of them, or none.
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
@@ -52,7 +55,7 @@ async def wanted(api: rest.Client) -> list[Object]:
 
 
 def is_ours(definition: Object) -> bool:
-    """One that others have written over keeps our label, but tells it otherwise."""
+    """Return whether KubeForge still manages a CRD. An overwritten one differs only in its annotations."""
     notes = annotations_of(definition)
     return (
         _LABELS.items() <= labels_of(definition).items()
@@ -67,7 +70,10 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def definitions() -> list[Object]:
-    """All that `up` installs. Source: sigs.k8s.io/gateway-api, standard channel."""
+    """Return all CRDs that `up` installs.
+
+    Source: sigs.k8s.io/gateway-api, standard channel.
+    """
     status = routes.route_status()
     class_columns = (
         _column("Controller", ".spec.controllerName"),
@@ -112,7 +118,7 @@ def _definition(
     is_cluster: bool = False,
     labels: Mapping[str, str] = _LABELS,
 ) -> Object:
-    """The first of ``versions`` is the one in which objects are stored."""
+    """Build a CRD. The first of `versions` is the storage version."""
     singular = kind.lower()
     plural = f"{singular}es" if singular.endswith("s") else f"{singular}s"
     if kind.endswith("Policy"):

@@ -1,4 +1,4 @@
-"""GatewayClass, Gateway, ListenerSet, ReferenceGrant: each function gives the schemas of a spec and a status.
+"""The schemas of GatewayClass, Gateway, ListenerSet and ReferenceGrant.
 
 Source: sigs.k8s.io/gateway-api v1.6.3, its standard channel: fields, types, limits, defaults and rules.
 """
@@ -55,7 +55,7 @@ def _selector() -> Schema:
 
 
 def gateway_class() -> tuple[Schema, Schema]:
-    """Its spec and status, as of the others."""
+    """Return the spec and status schemas of GatewayClass."""
     fixed = ("self == oldSelf", "the value is immutable")
     spec = record(
         "controllerName",
@@ -71,7 +71,7 @@ def gateway_class() -> tuple[Schema, Schema]:
 
 
 def _address(*, has_value: bool) -> Schema:
-    """``has_value``: a status tells one, a spec may leave it to the controller."""
+    """Return an address schema. `has_value` requires the value, which a spec may omit."""
     is_host = f'self.value.matches(r"""{parts.HOST_PATTERN}""")'
     if not has_value:
         is_host = f"(!has(self.value) || {is_host})"
@@ -91,7 +91,7 @@ def _address(*, has_value: bool) -> Schema:
 
 
 def _from(*choices: str) -> Schema:
-    """Whose routes, or listeners, are let in."""
+    """Return the schema that selects the namespaces of allowed routes or listeners."""
     default = choices[-1]
     made = record(default={"from": default}, selector=_selector())
     made["properties"]["from"] = choice(*choices, default=default)
@@ -204,7 +204,7 @@ def listener_set() -> tuple[Schema, Schema]:
 
 
 def _status(**more: Schema) -> Schema:
-    """Of what has listeners."""
+    """Return the status schema of a kind that has listeners."""
     start = waiting("Accepted", "Programmed")
     listener = record(
         "attachedRoutes conditions name",

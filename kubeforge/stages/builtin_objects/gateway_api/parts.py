@@ -1,4 +1,4 @@
-"""What the schemas of Gateway API's kinds are put together from."""
+"""Building blocks for the Gateway API schemas."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 Schema = dict[str, Any]
 Rule = tuple[str, str]
-"""What must hold, in CEL, and what is said where it does not."""
+"""A CEL validation rule and its error message."""
 
 GROUP = "gateway.networking.k8s.io"
 _LABEL = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
@@ -37,7 +37,7 @@ def number(least: int | None = None, most: int | None = None, **more: Any) -> Sc
 
 
 def record(required: str = "", *rules: Rule, default: Any = None, **fields: Schema) -> Schema:
-    """``required``: names with blanks between them."""
+    """Return an object schema. `required` is a space-separated list of field names."""
     made: Schema = {"type": "object", "properties": fields}
     if required:
         made["required"] = required.split()
@@ -49,7 +49,7 @@ def record(required: str = "", *rules: Rule, default: Any = None, **fields: Sche
 def array(
     items: Schema, most: int, *rules: Rule, least: int = 0, key: str = "", form: str = "", **more: Any
 ) -> Schema:
-    """``key``: what tells the items apart; without one the list is changed as a whole."""
+    """Return an array schema. With `key` it is a map list, and by default it is atomic."""
     made: Schema = {"type": "array", "items": items, "maxItems": most, **more}
     if least:
         made["minItems"] = least
@@ -60,18 +60,20 @@ def array(
 
 
 def texts(count: int, **limits: Any) -> Schema:
-    """Texts by names."""
+    """Return the schema of a map of strings."""
     return {"type": "object", "maxProperties": count, "additionalProperties": text(**limits)}
 
 
 def given(name: str, one: str) -> str:
-    """A field's text in CEL, empty where there is none."""
+    """Return a CEL expression for an optional string field, defaulting to empty."""
     return f"(has({one}.{name}) ? {one}.{name} : '')"
 
 
 def sections(what: str, further: str = "") -> tuple[Rule, Rule]:
-    """Of references to one ``what``: each means another section of it. ``further``: CEL for what else is the
-    same, besides group, kind and name."""
+    """Return rules that references to the same `what` must name different sections.
+
+    `further` is an extra CEL condition for sameness, besides group, kind and name.
+    """
     same = f"a.group == b.group && a.kind == b.kind && a.name == b.name{further}"
     first, second = (given("sectionName", one) for one in "ab")
     return (

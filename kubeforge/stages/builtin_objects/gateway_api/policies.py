@@ -53,7 +53,7 @@ def _validation() -> Schema:
 
 
 def backend_tls() -> tuple[Schema, Schema]:
-    """Its spec and status."""
+    """Return the spec and status schemas of BackendTLSPolicy."""
     targets = array(local_reference(sectionName=SECTION), 16, *_TARGETS, least=1)
     spec = record(
         "targetRefs validation", options=texts(16, most=4096), targetRefs=targets, validation=_validation()

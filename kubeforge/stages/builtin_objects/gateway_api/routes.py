@@ -160,7 +160,7 @@ def _filters(*, is_http: bool) -> Schema:
 
 
 def _matched(name_pattern: str, most: int) -> Schema:
-    """Headers or parameters."""
+    """Return the schema of header or query parameter matches."""
     one = record(
         "name value",
         name=text(256, 1, name_pattern),
@@ -285,7 +285,7 @@ def grpc_route() -> Schema:
 
 
 def stream_route(*, has_hosts: bool) -> Schema:
-    """Of TLS, or plain TCP."""
+    """Return the spec schema of TLSRoute, or of TCPRoute without `has_hosts`."""
     rule = record("backendRefs", backendRefs=array(_service(weight=_WEIGHT), 16, least=1), name=SECTION)
     rules = array(rule, 1, least=1)
     if not has_hosts:

@@ -1,7 +1,7 @@
-"""Ansible callback that streams what happens as JSON lines to the file descriptor in KUBEFORGE_EVENTS_FD.
+"""An Ansible callback that writes events as JSON lines to the descriptor in KUBEFORGE_EVENTS_FD.
 
-It runs inside ansible-playbook, imports nothing of KubeForge and prints nothing. Tasks with `no_log` send
-neither output nor diff; ansible has removed them before, this is the second lock on that door.
+It runs inside ansible-playbook, imports nothing from KubeForge and prints nothing. It omits the output and
+diffs of `no_log` tasks as a second safeguard, although Ansible already removes them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _TEXT_LIMIT = 20000
 
 
 class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no types
-    """One JSON line an event."""
+    """Writes one JSON line for each event."""
 
     CALLBACK_VERSION = 2.0
     CALLBACK_TYPE = "stdout"
@@ -41,7 +41,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         try:
             self._pipe.write(json.dumps({"event": event, **fields}, default=str) + "\n")
         except BrokenPipeError:
-            # Whoever started this was killed, and its lock is free: another run may begin.
+            # The parent was killed and its lock is free, so stop before another run begins.
             os.killpg(0, signal.SIGTERM)
 
     def v2_playbook_on_play_start(self, play: Any) -> None:

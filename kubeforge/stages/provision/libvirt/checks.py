@@ -85,7 +85,7 @@ def bridge_exists(hypervisor: Hypervisor, bridge: str, *, is_remote: bool) -> No
 
 
 def subnets_are_free(hypervisor: Hypervisor, network: model.Network) -> None:
-    """A NAT network is always on this computer, and must not take over one of its routes."""
+    """Check that the NAT network, which is always local, overlaps none of the host's routes."""
     own = hypervisor.owner.bridge if hypervisor.has_network(active=True) else None
     for subnet in network.subnets.all:
         for route in json.loads(command.run(["ip", "-json", f"-{subnet.version}", "route"]) or "[]"):
@@ -101,7 +101,7 @@ def subnets_are_free(hypervisor: Hypervisor, network: model.Network) -> None:
 
 
 def address_is_free(vm: model.Vm) -> None:
-    """On a bridge, a new VM would disrupt a server that already has its address."""
+    """Check that no server on the bridge has a new VM's address, because the VM would disrupt it."""
     try:
         socket.create_connection((vm.address, 22), timeout=1).close()
     except OSError:
@@ -112,7 +112,7 @@ def address_is_free(vm: model.Vm) -> None:
 
 
 def addresses_are_unassigned(present: Sequence[model.Vm], new: Sequence[model.Vm]) -> None:
-    """A VM that has left the inventory runs until its replacement has joined."""
+    """Check that no old VM has a new one's address. It keeps running until its replacement has joined."""
     owners = {vm.address: vm.name for vm in present}
     for vm in new:
         if vm.address in owners:

@@ -106,5 +106,5 @@ def pool(owner: model.Owner, directory: str) -> str:
 
 
 def volume(name: str, size: int, base: str = "") -> str:
-    """With `base`, the volume is a copy-on-write overlay of that image."""
+    """Return a volume's XML. With `base`, it is a copy-on-write overlay of that image."""
     return _render(_VOLUME, name=name, size=size, base=base)

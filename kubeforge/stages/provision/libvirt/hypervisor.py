@@ -24,7 +24,7 @@ class Domain(msgspec.Struct, frozen=True):
 
 
 class Hypervisor:
-    """Every method raises interface.ProvisionError."""
+    """Manages a cluster's domains and network. Any method may raise interface.ProvisionError."""
 
     def __init__(self, virsh: Virsh, owner: model.Owner) -> None:
         self.virsh, self.owner, self.pool = virsh, owner, storage.Pool(virsh, owner)

@@ -145,7 +145,7 @@ def _verify(source: Source, path: Path, expected: str) -> None:
 
 
 def _shown(location: str) -> str:
-    """The query of a signed URL is a credential."""
+    """Return a location without its query, which is a credential in a signed URL."""
     return location.partition("?")[0]
 
 

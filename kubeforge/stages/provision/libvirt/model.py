@@ -47,7 +47,7 @@ class Owner(msgspec.Struct, frozen=True):
         return f"{self.name}-{machine}"
 
     def mac(self, machine: str) -> str:
-        """A replacement keeps the MAC address, so that its neighbors' ARP caches stay valid."""
+        """Return a VM's MAC address. A replacement keeps it, so that ARP caches stay valid."""
         return (b"\x52" + _digest(f"{self.id}/{machine}")[:5]).hex(":")
 
 

@@ -161,7 +161,7 @@ class LibvirtProvider:
         hypervisor.command("start", vm.name)
 
     def exists(self) -> bool:
-        """Tell whether any VM of this cluster exists, running or not."""
+        """Return whether any VM of this cluster exists, running or not."""
         return bool(self.describe())
 
     def describe(self) -> tuple[interface.MachineState, ...]:

@@ -14,7 +14,7 @@ _UPLOAD_TIMEOUT = 6 * 3600.0
 
 
 class Pool:
-    """Every method raises interface.ProvisionError."""
+    """Manages a cluster's storage pool and volumes. Any method may raise interface.ProvisionError."""
 
     def __init__(self, virsh: Virsh, owner: model.Owner) -> None:
         self._virsh, self._owner, self._uuid = virsh, owner, owner.uuid("/pool")

@@ -1,7 +1,6 @@
-"""Machines on this computer: privileged containers with systemd and sshd, reached over SSH as bare metal
-would be.
+"""Local machines: privileged containers with systemd and sshd, reached over SSH like bare metal.
 
-`provider` ties the parts together; `host` installs what this computer lacks, `image` makes the machine
-image, `network` gives each machine a port on a bridge, `engine` speaks to podman, `keys` makes SSH keys.
-Linux and root are needed.
+`provider` is the entry point. `host` installs prerequisites, `image` builds the machine image, `network`
+connects machines to a bridge, `engine` runs podman, and `keys` generates SSH keys. Linux and root are
+required.
 """

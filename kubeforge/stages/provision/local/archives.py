@@ -1,7 +1,7 @@
-"""The distributions that a machine image can be made of, and where this computer gets their packages.
+"""The distributions available for machine images, and their apt sources.
 
-A release is found on the mirror that the computer itself uses for its own packages, which is the one known
-to be reachable, and in the distribution's public archive otherwise.
+The host's own mirror is preferred, because it is known to be reachable. The fallback is the distribution's
+public archive.
 """
 
 from __future__ import annotations
@@ -21,12 +21,11 @@ class Source(msgspec.Struct, frozen=True, order=True):
 
 
 class Distribution(msgspec.Struct, frozen=True, kw_only=True):
-    """A family of releases with one archive.
+    """A distribution and its apt archive.
 
-    `id` is os-release's ID; `keyring_package` has the archive's keys; `components` are those with the
-    packages that the roles install; `security` is the archive of security updates; `ports` has every machine
-    type but x86_64, "" where the archive has them all; `resolved`: its machines ask systemd-resolved for
-    names.
+    `id` is the ID in os-release. `keyring_package` has the archive's keys, and `components` have the packages
+    that the roles install. `security` is the archive of security updates, and `ports` the one for
+    architectures other than x86_64, if separate. `resolved` means that it uses systemd-resolved.
     """
 
     id: str
@@ -65,9 +64,7 @@ UBUNTU = Distribution(
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True):
-    """A release: `version` is os-release's VERSION_ID; `packages` are more of those that an installed server
-    has.
-    """
+    """A distribution release: its VERSION_ID, and extra packages that a server installation has."""
 
     distribution: Distribution
     version: str
@@ -161,5 +158,5 @@ def parse_one_line(lines: Iterable[str], distribution: Distribution) -> list[Sou
 
 
 def is_own(distribution: Distribution, components: Iterable[str], signed_by: str) -> bool:
-    """Tell an entry of the distribution's own archive from a third party's that uses its suite names."""
+    """Return whether an entry is the distribution's archive, not a third party's with the same suites."""
     return "main" in components and (not signed_by or f"{distribution.id}-archive" in signed_by)

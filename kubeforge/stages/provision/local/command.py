@@ -1,4 +1,4 @@
-"""Runs the programs the local provider is made of; a failure carries what the program said."""
+"""Runs external programs for the local provider, and includes their output in errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from kubeforge.stages.provision import interface
 
 COMMAND_TIMEOUT = 120.0
-"""Seconds after which an ordinary command is given up."""
+"""The default timeout of a command, in seconds."""
 
 
 def run(
@@ -43,7 +43,7 @@ def run(
 
 
 def succeeds(arguments: Sequence[str], *, timeout: float = COMMAND_TIMEOUT) -> bool:
-    """Tell whether a program exits with 0; used for questions, so its output is dropped."""
+    """Return whether a program exits with 0. Its output is discarded."""
     try:
         done = subprocess.run(arguments, capture_output=True, timeout=timeout, check=False)
     except (FileNotFoundError, subprocess.TimeoutExpired):

@@ -1,9 +1,12 @@
-"""Machines as podman containers: the calls, and what podman says about them.
+"""Creates, lists and controls the podman containers that act as machines.
 
-Every flag is there for a reason met in practice: `--systemd=false --cgroupns=private` because podman's own
-systemd mode puts PID 1 into the host's root cgroup on cgroup v1; runc because crun refuses a v1 hybrid;
-ulimits because podman asks for more than a computer without CAP_SYS_RESOURCE may give; volumes because
-overlay on overlay is refused (containerd) and for etcd's fsync.
+Each flag works around an observed problem:
+
+- `--systemd=false --cgroupns=private`: on cgroup v1, podman's systemd mode puts PID 1 in the host's root
+  cgroup.
+- runc: crun rejects a hybrid cgroup v1 hierarchy.
+- ulimits: podman's defaults exceed what a host without CAP_SYS_RESOURCE can grant.
+- volumes: containerd cannot use overlay on overlay, and etcd needs them for fsync.
 """
 
 from __future__ import annotations
@@ -34,10 +37,10 @@ PID_MAX = Path("/proc/sys/kernel/pid_max")
 
 
 class Container(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine's container as podman lists it; one that has not `begun` was left half-made.
+    """A machine's container as podman lists it. If it has not `begun`, its creation was interrupted.
 
-    `key` and `state` tell whose it is: the operator's key it lets in, and the folder that has it. Machines of
-    release 0.1.0 do not tell.
+    `key` and `state` identify its owner: the authorized SSH key and the state directory. Machines from
+    release 0.1.0 have neither.
     """
 
     id: str
@@ -92,7 +95,7 @@ def list_containers(cluster: str) -> tuple[Container, ...]:
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """Whose machines these are: the operator's public key, and the state folder that has it."""
+    """The owner of local machines: the admin's public key and the state directory that holds it."""
 
     key: str
     state: str
@@ -108,7 +111,7 @@ def create_command(
     nofile: int,
     nproc: int,
 ) -> list[str]:
-    """Return the podman call that makes a machine's container, not yet started."""
+    """Return the podman command that creates a machine's container without starting it."""
     arguments = [*PODMAN, "create", "--name", container_name(cluster, spec.name), "--hostname", spec.name]
     arguments += ["--label", f"{LABEL_CLUSTER}={cluster}", "--label", f"{LABEL_MACHINE}={spec.name}"]
     arguments += ["--label", f"{LABEL_ADDRESS}={port.address}", "--label", f"{LABEL_IMAGE}={image}"]
@@ -137,7 +140,7 @@ def create(
     owner: Owner,
     files: Mapping[str, tuple[int, bytes]],
 ) -> None:
-    """Make a machine's container and put `files` (path: mode, content) into it.
+    """Create a machine's container and copy `files` (path: mode, content) into it.
 
     Raises: interface.ProvisionError.
     """
@@ -154,7 +157,7 @@ def create(
 
 
 def hard_limit(kind: int, maximum: int) -> int:
-    """Return the most this process may ask for of a resource, at most `maximum`."""
+    """Return this process's hard limit for a resource, capped at `maximum`."""
     limit = resource.getrlimit(kind)[1]
     return maximum if limit == resource.RLIM_INFINITY else min(limit, maximum)
 

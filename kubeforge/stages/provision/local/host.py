@@ -1,7 +1,6 @@
-"""Makes this computer able to run local machines: packages by apt, kernel settings; each only where it is
-missing.
+"""Prepares the host for local machines by installing missing packages and raising kernel settings.
 
-Nothing is undone by `destroy`: packages and a higher inotify limit serve the next cluster too.
+`destroy` undoes none of this, because the next cluster needs it too.
 """
 
 from __future__ import annotations
@@ -29,8 +28,8 @@ SYSCTL_MINIMUMS = {
     "fs/inotify/max_user_watches": 524288,
     "net/ipv4/ip_forward": 1,
 }
-"""A systemd takes about seven inotify instances and all machines share root's 128; forwarding leads out of
-the bridge.
+"""Minimum sysctl values. Each systemd uses about seven of root's 128 inotify instances, and traffic needs
+forwarding to leave the bridge.
 """
 
 APT = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-q", "--no-remove")
@@ -39,7 +38,7 @@ KEYRING_RELEASE = "trixie"
 
 
 def missing_packages(found: frozenset[str], *, keyring: bool) -> tuple[str, ...]:
-    """Return the packages to install where the programs in `found` are there."""
+    """Return the packages to install, given the programs that were `found`."""
     lacking = [package for program, package in PACKAGES.items() if program not in found]
     return (*lacking, *(() if keyring else (archives.DEBIAN.keyring_package,)))
 
@@ -64,7 +63,7 @@ def prepare(progress: interface.Progress, release: str) -> None:
 
 
 def refuse_unfit() -> None:
-    """Refuse a computer on which no local machine can run."""
+    """Require Linux and root."""
     if os.uname().sysname != "Linux":
         raise interface.ProvisionError(
             "local machines need Linux",
@@ -94,8 +93,9 @@ def install(packages: tuple[str, ...]) -> None:
 
 
 def install_from_debian(package: str) -> None:
-    """Install a package out of KEYRING_RELEASE, checked by Debian's keys, by an apt folder of its own: the
-    computer's own package sources stay as they are.
+    """Install a package from KEYRING_RELEASE, verified with Debian's keys.
+
+    A temporary apt directory keeps the host's package sources unchanged.
     """
     source = archives.sources(KEYRING_RELEASE)[0]
     hint = f"check that this computer can reach {source.uri}"

@@ -1,8 +1,7 @@
-"""The image local machines start from: a Debian or Ubuntu tree made by mmdebstrap and imported into podman.
+"""Builds the Debian or Ubuntu image for local machines with mmdebstrap, and imports it into podman.
 
-An image's tag is a hash of everything it is made from, so it is made once a computer and never goes stale:
-podman's storage is the cache, and a fresh clone of the project finds it there.  "full" has the packages the
-roles would install, "bare" has only what a freshly installed server has.
+The tag is a hash of all inputs, so podman's storage acts as a cache that all checkouts share. "full" includes
+the packages that the roles would install, and "bare" matches a freshly installed server.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ SERVICE_PACKAGES = (
 )
 KINDS = {"full": BARE_PACKAGES + SERVICE_PACKAGES, "bare": BARE_PACKAGES}
 BUILD_TIMEOUT = 1200.0
-"""Seconds for making an image; a slow mirror is no error."""
+"""The build timeout in seconds, long enough for a slow mirror."""
 
 
 class ImageSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,9 +77,7 @@ def specify(kind: str, release: str, *, root: Path = Path("/")) -> ImageSpec:
 
 
 def apt_proxy() -> str:
-    """Return the proxy this computer's apt uses, "" for none; mmdebstrap does not read the computer's
-    configuration.
-    """
+    """Return the host's apt proxy, if any, because mmdebstrap ignores the host's configuration."""
     if not shutil.which("apt-config"):
         return ""
     line = command.run(["apt-config", "shell", "proxy", "Acquire::http::Proxy"]).strip()
@@ -106,10 +103,12 @@ def build_command(spec: ImageSpec, script: Path) -> list[str]:
 
 
 def ensure(spec: ImageSpec, progress: interface.Progress, log: Path) -> str:
-    """Make the image if this computer does not have it; return its name.
+    """Build the image unless the host has it, and return its name.
 
-    The tar goes straight from mmdebstrap into podman and takes no space; the image gets its name only when
-    whole. Raises: interface.ProvisionError.
+    mmdebstrap is piped straight into podman to save disk space. The image gets its final tag only when
+    complete.
+
+    Raises: interface.ProvisionError.
     """
     if command.succeeds(["podman", "image", "exists", spec.name]):
         return spec.name
@@ -152,9 +151,7 @@ def ensure(spec: ImageSpec, progress: interface.Progress, log: Path) -> str:
 
 
 def remove_older(spec: ImageSpec) -> None:
-    """Remove images of this kind and release that nothing can ask for again, unless machines still run from
-    them.
-    """
+    """Remove outdated images of this kind and release, unless machines still use them."""
     names = command.run(["podman", "images", "--format", "{{.Repository}}:{{.Tag}}", REPOSITORY]).split()
     family = spec.name.rsplit("-", 1)[0]
     for name in names:
@@ -163,7 +160,7 @@ def remove_older(spec: ImageSpec) -> None:
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:
-    """End a program that may still run, asking first: mmdebstrap unmounts what it mounted."""
+    """Stop a process, with SIGTERM first so that mmdebstrap can unmount its file systems."""
     if process.poll() is None:
         process.terminate()
         try:

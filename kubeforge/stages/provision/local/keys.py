@@ -1,7 +1,7 @@
-"""SSH keys of a local cluster: one for the operator, and a host key for each machine.
+"""SSH keys for a local cluster: one for the administrator, and a host key for each machine.
 
-Host keys are made here and put into the machines, so that the first connection is already verified; nobody
-answers "yes" to an unknown key, and a machine that is made anew keeps its identity.
+Host keys are generated here and copied in, so that even the first connection is verified and a recreated
+machine keeps its identity.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class KeyPair(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def generate() -> KeyPair:
-    """Make a new ed25519 key pair."""
+    """Generate an ed25519 key pair."""
     key = ed25519.Ed25519PrivateKey.generate()
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
@@ -32,7 +32,7 @@ def generate() -> KeyPair:
 
 
 def load_or_generate(path: Path) -> KeyPair:
-    """Return the key pair kept at `path` (private) and `path.pub`, made now if it is not there."""
+    """Return the key pair at `path` and `path.pub`, generating it if it is missing."""
     try:
         private = path.read_bytes()
     except FileNotFoundError:
@@ -47,7 +47,7 @@ def load_or_generate(path: Path) -> KeyPair:
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Write a file only its owner can read, whole or not at all."""
+    """Atomically write a file that only its owner can read."""
     partial = path.with_name(path.name + ".partial")
     with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         file.write(content)

@@ -1,14 +1,12 @@
-"""The local machines' network: a bridge on this computer, and for each machine a network namespace with one
-port on it.
+"""The local machines' network: a bridge on the host, and a network namespace for each machine.
 
-A network of IPv6, alone or beside one of IPv4, connects machines with each other and this computer, and leads
-nowhere else: this computer would have to forward IPv6, and might lose its own way out by that.
+The namespaces are created here and passed to podman, bypassing its network backends. Fixed MAC addresses keep
+ARP entries valid across restarts, and traffic between machines and pods is not masqueraded. A namespace is
+deleted at power-off, because otherwise a stopped machine would still respond.
 
-The namespaces are made here and handed to podman, so that no podman network backend is involved: a fixed
-MAC keeps neighbours' ARP entries right over a restart, and there is no masquerade between machines and
-pods.  A namespace lives and dies with its machine's power, else a machine that is off would still answer.
-Only what leaves for other networks is masqueraded, and bridge-to-bridge traffic is accepted (a FORWARD
-policy of DROP, as Docker sets it, would cut pods off).
+Only traffic to other networks is masqueraded. Bridge traffic is accepted explicitly, because Docker sets the
+FORWARD policy to DROP. IPv6 reaches only the machines and the host, because enabling IPv6 forwarding could
+cost the host its own default route.
 """
 
 from __future__ import annotations
@@ -23,11 +21,11 @@ from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import command
 
 FIRST_HOST = 11
-"""Offset of the first address given out; those below are left for a virtual address and the like."""
+"""The offset of the first assigned address. Lower ones are left free, for example for a VIP."""
 
 
 class Port(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine's place in the network."""
+    """A machine's connection to the bridge."""
 
     machine: str
     namespace: str
@@ -63,7 +61,7 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
         return ":" in self.subnet
 
     def second_of(self, address: str) -> str:
-        """The second address of who has `address`, with its prefix length; "" where there is none."""
+        """Return the secondary address that matches `address`, in CIDR notation, or an empty string."""
         if not self.second:
             return ""
         offset = int(ipaddress.ip_address(address)) - int(ipaddress.ip_network(self.subnet).network_address)
@@ -174,7 +172,7 @@ def second_commands(network: Network, port: Port) -> list[str]:
     own = network.second_of(port.address)
     if not own:
         return []
-    # Without a way out the kernel would not even begin to send to a Service's address.
+    # Without a default route, the kernel would not send packets to a Service's address.
     gateway = network.second_of(network.gateway).partition("/")[0]
     return [
         f"address replace {own} dev eth0{' nodad' if ':' in own else ''}",
@@ -197,7 +195,7 @@ def firewall_rules(network: Network, *, ipv6: bool = False) -> list[tuple[str, s
 
 
 def ensure_bridge(network: Network) -> None:
-    """Make the bridge and its firewall rules where they are missing.
+    """Create the bridge and its firewall rules if they are missing.
 
     Raises: interface.ProvisionError, also when the subnet is in use on this computer.
     """
@@ -224,7 +222,7 @@ def ensure_bridge(network: Network) -> None:
 
 
 def exists(network: Network) -> bool:
-    """Tell whether the bridge is there."""
+    """Return whether the bridge exists."""
     return command.succeeds(["ip", "link", "show", "dev", network.bridge])
 
 
@@ -239,7 +237,7 @@ def remove_bridge(network: Network) -> None:
 
 
 def connect(network: Network, port: Port) -> None:
-    """Make the machine's namespace and port anew: the machine is off, so whatever is there is a leftover."""
+    """Recreate a stopped machine's namespace and port, discarding any leftovers."""
     disconnect(port)
     command.run(["ip", "netns", "add", port.namespace], machine=port.machine)
     batch(port_commands(network, port), machine=port.machine)
@@ -248,7 +246,7 @@ def connect(network: Network, port: Port) -> None:
 
 
 def ensure_second(network: Network, port: Port) -> None:
-    """Give a machine its second address, also while it runs: the cluster may have got IPv6 since it began."""
+    """Add the secondary address, even to a running machine, because a cluster can become dual-stack."""
     if network.second:
         batch(second_commands(network, port), machine=port.machine, namespace=port.namespace)
 

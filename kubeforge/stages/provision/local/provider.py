@@ -1,7 +1,8 @@
-"""The local provider: machines on this computer, all made at once.
+"""The local provider, which creates machines in parallel as containers on the admin host.
 
-What exists is read from podman each time; the state folder holds only keys and the image's log.  Source:
-the promises in `kubeforge.stages.provision.interface`.
+What exists is read from podman each time. The state directory holds only keys and the image's build log.
+
+Source: the invariants in `kubeforge.stages.provision.interface`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import archives, cgroups, engine, host, image, keys, network
 
 SSH_TIMEOUT = 60.0
-"""Seconds a machine may take from start to SSH; usual is two."""
+"""Seconds that a machine may take to accept SSH. It usually takes two."""
 SSH_POLL = 0.05
 Item = TypeVar("Item")
 
 
 class LocalProvider:
-    """Makes, stops, starts and removes one cluster's local machines."""
+    """Creates, stops, starts and removes one cluster's local machines."""
 
     def __init__(self, settings: interface.ProvisionSettings) -> None:
         self.cluster = settings.cluster_name
@@ -37,9 +38,7 @@ class LocalProvider:
     def ensure(
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
     ) -> tuple[interface.Machine, ...]:
-        """Make `specs` exist, running and reachable; machines that are no longer in `specs` are left
-        alone.
-        """
+        """Create or start `specs` and wait until they are reachable. Other machines are left alone."""
         self._refuse_others()
         host.prepare(progress, self.settings.release)
         spec = image.specify(self.settings.image, self.settings.release)
@@ -92,9 +91,9 @@ class LocalProvider:
         )
 
     def _refuse_others(self) -> None:
-        """A name is for people: two folders can each have a cluster `local`.
+        """Check the containers' owner, because two directories can have clusters of the same name.
 
-        Raises: interface.ProvisionError when the machines of this name are not this state folder's.
+        Raises: interface.ProvisionError if they belong to another state directory.
         """
         if not shutil.which("podman"):
             return
@@ -117,7 +116,7 @@ class LocalProvider:
                 )
 
     def exists(self) -> bool:
-        """Tell whether any machine of this cluster exists, running or not."""
+        """Return whether any machine of this cluster exists, running or not."""
         return bool(self.describe())
 
     def describe(self) -> tuple[interface.MachineState, ...]:
@@ -200,7 +199,7 @@ class LocalProvider:
 def machine_files(
     name: str, address: str, operator: keys.KeyPair, host_key: keys.KeyPair
 ) -> dict[str, tuple[int, bytes]]:
-    """Return the files that make a machine of the image: its names and its keys (path: mode, content)."""
+    """Return a machine's hosts file and SSH keys (path: mode, content)."""
     hosts = f"127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n{address} {name}\n"
     return {
         "/etc/hosts": (0o644, hosts.encode()),
@@ -211,9 +210,7 @@ def machine_files(
 
 
 def name_servers(distribution: archives.Distribution, resolver: bytes) -> dict[str, tuple[int, bytes]]:
-    """Return the file that tells a machine its name servers (path: mode, content), where its distribution has
-    it.
-    """
+    """Return the resolver configuration file that the distribution uses (path: mode, content)."""
     if not distribution.resolved:
         return {"/etc/resolv.conf": (0o644, resolver)}
     lines = [line.split() for line in resolver.decode().splitlines()]
@@ -226,15 +223,13 @@ def name_servers(distribution: archives.Distribution, resolver: bytes) -> dict[s
 def resolver(
     own: Path = Path("/etc/resolv.conf"), upstream: Path = Path("/run/systemd/resolve/resolv.conf")
 ) -> bytes:
-    """Return this computer's resolver settings; systemd-resolved's loopback stub is no use on another
-    machine.
-    """
+    """Return the host's resolv.conf, bypassing systemd-resolved's stub, which machines cannot reach."""
     content = own.read_bytes() if own.exists() else b""
     return upstream.read_bytes() if b"nameserver 127." in content and upstream.exists() else content
 
 
 def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
-    """Wait until an SSH server greets on the address.
+    """Wait until the address responds with an SSH banner.
 
     Raises: interface.ProvisionError after SSH_TIMEOUT.
     """
@@ -245,7 +240,7 @@ def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
                 if connection.recv(4) == b"SSH-":
                     return
         except OSError:
-            pass  # not up yet is what is waited for; the deadline tells of anything else
+            pass  # retry until the deadline
         time.sleep(SSH_POLL)
     raise interface.ProvisionError(
         f"SSH on {address} did not respond within {SSH_TIMEOUT:.0f} s",

@@ -1,7 +1,6 @@
-"""Machines in a cloud: one Pulumi stack for each cluster, driven through Pulumi's Automation API.
+"""Cloud machines: one Pulumi stack for each cluster, driven through the Automation API.
 
-`provider` keeps the promises of `kubeforge.stages.provision.interface`; `automation` is all that speaks to Pulumi;
-`kubeforge.pulumi.<cloud>.stack` has a cloud's program, its settings and the check of its credentials;
-`faults` turns what engine and clouds say into one clear line. Nothing of Pulumi is loaded before a stack is
-opened.
+`provider` implements the provider interface, `automation` calls Pulumi, and `error_hints` explains failures.
+`kubeforge.pulumi.<cloud>.stack` has each cloud's program, configuration and credential check. Pulumi is not
+imported until a stack is opened.
 """

@@ -1,7 +1,7 @@
-"""All that speaks to Pulumi: finds the engine, opens a cluster's stack, runs it, tells of its progress.
+"""Finds the Pulumi engine, opens and runs a cluster's stack, and reports its progress.
 
-The stack's settings and, unless another backend is set, its state lie in the cluster's state folder. The
-passphrase that encrypts secrets in it is a file of its own there, never an argument.
+The stack's settings are in the cluster's state directory, and so is its state unless another backend is set.
+The passphrase for its secrets is in a file there and is never passed as an argument.
 """
 
 from __future__ import annotations
@@ -28,13 +28,17 @@ if TYPE_CHECKING:
 
 PROJECT = "kubeforge"
 OUTPUT = "cluster"
-#: What the clouds' packages ask for: an older engine fails in the middle of a run.
+#: The minimum for the cloud packages. An older engine fails in the middle of a run.
 OLDEST = "3.231.0"
 ENDING = 600.0
-"""Seconds that an engine may take which a run has left behind; it ends as soon as the cloud has answered."""
+"""Seconds to wait for an earlier run's orphaned engine, which exits once the cloud responds."""
 _NO_NOTES = "metadata=skip"
-"""Else the engine writes a note beside each file of its state, and killed meanwhile it leaves the note empty:
-nothing can read the file then. Source: gocloud.dev/blob/fileblob."""
+"""Disables the metadata file next to each state file.
+
+A killed engine can leave it empty, which makes the state unreadable.
+
+Source: gocloud.dev/blob/fileblob.
+"""
 _DOING = {
     "create": "creating",
     "update": "changing",
@@ -55,7 +59,7 @@ OnResource = Callable[[str, str, str], None]
 
 
 class EngineMissing(interface.ProvisionError):
-    """There is no Pulumi engine on this computer; `version` is the one that fits."""
+    """The Pulumi engine is not installed. `version` is the one to install."""
 
     def __init__(self, version: str) -> None:
         super().__init__(
@@ -67,11 +71,11 @@ class EngineMissing(interface.ProvisionError):
 
 
 def find_engine() -> engine_process.Command:
-    """Return the engine: of PATH, or where its installer puts it.
+    """Return the engine from PATH or from its installer's directory.
 
     Raises: EngineMissing; interface.ProvisionError when there is only one that is too old.
     """
-    # Else gRPC's own notes of connections that end stand between our lines.
+    # Keep gRPC's messages about closed connections out of our output.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     import semver
     from pulumi.automation import _cmd, errors
@@ -101,7 +105,7 @@ def find_engine() -> engine_process.Command:
 
 
 def install_engine() -> None:
-    """Install the engine that fits by the SDK's own installer, into ~/.pulumi.
+    """Install the matching engine in ~/.pulumi with the SDK's installer.
 
     Raises: interface.ProvisionError.
     """
@@ -126,7 +130,7 @@ def _not_installed(reason: str) -> interface.ProvisionError:
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What a run would do or did: (operation, kind, name) of each resource that does not stay as it is."""
+    """The result of a preview or update: the operation, type and name of each changed resource."""
 
     changes: tuple[tuple[str, str, str], ...]
     outputs: Any = None
@@ -147,9 +151,12 @@ class Stack:
         power: str = "",
         find: Callable[[str, Mapping[str, Any]], str] | None = None,
     ) -> None:
-        """`kept`: kinds and names of what only `destroy` may delete. `power`: the kind that tells whether a
-        machine runs. `find(kind, inputs)`, as part of the engine's program, looks in the cloud for what a run
-        was making when it was cut off."""
+        """Describe the stack without opening it.
+
+        `kept` lists the types and names of protected resources. `power` is the resource type for a machine's
+        power state. `find(kind, inputs)` runs inside the Pulumi program and looks up a resource that an
+        interrupted run was creating.
+        """
         self.cluster = cluster
         self.folder = folder
         self._backend = backend
@@ -199,7 +206,7 @@ class Stack:
             import pulumi
 
             with warnings.catch_warnings():
-                # Modules of the SDKs warn of their own old names when they are loaded, at their first use.
+                # The SDKs' lazily loaded modules warn about their own deprecated names.
                 warnings.simplefilter("ignore", DeprecationWarning)
                 pulumi.runtime.register_stack_transformation(self._keep)
                 pulumi.export(OUTPUT, self._program().outputs)
@@ -226,7 +233,7 @@ class Stack:
         return stack
 
     def _keep(self, args: Any) -> Any:
-        """Have the engine refuse to delete or replace what is kept."""
+        """Protect the `kept` resources from deletion and replacement."""
         import pulumi
 
         if (args.type_, args.name) not in self._kept:
@@ -237,13 +244,16 @@ class Stack:
     def _settle(
         self, stack: engine_process.Stack, release: Collection[tuple[str, str]] | None, *, stays: str = ""
     ) -> None:
-        """Take over what a run was making when it was cut off; `release` of what is kept these kinds and
-        names, None all; of a kind that `stays` nothing is ever deleted."""
+        """Import the resources of an interrupted run into the state, and adjust protection.
+
+        `release` lists the types and names to unprotect, or is None for all. Resources of the type `stays`
+        are retained on deletion.
+        """
         from pulumi import automation
 
         exported = stack.export_sealed()
         if interrupted_runs.creations(exported.deployment or {}):
-            exported = stack.export_stack()  # they are looked for by their inputs, secret ones too
+            exported = stack.export_stack()  # the lookup needs all inputs, including secret ones
         before = deployment = exported.deployment or {}
         if lost := interrupted_runs.creations(deployment):
             deployment = interrupted_runs.settled(deployment, self._look_for(stack, lost))
@@ -256,7 +266,7 @@ class Stack:
     def _look_for(
         self, stack: engine_process.Stack, lost: Sequence[interrupted_runs.Creation]
     ) -> dict[str, str]:
-        """Identifiers by URN of those that are in the cloud."""
+        """Return the IDs of the pending resources that exist in the cloud, by URN."""
         from pulumi.automation import errors
 
         found: dict[str, str] = {}
@@ -271,20 +281,23 @@ class Stack:
         try:
             stack.preview(program=program, color="never")
         except errors.CommandError:
-            # The program makes nothing, and what is kept must not go: only what it found counts.
+            # The empty program would delete protected resources, so the run may fail. Only its lookups
+            # matter.
             if not done:
                 raise
         return found
 
     def preview(self, on_resource: OnResource) -> Result:
-        """Raises: interface.ProvisionError."""
+        """Return the changes that `up` would make.
+
+        Raises: interface.ProvisionError.
+        """
         watch = _Watch(on_resource, self._power)
         self._run(watch, lambda stack: stack.preview(on_event=watch.event, color="never", refresh=True))
         return Result(tuple(watch.changes))
 
     def up(self, on_resource: OnResource, *, release: Collection[tuple[str, str]] = ()) -> Result:
-        """Make what the program says; what has vanished from the cloud is made again. Kinds and names of
-        `release` may be deleted even if they were kept.
+        """Update the stack, recreating missing resources. Those in `release` lose their protection.
 
         Raises: interface.ProvisionError.
         """
@@ -297,8 +310,9 @@ class Stack:
         return Result(tuple(watch.changes), self._run(watch, make).outputs[OUTPUT].value)
 
     def destroy(self, on_resource: OnResource, *, stays: str = "") -> None:
-        """Delete everything but resources of the kind that `stays`, and forget the stack; what could not be
-        deleted stays known.
+        """Delete all resources except those of the type `stays`, then remove the stack.
+
+        Resources that could not be deleted remain in its state.
 
         Raises: interface.ProvisionError.
         """
@@ -321,7 +335,7 @@ class Stack:
     def _run(self, watch: _Watch, action: Callable[[engine_process.Stack], Any]) -> Any:
         from pulumi.automation import errors
 
-        # One of the operator's environment would win over the cluster's own file.
+        # A passphrase in the user's environment would override the cluster's file.
         foreign = os.environ.pop("PULUMI_CONFIG_PASSPHRASE", None)
         try:
             stack = self._open(watch)
@@ -334,7 +348,7 @@ class Stack:
                 self._take_over(stack, holders)
                 return action(stack)
         except (errors.CommandError, RuntimeError) as error:
-            # RuntimeError: the engine ended well, but without the end of its events.
+            # RuntimeError means that the engine succeeded but its event stream was cut short.
             fault = error_hints.explain(watch.errors, str(error))
             raise interface.ProvisionError(fault.line, hint=fault.hint, output="") from error
         finally:
@@ -342,9 +356,9 @@ class Stack:
                 os.environ["PULUMI_CONFIG_PASSPHRASE"] = foreign
 
     def _take_over(self, stack: engine_process.Stack, holders: Sequence[interrupted_runs.Holder]) -> None:
-        """Remove the lock of runs that are over. Nobody else works here: we hold the state's own lock.
+        """Remove the stack locks of finished runs. Our state lock keeps other runs out meanwhile.
 
-        Raises: interface.ProvisionError where that cannot be known.
+        Raises: interface.ProvisionError if a holder may still be running.
         """
         for one in holders:
             if one.host == socket.gethostname():
@@ -358,7 +372,10 @@ class Stack:
 
 
 def _wait_for_end(pid: int) -> None:
-    """Raises: interface.ProvisionError when the engine of another run does not end."""
+    """Wait for another run's engine to exit.
+
+    Raises: interface.ProvisionError on timeout.
+    """
     deadline = time.monotonic() + ENDING
     while _is_engine(pid):
         if time.monotonic() > deadline:
@@ -370,7 +387,7 @@ def _wait_for_end(pid: int) -> None:
 
 
 def _is_engine(pid: int) -> bool:
-    """Numbers of processes are used again, and one that ended may still be listed, without a command line."""
+    """Return whether the PID is a live Pulumi engine, not a zombie or a reused PID."""
     if not Path("/proc/self").exists():
         try:
             os.kill(pid, 0)
@@ -405,7 +422,7 @@ class _Watch:
             if found.type.startswith(("pulumi:", "kubeforge:")):
                 return
             if found.type == self._power and operation != "update":
-                return  # it comes and goes with its machine
+                return  # the power state is created and deleted with its machine
             if operation in _CHANGES:
                 self.changes.append((_CHANGES[operation], found.type, name))
             if operation in _DOING:

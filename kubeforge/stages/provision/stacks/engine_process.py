@@ -1,7 +1,7 @@
-"""How the engine's program is run: apart from our terminal, so that an interrupt reaches it once, by us, and
-what is under way in the cloud is ended and noted before we go.
+"""Runs the Pulumi engine detached from the terminal, so that it gets each interrupt only once.
 
-Loads Pulumi: import it where a stack is opened.
+Operations in progress can then finish and be recorded before we exit. This module imports Pulumi, so import
+it only where a stack is opened.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from pulumi import automation
 from pulumi.automation import _cmd, _stack, errors
 
 FAREWELL = 30.0
-"""Seconds that the engine has to end after it was told to drop everything."""
+"""Seconds that the engine gets to exit after the second interrupt."""
 _STEP = 0.1
 _INTERRUPTING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _MASKED = "[secret]"
 
 
 class Command(automation.PulumiCommand):
-    """The engine's program; `told` is called when an interrupt waits for the cloud."""
+    """The engine's executable. `told` is called when an interrupt has to wait for the cloud."""
 
     told: Callable[[], None] = staticmethod(lambda: None)
 
@@ -44,12 +44,15 @@ class Command(automation.PulumiCommand):
         on_output: Callable[[str], Any] | None = None,
         on_error: Callable[[str], Any] | None = None,
     ) -> Any:
-        """Raises: errors.CommandError."""
+        """Run one engine command and return its result.
+
+        Raises: errors.CommandError.
+        """
         environment = {**os.environ, **additional_env, "PULUMI_AUTOMATION_API": "true"}
         if os.path.isabs(self.command):
-            # Plug-ins lie beside it.
+            # Plugins are installed next to it.
             environment["PATH"] = os.pathsep.join([str(Path(self.command).parent), environment["PATH"]])
-        # Files, because the engine ends at once when it writes to somebody who is gone.
+        # Use files, because the engine exits immediately when it writes to a closed pipe.
         with (
             tempfile.TemporaryFile() as output,
             tempfile.TemporaryFile() as error,
@@ -71,7 +74,7 @@ class Command(automation.PulumiCommand):
         return result
 
     def _wait(self, process: subprocess.Popen[bytes], interrupts: Sized) -> None:
-        """An interrupt lets what is under way end; a second one drops it, and the next run looks for it."""
+        """Wait for the engine. One interrupt lets operations finish; a second leaves them to the next run."""
         if _ends(process, unless=lambda: len(interrupts) > 0):
             return
         process.send_signal(signal.SIGINT)
@@ -86,22 +89,24 @@ class Command(automation.PulumiCommand):
 
 
 class Stack(automation.Stack):
-    """Asks the engine less often than the SDK's. Each run of it that reads secrets derives their key anew,
-    which takes a second."""
+    """A stack that runs the engine less often than the SDK's does.
+
+    Each engine call that reads secrets derives their key again, which takes a second.
+    """
 
     def __init__(self, name: str, workspace: automation.Workspace) -> None:
-        """Made if it is not there."""
+        """Select the stack, creating it if necessary."""
         super().__init__(name, workspace, _stack.StackInitMode.CREATE_OR_SELECT)
 
     def outputs(self) -> automation.OutputMap:
-        """Reads secrets only where there are some."""
+        """Return the outputs, decrypting secrets only if there are any."""
         text = self._run_pulumi_cmd_sync(["stack", "output", "--json"]).stdout
         if _MASKED in text:
             return super().outputs()
         return {name: automation.OutputValue(value, secret=False) for name, value in json.loads(text).items()}
 
     def info(self, show_secrets: bool = True) -> automation.UpdateSummary:
-        """Empty: the SDK asks for it after each run, and we know what was done by the events."""
+        """Return an empty summary. The SDK requests one after each run, but we use the events."""
         return automation.UpdateSummary("", datetime.datetime.now(datetime.UTC), "", {}, {}, "")
 
     def export_sealed(self) -> automation.Deployment:
@@ -110,7 +115,7 @@ class Stack(automation.Stack):
         return automation.Deployment(version=found.get("version"), deployment=found.get("deployment"))
 
     def configure(self, wanted: Mapping[str, str]) -> None:
-        """Sets what is not so already."""
+        """Set the configuration values that differ."""
         try:
             present = self.workspace.stack_settings(self.name).config or {}
         except FileNotFoundError:
@@ -130,8 +135,10 @@ def _ends(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
 
 @contextlib.contextmanager
 def _interrupts_held_back() -> Iterator[Sized]:
-    """Collects them, and raises the first at the end: one that is raised wherever Python happens to be, as
-    while a process is started, leaves that process at work with nobody to wait for it."""
+    """Collect interrupts during the block, and raise the first afterwards.
+
+    One raised at an arbitrary point, such as while a process starts, would leave that process orphaned.
+    """
     interrupts: list[KeyboardInterrupt] = []
 
     def collect(handler: Callable[..., Any], number: int, frame: FrameType | None) -> None:

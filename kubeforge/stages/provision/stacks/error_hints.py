@@ -1,4 +1,4 @@
-"""What the engine and the clouds say when something fails, as one line and what to do; pure."""
+"""Turns Pulumi and cloud errors into a one-line message and a hint. No I/O."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ import msgspec
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One line, and what to do now."""
+    """A one-line error message and a hint on what to do."""
 
     line: str
     hint: str
 
 
 _CREDENTIALS = "check the credentials: environment variables, or the profile that the cloud's own tool uses"
-#: Patterns, the line (with the pattern's groups; empty: what was said) and the hint; the first fit wins.
+#: Each entry has a pattern, a message template (empty keeps the original) and a hint. The first match wins.
 _KNOWN: tuple[tuple[str, str, str], ...] = (
     (
         r"(the machines have \d+ vCPUs, .*?\(quota \S+ of EC2\))",
@@ -240,7 +240,7 @@ _NOISE = re.compile(
     r"^(error: | ?(?:stdout|stderr): |python inline source runtime error: |\s*\* |\d+ errors? occurred:|"
     r"sdk-v2/\S+ )+"
 )
-#: What the Automation API puts around the engine's output, and what Python warns of on the way.
+#: The Automation API's framing around the engine's output, and Python warnings.
 _SILENT = re.compile(
     r"^ ?(code|stdout|stderr): *(\d+|None)?$|^(?: ?stderr: )?\S+:\d+: \w*Warning: |^  (?=\S)"
 )
@@ -248,7 +248,7 @@ _LONG = 300
 
 
 def explain(messages: Sequence[str], output: str = "") -> Fault:
-    """Return the fault behind the engine's error messages; `output` is what it printed, the second choice."""
+    """Explain the engine's error messages, falling back to its raw `output`."""
     said = [line for line in map(_plain, messages) if line]
     for text in (*said, output):
         for pattern, line, hint in _KNOWN:
@@ -270,7 +270,7 @@ def _plain(message: str) -> str:
 
 
 def _around(text: str, place: int) -> str:
-    """The line of a longer text in which something was found."""
+    """Return the line of `text` that contains the offset `place`."""
     first = text.rfind("\n", 0, place) + 1
     last = text.find("\n", place)
     return _plain(text[first : last if last >= 0 else len(text)])

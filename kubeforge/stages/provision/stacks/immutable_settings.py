@@ -1,4 +1,4 @@
-"""What a cluster that runs may not change of its cloud's settings: told before anything is touched. Pure."""
+"""Rejects changes to cloud settings that a running cluster depends on, before any update. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _BACK = "revert the setting, or create another cluster"
 def refusals(
     provider: str, settings: cloud.CloudSettings, before: cloud.CloudOutputs
 ) -> Iterator[tuple[str, str]]:
-    """A line and a hint for each setting that would replace what everything else stands on."""
+    """Yield a message and a hint for each change that would replace shared infrastructure."""
     groups = {one.group for one in before.machines}
     seen = "public" if any(one.public_address for one in before.machines) else "private"
     for setting, now, was, why in (
@@ -62,7 +62,7 @@ def refusals(
             "revert cloud.region and cloud.zones; you can append zones after the existing ones",
         )
     outside = [one for one in before.machines if ipaddress.ip_address(one.address) not in settings.network]
-    # The range of a network of one's own is not ours to make or replace.
+    # KubeForge does not manage an existing network's range.
     if outside and not settings.existing.given:
         yield (
             (

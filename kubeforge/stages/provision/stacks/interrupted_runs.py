@@ -1,5 +1,6 @@
-"""What a run leaves that was cut off (a closed terminal, a killed engine, no power): its lock, and resources
-that were being made. Pure; `automation` acts on it.
+"""Handles the lock and pending resources that an interrupted Pulumi run leaves behind.
+
+There is no I/O here; `automation` applies the results.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import msgspec
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """Who holds a stack's lock, as the engine tells it; `lock` is where."""
+    """The holder of a stack lock, as the engine reports it. `lock` is the lock's location."""
 
     lock: str
     user: str
@@ -25,7 +26,7 @@ _HOLDER = re.compile(r"^\s*(\S+): created by (\S*)@(\S*) \(pid (\d+)\) at (\S+)"
 
 
 def holders(output: str) -> tuple[Holder, ...]:
-    """Those that the engine's refusal names; none when it was refused for another reason."""
+    """Return the lock holders named in the engine's error, or none for other errors."""
     if "currently locked by" not in output:
         return ()
     return tuple(
@@ -34,7 +35,7 @@ def holders(output: str) -> tuple[Holder, ...]:
 
 
 class Creation(msgspec.Struct, frozen=True):
-    """A resource that may or may not be in the cloud; `inputs` are those that it was asked for with."""
+    """A pending resource that may or may not exist, with the inputs that it was requested with."""
 
     urn: str
     kind: str
@@ -43,7 +44,7 @@ class Creation(msgspec.Struct, frozen=True):
 
 
 def creations(deployment: Mapping[str, Any]) -> tuple[Creation, ...]:
-    """What the stack's state says was being made when the engine ended."""
+    """Return the resources that were being created when the engine stopped."""
     return tuple(
         Creation(one["urn"], one["type"], one["urn"].rpartition("::")[2], one.get("inputs") or {})
         for operation in deployment.get("pending_operations") or ()
@@ -52,15 +53,17 @@ def creations(deployment: Mapping[str, Any]) -> tuple[Creation, ...]:
 
 
 def settled(deployment: Mapping[str, Any], found: Mapping[str, str]) -> dict[str, Any]:
-    """The state with those that were `found` as resources, which the next refresh reads; the others are
-    forgotten and made anew. `found`: identifiers in the cloud by URN."""
+    """Return the state with pending creations resolved. `found` has cloud IDs by URN.
+
+    Found resources are added for the next refresh to read. The others are dropped, to be created again.
+    """
     pending = deployment.get("pending_operations") or ()
     taken = [
         {**operation["resource"], "id": found[operation["resource"]["urn"]]}
         for operation in pending
         if operation["type"] == "creating" and operation["resource"]["urn"] in found
     ]
-    # One that it was to replace goes then.
+    # Mark the resources that they replace for deletion.
     old = [
         {**one, "delete": True} if one["urn"] in found else one for one in deployment.get("resources") or ()
     ]
@@ -72,7 +75,7 @@ def settled(deployment: Mapping[str, Any], found: Mapping[str, str]) -> dict[str
 
 
 def leaving_behind(deployment: Mapping[str, Any], kind: str) -> dict[str, Any]:
-    """The state that forgets resources of a kind when they are deleted, and leaves them in the cloud."""
+    """Return the state with `retainOnDelete` set on all resources of a type."""
     resources = deployment.get("resources") or ()
     return {
         **deployment,
@@ -83,7 +86,7 @@ def leaving_behind(deployment: Mapping[str, Any], kind: str) -> dict[str, Any]:
 def unprotected(
     deployment: Mapping[str, Any], which: Collection[tuple[str, str]] | None = None
 ) -> Mapping[str, Any]:
-    """The state in which these kinds and names may be deleted; everything without them."""
+    """Return the state with the given types and names unprotected, or all resources for None."""
 
     def is_free(one: Mapping[str, Any]) -> bool:
         return which is None or (one["type"], one["urn"].rpartition("::")[2]) in which

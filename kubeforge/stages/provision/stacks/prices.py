@@ -1,4 +1,4 @@
-"""What a cluster costs in an hour, about: a small table of list prices; pure.
+"""Estimates a cluster's hourly cost from a small table of list prices. No I/O.
 
 US dollars on demand, without taxes, traffic and discounts, in each cloud's cheapest large region (us-east-1,
 us-central1, eastus); elsewhere it is up to a third more. Looked up in 2026.
@@ -16,7 +16,9 @@ _NODES = ("control_plane", "workers")
 
 
 def left(provider: str, gibibytes: int = 0) -> str:
-    """What disks of this size cost that nobody uses any more; without a size, what disks and balancers do."""
+    """Describe the monthly cost of leftover disks, or the disk and load balancer rates if no size
+    is given.
+    """
     prices = providers.CLOUDS[provider].prices
     if gibibytes:
         return f"about {gibibytes * prices.disk:.2f} US dollars a month"
@@ -25,8 +27,7 @@ def left(provider: str, gibibytes: int = 0) -> str:
 
 
 def estimate(provider: str, settings: cloud.CloudSettings, present: Sequence[cloud.CloudMachine] = ()) -> str:
-    """One line: what all that the settings ask for costs in an hour, and what the table does not know; with
-    machines that are `present` also what it costs now.
+    """Describe the planned hourly cost, any sizes without a price, and the cost of `present` machines.
 
     Raises: ValueError, as `layout.machines` does.
     """
@@ -50,7 +51,7 @@ def _sizes(unknown: Counter[str]) -> str:
 def _sum(
     provider: str, settings: cloud.CloudSettings, machines: Sequence[cloud.CloudMachine | layout.Planned]
 ) -> tuple[float, Counter[str]]:
-    """US dollars an hour for these machines and what stands around them; and sizes without a price."""
+    """Return the hourly US dollars for these machines and their network, and the sizes without a price."""
     prices = providers.CLOUDS[provider].prices
     total = 0.0
     unknown: Counter[str] = Counter()

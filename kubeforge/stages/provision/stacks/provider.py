@@ -1,4 +1,4 @@
-"""The provider of machines in a cloud; keeps the promises of `kubeforge.stages.provision.interface`."""
+"""The cloud provider, which implements `kubeforge.stages.provision.interface` with Pulumi."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from kubeforge.stages.provision.stacks import automation, immutable_settings
 from kubeforge.state import local as states
 
 SSH_TIMEOUT = 300.0
-"""Seconds a machine may take from start to a login; usual is a minute."""
+"""Seconds that a machine may take to accept a login. It usually takes a minute."""
 SSH_POLL = 2.0
 READY = "! command -v cloud-init >/dev/null || cloud-init status --wait >/dev/null; true"
-"""What a login runs: the first boot still installs packages and writes files when SSH answers already."""
+"""Waits for cloud-init, which is still installing packages and writing files when SSH comes up."""
 
 
 class StackProvider:
-    """Makes and removes one cluster's machines and their network, by a Pulumi stack."""
+    """Creates and removes one cluster's machines and network with a Pulumi stack."""
 
     def __init__(
         self,
@@ -49,7 +49,10 @@ class StackProvider:
         self._wait = wait or wait_for_login
 
     def _stack(self, machines: Sequence[layout.Planned]) -> automation.Stack:
-        """Raises: interface.ProvisionError: what the cloud's stacks need is not there."""
+        """Return the stack for these machines.
+
+        Raises: interface.ProvisionError if a prerequisite, such as the cloud's package, is missing.
+        """
         distribution = providers.CLOUDS[self._provider].distribution
         if importlib.util.find_spec(distribution.replace("-", "_")) is None:
             raise interface.ProvisionError(
@@ -70,7 +73,7 @@ class StackProvider:
             program=lambda: self._recipe.build(
                 self.cluster, settings, f"{key.public} kubeforge", machines, **self._options
             ),
-            # etcd lives there.
+            # Protect the machines that hold etcd's data.
             kept=[
                 (self._recipe.INSTANCE, f"{self.cluster}-{one.name}")
                 for one in machines
@@ -89,7 +92,7 @@ class StackProvider:
         return layout.settled(settings, outputs.zones) if outputs else settings
 
     def _planned(self) -> tuple[tuple[layout.Planned, ...], tuple[layout.Planned, ...]]:
-        """Machines that are asked for, and those that shall leave.
+        """Return the wanted machines, and those to remove.
 
         Raises: interface.ProvisionError: settings that a running cluster cannot change.
         """
@@ -114,7 +117,7 @@ class StackProvider:
     def ensure(
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
     ) -> tuple[interface.Machine, ...]:
-        """Make the stack what the settings say, and wait until every machine lets us in."""
+        """Update the stack to match the settings, and wait until every machine accepts a login."""
         if program := inventory_bastion.lacking(self.settings):
             raise interface.ProvisionError(
                 (
@@ -125,7 +128,7 @@ class StackProvider:
             )
         wanted, leaving = self._planned()
         outputs = self._update((*wanted, *leaving), progress)
-        # Those that leave may be the ones that do not answer any more.
+        # Machines that are being removed may be unreachable.
         staying = {one.name for one in wanted}
         self._wait_for(outputs, [one for one in outputs.machines if one.name in staying], progress)
         by_name = {machine.name: machine for machine in outputs.machines}
@@ -140,8 +143,7 @@ class StackProvider:
         )
 
     def retire(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
-        """Delete the machines that `describe` calls leaving; those of the control plane only by name, once
-        they are out of etcd."""
+        """Delete the `leaving` machines. Control-plane ones must be named, after their removal from etcd."""
         wanted, leaving = self._planned()
         gone = [one for one in leaving if (one.name in names if names else one.group != "control_plane")]
         if gone:
@@ -159,7 +161,7 @@ class StackProvider:
         if any(
             one.group in ("bastion", "load_balancer") and not one.public_address for one in outputs.machines
         ):
-            # One that was stopped has another address since it was started.
+            # A stopped machine gets a new address when it is started.
             outputs = msgspec.convert(stack.up(self._step(progress)).outputs, cloud.CloudOutputs)
         outputs = msgspec.structs.replace(outputs, debian_release=self._settled(before).debian)
         self._forget_hosts(before, outputs)
@@ -174,7 +176,8 @@ class StackProvider:
         prefix = f"{self.cluster}-"
         wanted, leaving = self._planned()
         why = {one.name: self._why(one) for one in leaving}
-        # They are kept until they are out of etcd, and so the engine would refuse to plan it.
+        # These are protected until they are removed from etcd, so the engine would refuse to plan their
+        # deletion.
         kept = [one for one in leaving if one.group == "control_plane"]
         changes = self._stack((*wanted, *kept)).preview(self._step(progress)).changes
         changes += tuple(("delete", self._recipe.INSTANCE, f"{prefix}{one.name}") for one in kept)
@@ -208,13 +211,13 @@ class StackProvider:
         return layout.replaced(self._provider, self._settled(outputs), machines)
 
     def _why(self, machine: layout.Planned) -> str:
-        """What becomes of a machine that leaves."""
+        """Describe what happens to a machine that is being removed."""
         settings = self._settled(clouds.read_outputs(self.state))
         reason = layout.reason(self._provider, settings, machine)
         return f"replaced by a new one: {reason}; drained first" if reason else "drained first"
 
     def exists(self) -> bool:
-        """Tell whether a stack was begun and not deleted."""
+        """Return whether a stack has been created, even partially, and not deleted."""
         return (self.folder / "passphrase").exists() or (self.folder / "work").exists()
 
     def describe(self) -> tuple[interface.MachineState, ...]:
@@ -236,16 +239,19 @@ class StackProvider:
         )
 
     def destroy(self, progress: interface.Progress, *, disks_stay: bool = False) -> None:
-        """Delete everything in the cloud; keys and state go only when nothing is left. `disks_stay`: some of
-        the volumes' may be there, and what they lie in stays with them."""
+        """Delete all cloud resources, and the keys and state once nothing is left.
+
+        `disks_stay` means that volume disks may remain, so the resource that contains them is kept.
+        """
         step, note = self._step(progress), self.folder / "disks-stay"
         if disks_stay and self.exists():
-            # Another run cannot ask the cluster any more.
+            # Record this, because a later run can no longer query the cluster.
             states.write_atomic(note, "")
 
         def show(kind: str, name: str, doing: str) -> None:
             if doing == "deleting":
-                # From now on they tell of machines that are gone; without a file the stack's state would.
+                # The outputs are now stale. Write null, because a missing file falls back to the stack's
+                # state.
                 states.write_atomic(clouds.outputs_file(self.state), "null\n")
             step(kind, name, doing)
 
@@ -255,11 +261,11 @@ class StackProvider:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def power_off(self, name: str) -> None:
-        """Refused: a cloud's machines are stopped with the cloud's own tools."""
+        """Fail, because cloud machines are stopped with the cloud's own tools."""
         raise self._no_power(name)
 
     def power_on(self, name: str) -> None:
-        """Refused, as `power_off`."""
+        """Fail, because cloud machines are started with the cloud's own tools."""
         raise self._no_power(name)
 
     def _no_power(self, name: str) -> interface.ProvisionError:
@@ -270,7 +276,7 @@ class StackProvider:
         )
 
     def _forget_hosts(self, before: cloud.CloudOutputs | None, now: cloud.CloudOutputs) -> None:
-        """An address that another machine has now brings another SSH host key."""
+        """Drop the known host keys of addresses that no longer belong to the same machine."""
         old = {machine.name: machine for machine in before.machines} if before else {}
         kept = {
             address
@@ -321,9 +327,9 @@ def _host(line: str) -> str:
 
 
 def wait_for_login(arguments: Sequence[str], machine: str) -> None:
-    """Wait until `ssh ARGUMENTS` works and the machine's first boot has ended.
+    """Wait until `ssh ARGUMENTS` works and the machine's first boot has finished.
 
-    Raises: interface.ProvisionError after SSH_TIMEOUT, with ssh's last word.
+    Raises: interface.ProvisionError after SSH_TIMEOUT, with ssh's error message.
     """
     program = shutil.which("ssh")
     if program is None:

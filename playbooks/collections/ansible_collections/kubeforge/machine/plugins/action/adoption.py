@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Runs one adoption step on the machine."""
+
     programs = ("adoption",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {

@@ -12,7 +12,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
-    """Moves the file between here and a temporary folder there."""
+    """Runs a datastore operation, transferring its file through a temporary directory."""
 
     programs = ("etcdctl", "datastore")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {

@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Prepares this machine's etcd membership."""
+
     programs = ("systemd", "etcdctl", "etcd_member")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "name": {"type": "str", "required": True},

@@ -8,5 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Makes this machine the only etcd member."""
+
     programs = ("etcd_recover",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {"data": {"type": "str", "required": True}}

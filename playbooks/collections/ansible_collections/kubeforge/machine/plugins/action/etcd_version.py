@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Polls the local etcd member until the cluster has the version."""
+
     programs = ("etcd_version",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "version": {"type": "str", "required": True},

@@ -6,4 +6,6 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Reads the machine's facts in one call."""
+
     programs = ("facts",)

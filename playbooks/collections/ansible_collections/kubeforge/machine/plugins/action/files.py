@@ -17,7 +17,7 @@ SOURCES = ("template", "copy", "content")
 
 
 def spread(entry: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return an entry for each file of one that names several."""
+    """Expand an entry with `names` into one entry for each file."""
     if "names" not in entry:
         return [entry]
     rest = {key: value for key, value in entry.items() if key != "names"}
@@ -28,7 +28,7 @@ def spread(entry: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 class ActionModule(RolloutAction):
-    """Renders, sends, and makes Ansible's diff of what came back."""
+    """Renders templates locally, sends the files, and builds Ansible's diff from the result."""
 
     programs = ("files",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {

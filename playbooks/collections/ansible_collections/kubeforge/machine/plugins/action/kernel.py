@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Applies the kernel settings, recording original sysctl values for a reset."""
+
     programs = ("kernel",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "modules": {"type": "list", "elements": "str", "default": []},

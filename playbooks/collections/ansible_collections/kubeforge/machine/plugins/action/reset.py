@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Uninstalls KubeForge and restores the files that it replaced."""
+
     programs = ("systemd", "managed_files", "kernel", "purge", "safe_remove", "reset")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         name: {"type": "list", "elements": "str", "default": []}

@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Queues the restarts without waiting for them."""
+
     programs = ("systemd", "restart")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "names": {"type": "list", "elements": "str", "required": True},

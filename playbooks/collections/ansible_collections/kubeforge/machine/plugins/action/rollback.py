@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Restores the saved release's files and restarts the affected units."""
+
     programs = (
         "systemd",
         "managed_files",

@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.rollouts import 
 
 
 class ActionModule(RolloutAction):
+    """Commits or reverts the changes in the machine's undo log."""
+
     programs = ("rollout",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "operation": {"type": "str", "choices": ["begin", "finish", "revert"], "required": True},

@@ -31,10 +31,10 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
 FORM = "2"
-"""Part of every archive's name; to be raised when archives are made differently."""
+"""Part of every archive's name. Increase it when the way archives are built changes."""
 OWN = "kubeforge-"
 UNWANTED = re.compile(r"(^|/)tests/|\.(pyi|pxd|pyx|h|a)$")
-"""What wheels hold for those who build on them or test them: a fifth of all files."""
+"""Wheel contents that are only for building or testing, about a fifth of all files."""
 
 
 class Part:
@@ -60,9 +60,7 @@ def cache_folder() -> Path:
 
 
 def unpack(wheels: Iterable[Path], checksums: dict[str, str], target: Path) -> None:
-    """Unpack wheels whose checksums are right; scripts and headers of a wheel's data folder are not wanted
-    on a node.
-    """
+    """Verify and unpack wheels, skipping the scripts and headers in their data directories."""
     for path in wheels:
         if hashlib.sha256(path.read_bytes()).hexdigest() != checksums[f"wheels/{path.name}"]:
             raise AnsibleActionFail(
@@ -84,9 +82,7 @@ def unpack(wheels: Iterable[Path], checksums: dict[str, str], target: Path) -> N
 
 
 def byte_compile(tree: Path, place: str, python: str) -> bool:
-    """Compile the tree where this Python makes the machines' bytecode; paths in tracebacks are the
-    machines'.
-    """
+    """Compile the tree if the machines' Python version is available, with their paths in tracebacks."""
     is_ours = f"{sys.version_info.major}.{sys.version_info.minor}" == python
     interpreter = sys.executable if is_ours else shutil.which(f"python{python}")
     if interpreter is None:
@@ -130,7 +126,7 @@ def pack(tree: Path, target: Path) -> None:
 
 
 def make(part: Part, checksums: dict[str, str], python: str, venv: str, *, own: bool) -> Path:
-    """Return the part's archive, made now if it is not in the cache; other machines wait for it."""
+    """Return the part's archive from the cache, building it under a lock if it is missing."""
     folder = cache_folder()
     folder.mkdir(parents=True, exist_ok=True)
     target = folder / f"{part.digest}.tar.gz"
@@ -150,7 +146,7 @@ def make(part: Part, checksums: dict[str, str], python: str, venv: str, *, own: 
 
 
 class ActionModule(RemoteAction):
-    """Asks what is missing, then makes and sends it."""
+    """Asks the machine which archives it lacks, then builds and sends them."""
 
     programs = ("systemd", "managed_files", "releases", "atomic_write", "runtime")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {

@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.rollouts import 
 
 
 class ActionModule(RolloutAction):
+    """Starts, stops, restarts or reloads a unit as needed."""
+
     programs = ("unit",)
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "name": {"type": "str", "required": True},

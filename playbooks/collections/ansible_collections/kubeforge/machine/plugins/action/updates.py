@@ -8,6 +8,8 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import Re
 
 
 class ActionModule(RemoteAction):
+    """Upgrades the packages and restarts the affected units."""
+
     programs = ("systemd", "managed_files", "releases", "packages", "etcdctl", "unit", "ready", "updates")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
         "units": {"type": "list", "elements": "str", "required": True},

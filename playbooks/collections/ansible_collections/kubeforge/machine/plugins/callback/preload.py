@@ -1,9 +1,9 @@
-"""preload: does once what every task needs.
+"""The `preload` callback does once what Ansible would repeat for every task.
 
-Ansible runs each task of each machine in a fork of its own; the collection's tasks get a thread instead
-(`plugin_utils/threads.py`).  For the others, filter and test plugins are loaded before the first fork, not in
-each.  Every task also compiles the templates that it uses, with all they refer to, a third of its CPU; here
-they are kept in memory, and by Jinja's cache on disk from run to run.
+Ansible forks for each task on each machine. This collection's tasks get threads instead
+(`plugin_utils/threads.py`). For other tasks, filter and test plugins are loaded before the first fork.
+Compiling templates takes a third of a task's CPU time, so they are cached in memory and, between runs, in
+Jinja's bytecode cache.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ options: {}
 
 
 def keep_templates(folder: Path) -> None:
-    """Let Ansible take compiled templates from `folder`, which only its user may write to."""
+    """Cache compiled templates in `folder`, which only its owner may write to."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     cache = jinja2.FileSystemBytecodeCache(str(folder))
     known: dict[str, Any] = {}
@@ -69,7 +69,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         shell_loader.get("sh", class_only=True)
         base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
         keep_templates(Path(base) / "kubeforge" / "templates")
-        # The forks' collector shall not touch, and so copy, the memory that they share with this process.
+        # Keep the forks' garbage collector from touching, and so copying, shared memory pages.
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)
         gc.enable()

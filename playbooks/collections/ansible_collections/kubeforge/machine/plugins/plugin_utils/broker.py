@@ -1,9 +1,8 @@
-"""Keeps one Python process on each machine and hands requests to it: a program of its own, started by the
-callback `resident`.
+"""Keeps one Python process on each machine and forwards requests to it.
 
-It listens on the socket that is its standard output and ends when its standard input does, which the
-playbook's process holds open.  A client sends a JSON line, `key` (which machine, as whom) and `argv` (how to
-start Python there), then its request as a second line; it gets the answer, or nothing when there was none.
+The `resident` callback starts this program. It listens on the socket that is its standard output, and exits
+when the playbook closes its standard input. A client sends a JSON line with `key` (the machine and user) and
+`argv` (how to start Python there), then a line with its request. It gets the response, if any.
 """
 
 from __future__ import annotations
@@ -21,18 +20,18 @@ MARK = b"kubeforge-result:"
 
 
 class Machine:
-    """Python on one machine: started when first asked, and again when it has ended."""
+    """The Python process on one machine. It starts on first use and restarts after it exits."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.process: subprocess.Popen[bytes] | None = None
 
     def ask(self, argv: list[str], request: bytes) -> bytes:
-        """Return the answer's line; nothing if the process ended before it gave one."""
+        """Return the response line, or nothing if the process exited first."""
         with self.lock:
             if answer := self.answer(argv, request):
                 return answer
-            # Its pipes close before the system calls it ended: the next request must not find it once more.
+            # The pipes close before the process is reported as exited, so discard it before the next request.
             self.end()
             return b""
 
@@ -72,7 +71,7 @@ def accept(listener: socket.socket, machines: defaultdict[str, Machine]) -> None
 
 
 def main() -> None:
-    # Ctrl-C is for the playbook; this ends with it.
+    # The playbook handles Ctrl-C, and this process exits with it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     machines: defaultdict[str, Machine] = defaultdict(Machine)
     listener = socket.socket(fileno=os.dup(1))

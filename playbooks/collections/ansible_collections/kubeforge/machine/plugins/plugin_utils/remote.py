@@ -1,12 +1,11 @@
-"""Runs a small program of ours on the machine: the base of the collection's actions.
+"""The base of the collection's actions, which run small Python programs on the machine.
 
-A stock module costs the machine up to half a second of CPU, nearly all of it for unpacking and compiling
-Ansible's own library anew for each call.  The programs in `plugins/remote` need only Python's standard
-library: they go to `python3` over the open SSH connection's standard input, leave no file behind, and
-answer with one line of JSON.
+A stock module costs up to half a second of CPU time, mostly to unpack and compile Ansible's library for each
+call. The programs in `plugins/remote` need only the standard library. They are sent to `python3` over
+standard input, leave no files behind, and respond with one line of JSON.
 
-A program has `run(params, check)`, which returns the result and raises `Failure` for what the operator must
-be told.
+Each program has `run(params, check)`, which returns the result or raises `Failure` with a message for the
+user.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ MARK = "kubeforge-result:"
 START = ";".join(
     (
         "import os,zlib,base64",
-        # What programs start must not read the requests.
+        # Child processes must not consume the requests.
         "requests=os.fdopen(os.dup(0),'rb')",
         "os.dup2(os.open(os.devnull,os.O_RDONLY),0)",
         "[exec(compile(zlib.decompress(base64.b64decode(line)),'kubeforge','exec'),{}) for line in requests]",
     )
 )
-"""What `python3 -c` is given: it does what each line of its standard input holds."""
+"""The script for `python3 -c`, which executes each line of its standard input as a request."""
 PACKAGE = "ansible_collections.kubeforge.machine.plugins.remote"
 IMPORT = re.compile(rf"from {re.escape(PACKAGE)}(?:\.(\w+))? import (\([^)]*\)|.*)")
 FRAME = """
@@ -84,7 +83,7 @@ def sources(programs: tuple[str, ...]) -> dict[str, str]:
 
 
 def request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -> bytes:
-    """Return a line for START: the programs, in order, and what the last one's `run` is given."""
+    """Encode a request for START, with the programs and the arguments for the last one's `run`."""
     modules = [(f"{PACKAGE}.{name}", source) for name, source in sources(programs).items()]
     content = json.dumps({"programs": modules, "params": params, "check": check}, default=str)
     text = f"import sys\nMARK = {MARK!r}\nREQUEST = {content!r}\n{FRAME}"
@@ -92,7 +91,7 @@ def request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -
 
 
 def answer(output: str) -> dict[str, Any] | None:
-    """Return the result among what the machine printed."""
+    """Extract the result from the machine's output."""
     for line in output.splitlines():
         if line.startswith(MARK):
             return dict(json.loads(line.removeprefix(MARK)))
@@ -117,11 +116,11 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         return dict(checked)
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
-        """Do what the action does; by default, run the programs with the arguments as they are."""
+        """Perform the action. By default, pass the arguments to the programs unchanged."""
         return self.remote(arguments, variables)
 
     def remote(self, params: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
-        """Run the programs on the machine and return what the last one's `run` does."""
+        """Run the programs on the machine and return the result of the last one's `run`."""
         data = request(self.programs, params, check=bool(self._task.check_mode))
         python = variables.get("ansible_python_interpreter") or "/usr/bin/python3"
         with resident.preferred(self._connection):

@@ -1,8 +1,7 @@
-"""One Python process on each machine for a whole playbook, where SSH and Python would start for every step.
+"""Reuses one Python process on each machine, because starting SSH and Python costs more than most tasks.
 
-That start costs more than most steps.  It is a short cut only: without the broker, or when it has no answer,
-a request goes the ordinary way, which also tells what is wrong with a machine.  Steps can be repeated, so
-nothing is lost when one was done and its answer was not.
+This is only an optimization. Without the broker or its response, a request uses the normal connection, which
+also reports errors. Tasks are idempotent, so repeating one after a lost response is safe.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from typing import Any
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import threads
 
 BROKER: list[str] = []
-"""The broker's socket, once the callback `resident` has started it: known to all forks of the playbook."""
+"""The broker's socket once the `resident` callback has started it. Forks inherit it."""
 
 
 def ask(connection: Any, command: str, request: bytes) -> bytes:
-    """Return what the machine's process answers, or nothing: when there is none, or a password is needed."""
+    """Return the resident process's response, or nothing if it is unavailable or a password is needed."""
     become = connection.become
     if (
         not BROKER
@@ -36,7 +35,7 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
         os.fsdecode(word)
         for word in connection._build_command(connection.get_option("ssh_executable"), "ssh", host, command)
     ]
-    # Ansible marks the output of each escalated command with a word of its own.
+    # Ansible adds a random marker to each command that uses become.
     key = re.sub(r"BECOME-SUCCESS-\w+", "", "\0".join(argv))
     try:
         with threads.waiting(), socket.socket(socket.AF_UNIX) as client:
@@ -50,7 +49,7 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
 
 @contextmanager
 def preferred(connection: Any) -> Iterator[None]:
-    """Let commands of this connection go to the machine's process first."""
+    """Try the resident process first for this connection's commands."""
     ordinary = connection.exec_command
 
     def exec_command(

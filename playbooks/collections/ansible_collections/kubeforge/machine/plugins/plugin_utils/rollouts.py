@@ -1,4 +1,4 @@
-"""The base of the actions that take part in a rollout, which `kubeforge.operations.upgrade.changes` drives.
+"""The base of actions that take part in a rollout (`kubeforge.operations.upgrade.changes`).
 
 The variable `kubeforge_rollout` selects the `step`; without it, changes are applied directly.
 

@@ -1,8 +1,7 @@
-"""Runs the collection's tasks in threads of the playbook's process, where Ansible would fork for each.
+"""Runs the collection's tasks in threads instead of Ansible's forks.
 
-A fork, and all that it has to load and copy anew, costs several times what such a task does. Ansible's code
-is not written for threads, so they take turns: only the one that has the turn runs it, and gives the turn up
-where it waits, for a machine or for time to pass. All other tasks get their fork.
+A fork costs several times as much as such a task. Ansible is not thread-safe, so the threads take turns: only
+one runs at a time, and it yields while it sleeps or waits for a machine. All other tasks still fork.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from ansible.executor.task_result import _RawTaskResult
 from ansible.plugins import strategy
 
 ACTIONS = ("kubeforge.machine.", "ansible.builtin.assert")
-"""How the names of those begin that wait nowhere else."""
+"""Name prefixes of the actions that block only at those points."""
 
 _turn = threading.Lock()
 _own = threading.local()
@@ -39,7 +38,7 @@ def waiting() -> Iterator[None]:
 
 
 def wait_in(connection: Any) -> None:
-    """Let this connection's user give up the turn for all that goes to the machine."""
+    """Make the connection's blocking calls yield to other threads."""
     for name in ("exec_command", "put_file", "fetch_file"):
         setattr(connection, name, waiting()(getattr(connection, name)))
 
@@ -55,14 +54,14 @@ def _give_turn() -> None:
 
 
 class Worker(threading.Thread):
-    """What strategies ask of Ansible's `WorkerProcess`."""
+    """A thread with the part of `WorkerProcess`'s interface that strategies use."""
 
     pid = None
     exitcode = 0
 
     def __init__(self, *, task: Any, task_vars: dict[str, Any], **given: Any) -> None:
         super().__init__(daemon=True)
-        # Running a task changes it, and its variables; in a fork nobody would see that.
+        # Running a task mutates it and its variables, which a fork would have isolated.
         self._task = task.copy(exclude_parent=True, exclude_tasks=True)
         self._task._parent = task._parent
         self._variables = task_vars.copy()
@@ -74,7 +73,7 @@ class Worker(threading.Thread):
             with _task.TaskContext(self._task):
                 self._execute()
         except BaseException:
-            self.exitcode = 1  # the strategy would wait for the result for ever
+            self.exitcode = 1  # otherwise the strategy would wait forever
             raise
         finally:
             _give_turn()
@@ -88,19 +87,19 @@ class Worker(threading.Thread):
         )
 
     def close(self) -> None:
-        """A thread holds nothing that has to be given back."""
+        """Do nothing, because a thread has no resources to release."""
 
     def terminate(self) -> None:
-        """It ends with the process."""
+        """Do nothing, because a daemon thread exits with the process."""
 
 
 def fits_a_thread(task: Any) -> bool:
-    """A task's `timeout` is a signal, which only a process's first thread gets."""
+    """Return whether a task can run in a thread. `timeout` uses a signal, so it needs a process."""
     return bool(task.action.startswith(ACTIONS) and not task.timeout)
 
 
 def use() -> None:
-    """From now on; called by the thread that runs the strategies."""
+    """Enable threaded workers. Call this from the thread that runs the strategies."""
     fork = strategy.WorkerProcess
     strategy.WorkerProcess = lambda **given: (Worker if fits_a_thread(given["task"]) else fork)(**given)
     time.sleep = waiting()(time.sleep)

@@ -107,7 +107,7 @@ def restore(name: str, top: str = "") -> None:
 
 
 def restore_rest(top: str = "") -> None:
-    """Restore what no component's own step has."""
+    """Restore the files and directory modes that belong to no single component."""
     restore("etcdctl", top)
     if os.path.exists(top + _STILL_NEEDED) and not os.path.exists(top + ROOT + _STILL_NEEDED):
         os.unlink(top + _STILL_NEEDED)
@@ -117,7 +117,7 @@ def restore_rest(top: str = "") -> None:
 
 
 def discard(top: str = "") -> None:
-    """Delete the copies. They are renamed first, so that a part of them is never taken for all."""
+    """Delete the copies. They are renamed first, so that a partial set never looks complete."""
     if is_saved(top):
         os.rename(top + ROOT, f"{top}{ROOT}.partial")
     safe_remove.remove_tree(f"{top}{ROOT}.partial")

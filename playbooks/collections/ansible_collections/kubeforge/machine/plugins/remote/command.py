@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 UNITS = "/etc/systemd/system"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""As systemd sets it."""
+"""systemd's default PATH."""
 _WORD = re.compile(r'"((?:[^"\\]|\\.)*)"|(\S+)')
 _ESCAPE = re.compile(r"\\(.)|(%)%|(\$)\$")
 _CONTROL = {"n": "\n", "r": "\r", "t": "\t"}

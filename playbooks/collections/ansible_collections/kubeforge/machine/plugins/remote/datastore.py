@@ -1,9 +1,10 @@
-"""Saves the cluster's data to a file, and puts such a file in the place of the data.
+"""Saves the datastore to a file, and restores it from one.
 
-`save` writes `file` from the running store.  `prepare` makes new data of `file` beside the old, which stays
-in use; `switch`, with the store stopped, swaps them.  The old data stays on the machine.  `changes` is a file
-with new values by key (base64, null to delete): the embedded store gets them when it is prepared, etcd by
-`change`, as soon as it runs and before anybody else uses it.
+`save` writes `file` from the running datastore. `prepare` restores `file` next to the live data, and `switch`
+swaps the two while the datastore is stopped. The old data stays on the machine.
+
+`changes` is a file of new values by key (base64, or null to delete). SQLite gets them in `prepare`. etcd gets
+them through `change`, after it starts and before any client uses it.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 OPERATIONS = 100
-"""etcd takes 128 in a transaction, and 1.5 MiB."""
+"""etcd limits a transaction to 128 operations and 1.5 MiB."""
 BYTES = 512 * 1024
 QUORUM_SECONDS = 60
 ETCD = "127.0.0.1:2379"
 GATEWAYS = ("v3", "v3beta")
-"""The second one is of etcd 3.3."""
+"""etcd 3.3 needs the second prefix."""
 
 
 def describe_etcd(file: str) -> dict[str, Any]:
@@ -38,7 +39,7 @@ def describe_etcd(file: str) -> dict[str, Any]:
 
 
 def describe_sqlite(file: str) -> dict[str, Any]:
-    """Return the revision of a copy of the embedded store, whole or refused."""
+    """Check the integrity of a SQLite copy, and return its revision."""
     try:
         with closing(sqlite3.connect(f"file:{file}?mode=ro", uri=True)) as database:
             (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
@@ -51,7 +52,7 @@ def describe_sqlite(file: str) -> dict[str, Any]:
 
 
 def save(params: dict[str, Any]) -> dict[str, Any]:
-    """Write the running store's data to the file, which belongs to its folder's owner."""
+    """Write a snapshot of the running datastore, owned by the owner of its directory."""
     file = params["file"]
     os.close(os.open(file, os.O_WRONLY | os.O_CREAT, 0o600))
     if params["store"] == "etcd":
@@ -80,7 +81,7 @@ def fingerprint(file: str) -> dict[str, Any]:
 
 
 def places(params: dict[str, Any]) -> tuple[str, str]:
-    """Return where the data is, and where new data is made on the same disk."""
+    """Return the paths of the live data and of the staged data, which is on the same disk."""
     data = params["data"]
     if params["store"] == "etcd":
         return f"{data}/member", f"{data}/restored/member"
@@ -88,7 +89,7 @@ def places(params: dict[str, Any]) -> tuple[str, str]:
 
 
 def prepare(params: dict[str, Any]) -> dict[str, Any]:
-    """Make new data of the file."""
+    """Restore the file to the staging path."""
     file, owner, new = params["file"], params["owner"], places(params)[1]
     if params["store"] == "sqlite":
         result = describe_sqlite(file)
@@ -153,7 +154,7 @@ def change_etcd(changes: dict[str, bytes | None]) -> None:
 
 
 def transact(operations: list[dict[str, Any]]) -> None:
-    """Do them all at once; members that have just started are waited for."""
+    """Apply the operations in one transaction, waiting for members that have just started."""
     context = tls_context()
     content = json.dumps({"success": operations})
     deadline = time.monotonic() + QUORUM_SECONDS
@@ -185,10 +186,10 @@ def change(params: dict[str, Any]) -> dict[str, Any]:
 
 
 def switch(params: dict[str, Any]) -> dict[str, Any]:
-    """Put the new data in the place of the old; return where the old is now."""
+    """Replace the live data with the staged data, and return where the old data is kept."""
     data, new = places(params)
     kept = f"{data}.before-restore-{time.strftime('%Y%m%d-%H%M%S')}"
-    # SQLite's log belongs to its database by name.
+    # SQLite finds a database's WAL by its file name.
     for ending in ("", "-wal", "-shm"):
         if os.path.exists(data + ending):
             os.rename(data + ending, kept + ending)

@@ -1,10 +1,8 @@
-"""Makes a machine without data a member of the etcd cluster that is there.
+"""Adds a machine without data to the existing etcd cluster, or bootstraps a new one if none responds.
 
-It is new to the cluster, or in the place of one whose disk was lost: that one is removed first, as etcd takes
-no member back that has forgotten what it voted for.  Where no cluster answers, it makes a new one with the
-others.  The unit reads which of these it is from `start.env` beside the data, at the first start only.
-
-A member with data that the cluster no longer lists, as after a recovery of quorum, joins again the same way.
+A member that lost its disk is removed first, because etcd does not readmit one that has forgotten its votes.
+The unit reads the start mode from `start.env` in the data directory, which matters only on the first start. A
+member with data that the cluster no longer lists, as after quorum recovery, rejoins the same way.
 
 Source: https://etcd.io/docs/v3.5/op-guide/runtime-configuration/
 """
@@ -25,9 +23,9 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 CONNECT = 1.0
 PATIENCE = 60.0
-"""Seconds for etcd to take another member: it does not before all have been connected for five."""
+"""Seconds to retry `member add`, which etcd rejects until all members have been connected for five."""
 START = 180.0
-"""Seconds until a member has what the others know."""
+"""Seconds for a new member to catch up."""
 NO_QUORUM = (
     "etcd has no quorum, so {name} cannot join it; bring the other members back, or run: "
     "kubeforge recover-etcd"
@@ -35,12 +33,12 @@ NO_QUORUM = (
 
 
 def in_url(address: str) -> str:
-    """Return an address as it stands before a port."""
+    """Put an IPv6 address in brackets, so that a port can follow."""
     return f"[{address}]" if ":" in address else address
 
 
 def listens(address: str, port: int) -> bool:
-    """Tell whether something answers there."""
+    """Return whether the port accepts connections."""
     try:
         with socket.create_connection((address, port), CONNECT):
             return True
@@ -49,7 +47,7 @@ def listens(address: str, port: int) -> bool:
 
 
 def ask(endpoints: list[str], *arguments: str) -> dict[str, Any]:
-    """Return the cluster's answer."""
+    """Run etcdctl and return its JSON output."""
     return dict(
         json.loads(etcdctl(*arguments, "--write-out=json", "--command-timeout=10s", endpoints=endpoints))
     )
@@ -66,7 +64,7 @@ def member_list(endpoint: str) -> list[dict[str, Any]]:
 
 
 def add(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
-    """Make the cluster expect the member; return all members."""
+    """Add the member to the cluster, and return all members."""
     deadline = time.monotonic() + PATIENCE
     while True:
         try:
@@ -78,7 +76,7 @@ def add(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
 
 
 def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]]) -> None:
-    """Tell the unit how the member starts."""
+    """Write the initial cluster and its state to `start.env`."""
     path = f"{params['data']}/start.env"
     cluster = ",".join(f"{name}={url}" for name, url in urls)
     with open(path, "w") as file:
@@ -91,8 +89,8 @@ def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]])
 def join(params: dict[str, Any], endpoints: list[str], members: list[dict[str, Any]], url: str) -> None:
     """Join, and wait until the member has caught up: only then may the next one join."""
     name = params["name"]
-    # One that has not started yet has no name there. If an interrupted run has added this one, a cluster of
-    # one has no quorum until it starts.
+    # A member has no name until it starts. If an interrupted run added this one to a single-member cluster,
+    # there is no quorum until then.
     own = next((member for member in members if url in member["peerURLs"]), None)
     if own is None or own.get("name"):
         if not has_quorum(endpoints):
@@ -124,7 +122,7 @@ def views(params: dict[str, Any], urls: dict[str, str]) -> dict[str, list[dict[s
     for one in params["members"]:
         if one["name"] != params["name"] and listens(one["address"], port):
             endpoint = f"https://{in_url(one['address'])}:{port}"
-            with suppress(Failure):  # it waits for this one, to start a new cluster together
+            with suppress(Failure):  # it is waiting for this member to bootstrap the cluster
                 found[endpoint] = (urls[one["name"]], member_list(endpoint))
     return {
         endpoint: members
@@ -138,12 +136,12 @@ def is_listed(url: str, members: list[dict[str, Any]]) -> bool:
 
 
 def follow_address(params: dict[str, Any], url: str, check: bool) -> bool:
-    """Give the only member its machine's new address, at which future members will call it."""
+    """Update a sole member's peer URL to its machine's new address, for future members."""
     own = [f"https://127.0.0.1:{params['client_port']}"]
     try:
         members = ask(own, "member", "list")["members"] if listens("127.0.0.1", params["client_port"]) else []
     except Failure:
-        return False  # it is not up yet; the next run sees to it
+        return False  # not up yet; the next run updates it
     if len(members) != 1 or is_listed(url, members):
         return False
     if not check:
@@ -159,14 +157,14 @@ def set_aside(data: str) -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Do nothing for a member that has data and is in the cluster."""
+    """Join or bootstrap the cluster, unless this member has data and is still listed."""
     name, data = params["name"], params["data"]
     urls = {
         one["name"]: f"https://{in_url(one['address'])}:{params['peer_port']}" for one in params["members"]
     }
     found = views(params, urls)
     endpoints, members = list(found), next(iter(found.values()), [])
-    # The log makes a member. A start that etcd refused leaves the directories around it.
+    # Only the WAL proves membership. A failed start leaves the parent directories behind.
     has_data = os.path.isdir(f"{data}/member/wal")
     if has_data and not (members and is_removed(name, urls[name], found)):
         moved = not members and follow_address(params, urls[name], check)

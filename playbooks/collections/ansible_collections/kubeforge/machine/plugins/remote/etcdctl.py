@@ -1,4 +1,4 @@
-"""etcd's own client, with the certificate that a member's machine has for health checks."""
+"""Runs etcdctl with the member's health check client certificate."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ ACCESS = (
     f"--key={PKI}/healthcheck-client.key",
 )
 HEALTHY = ["env", "ETCDCTL_API=3", "etcdctl", *ACCESS, "endpoint", "health", "--cluster"]
-"""Succeeds when all members are well."""
+"""Succeeds if all members are healthy."""
 TIMEOUT = 600
 
 
 def etcdctl(*arguments: str, endpoints: Sequence[str] = ("https://127.0.0.1:2379",)) -> str:
-    """Return what it printed; raises Failure with the reason it gives."""
+    """Run etcdctl and return its output. Raises: Failure with its error message."""
     return _run(["etcdctl", *ACCESS, f"--endpoints={','.join(endpoints)}"], arguments)
 
 

@@ -1,4 +1,4 @@
-"""Finds out the few things about a machine that roles decide on."""
+"""Gathers the few facts that the roles depend on."""
 
 from __future__ import annotations
 
@@ -66,9 +66,7 @@ def systemd_version() -> int:
 
 
 def resolver(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
-    """Return the file with name servers that a pod can reach too: systemd-resolved's own address, 127.0.0.53,
-    is another one in each pod.
-    """
+    """Return a resolv.conf that works in pods, which cannot reach systemd-resolved's 127.0.0.53."""
     if not os.path.exists(own) or not os.path.exists(resolved):
         return own
     with open(own) as file:
@@ -77,7 +75,7 @@ def resolver(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Find out; changes nothing."""
+    """Return the facts without changing anything."""
     release = os_release()
     facts = {
         "system": release.get("ID", ""),

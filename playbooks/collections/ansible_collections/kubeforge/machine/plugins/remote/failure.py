@@ -1,7 +1,7 @@
-"""What a program raises when it cannot do its job: the message is all the operator is told."""
+"""The exception with which a remote program reports an error to the user."""
 
 from __future__ import annotations
 
 
 class Failure(Exception):
-    """The message says what is wrong, in one line, with what a program said after it."""
+    """A task failed. The message has a one-line cause, optionally followed by command output."""

@@ -1,4 +1,4 @@
-"""Makes a role's files and folders what they shall be, in one call."""
+"""Applies all of a role's files and directories in one call."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Changes:
                 os.chmod(path, mode)
 
     def directory(self, path: str, mode: int, owner: str, group: str) -> None:
-        """Make a folder."""
+        """Create a directory and set its owner and mode."""
         if not os.path.isdir(path):
             self.attributes.append(f"{path}/: created")
             if self.check:
@@ -70,9 +70,7 @@ class Changes:
         self.attribute(path, mode, owner, group)
 
     def file(self, path: str, content: bytes, mode: int, owner: str, group: str, secret: bool) -> None:
-        """Write a file whose content differs, whole or not at all; owner and mode are right before it gets
-        its name.
-        """
+        """Atomically write a file if its content differs. Owner and mode are set before the rename."""
         try:
             with open(path, "rb") as file:
                 current = file.read()
@@ -95,7 +93,7 @@ class Changes:
         atomic_write.write(path, content, mode=mode, owner=(uid, gid))
 
     def remove(self, path: str) -> None:
-        """Remove a file, link or whole folder."""
+        """Remove a file, link or directory tree."""
         if not os.path.lexists(path):
             return
         self.attributes.append(f"{path}: removed")

@@ -69,7 +69,7 @@ def probe(name: str, rollout: dict[str, Any]) -> str:
 
 
 def _readyz(address: str, port: int) -> str:
-    """Ask where the load balancer asks. A full etcd is no fault of this server."""
+    """Probe the address that the load balancer uses. A full etcd does not count as a failure."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # The address is this machine's own, and the serving certificate may come from any CA.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

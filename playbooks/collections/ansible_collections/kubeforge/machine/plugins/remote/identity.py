@@ -1,4 +1,4 @@
-"""Says whose machine this is, and keeps the release that it runs before another one changes anything."""
+"""Records which cluster owns the machine, and saves its current release before an upgrade."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import releases
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Write the identity but for its release: the machine runs the new one when all its services do."""
+    """Write the identity. The release in it changes only once all services run the new one."""
     wanted = dict(params["identity"])
     found, now, new = releases.read(), releases.current(), wanted.get("release", "")
     wanted["release"] = now
@@ -19,7 +19,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         if now and now != new:
             releases.keep(now)
         else:
-            # Left by a change of release that was given up.
+            # Left over from an abandoned upgrade.
             releases.forget(*(name for name in releases.kept() if name == new))
         releases.note(wanted)
     return {"changed": bool(lines), "diff": {"prepared": "".join(lines)} if lines else {}}

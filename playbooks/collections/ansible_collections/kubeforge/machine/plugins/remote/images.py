@@ -1,4 +1,4 @@
-"""Imports container images into containerd, those that are missing only."""
+"""Imports missing container images into containerd."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes kernel modules and settings present; complains only when what is needed is truly not there."""
+"""Loads kernel modules and sets sysctls. It fails only if a required feature is unavailable."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def read(name: str) -> str | None:
 
 
 def loaded(name: str) -> bool:
-    """Tell whether a module is loaded or known to be built in."""
+    """Return whether a module is loaded or known to be built in."""
     if os.path.isdir(f"/sys/module/{name.replace('-', '_')}"):
         return True
     builtin = f"/lib/modules/{os.uname().release}/modules.builtin"
@@ -47,7 +47,7 @@ def load(name: str, *, container: bool) -> None:
 
 
 def write(name: str, value: str, *, optional: bool) -> str:
-    """Set a setting; return why that was not possible, "" when it was."""
+    """Set a sysctl. Return why an optional one could not be set, or an empty string."""
     try:
         with open(sysctl_path(name), "w") as file:
             file.write(value)
@@ -86,7 +86,7 @@ def restore(*, keep_network: bool) -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Load modules, then set what only exists with them."""
+    """Load the modules, then set the sysctls, some of which depend on them."""
     container = os.path.exists("/run/systemd/container") or os.path.exists("/run/.containerenv")
     missing = [name for name in params["modules"] if not loaded(name)]
     notes = [] if container else [f"module {name}: loaded" for name in missing]

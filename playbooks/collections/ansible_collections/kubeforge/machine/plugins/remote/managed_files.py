@@ -1,4 +1,4 @@
-"""What was on the machine before KubeForge came: noted before it is changed, put back by a reset."""
+"""Records the files and services that predate KubeForge, so that a reset can restore them."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, s
 
 ROOT = "/var/lib/kubeforge"
 SIGNATURE = b"Written by KubeForge"
-"""Stands in each file of ours that takes the place of somebody else's."""
+"""Marks the files that KubeForge wrote."""
 
 
 def keep_file(path: str, content: bytes, root: str = ROOT) -> None:
-    """Copy a file that is not ours aside, the first time it is to be replaced."""
+    """Back up a third-party file before it is first replaced."""
     kept = f"{root}/originals{path}"
     if SIGNATURE in content or os.path.exists(kept):
         return
@@ -47,7 +47,7 @@ def put_files_back(root: str = ROOT) -> list[str]:
 
 
 def note_service(name: str, root: str = ROOT) -> None:
-    """Note a service that runs already, before our first settings for it are written."""
+    """Record that a service was already running before KubeForge first configured it."""
     if os.path.exists(f"/etc/systemd/system/{name}.service.d/kubeforge.conf") or name in services(root):
         return
     if systemd.show(name).get("ActiveState") in systemd.RUNNING:

@@ -23,7 +23,7 @@ LISTS = "/var/lib/apt/lists"
 APT = ("apt-get", "-q", "-y", "-o", "DPkg::Lock::Timeout=300", "-o", "Acquire::Retries=3")
 APT_TIMEOUT = 900
 LISTS_LOCK = "/var/lib/apt/lists/lock"
-"""Held while lists are fetched, as on a machine's first boot; apt gives up on it at once."""
+"""Held during a list update, as on first boot. apt fails instead of waiting for it."""
 LISTS_TIMEOUT = 300.0
 
 
@@ -40,7 +40,7 @@ def present(names: list[str]) -> dict[str, str]:
 
 
 def known(name: str) -> bool:
-    """Tell whether apt's lists have a version of the package to install."""
+    """Return whether apt's lists have a version of the package to install."""
     done = subprocess.run(["apt-cache", "policy", name], capture_output=True, text=True, check=False)
     return "Candidate: " in done.stdout and "Candidate: (none)" not in done.stdout
 
@@ -66,7 +66,7 @@ def apt(*arguments: str) -> None:
 
 
 def wait_for_lists() -> None:
-    """Wait until nobody else fetches package lists; after LISTS_TIMEOUT apt itself says who does."""
+    """Wait for other package list updates. After LISTS_TIMEOUT, let apt report the lock holder."""
     deadline = time.monotonic() + LISTS_TIMEOUT
     with open(LISTS_LOCK, "a") as file:
         while time.monotonic() < deadline:

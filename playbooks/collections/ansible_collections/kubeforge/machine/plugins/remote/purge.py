@@ -1,7 +1,7 @@
 """Removes the packages that the roles installed, and nothing else.
 
-apt itself decides what somebody else still needs: the packages are marked as installed for others, and go
-with what nobody needs any more. What nobody needed before is not ours to tidy up.
+They are marked as automatically installed and then autoremoved, so apt keeps any that other software needs.
+Packages that were already removable are left alone.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SERVICES = {
     "haproxy": "haproxy",
     "keepalived": "keepalived",
 }
-"""Packages with the unit that comes in each."""
+"""The systemd unit that each package provides."""
 _STRICT = (
     "-o",
     "APT::AutoRemove::RecommendsImportant=false",
@@ -44,13 +44,13 @@ def _run(*command: str) -> str:
 
 
 def removable() -> list[str]:
-    """Return the packages that nobody needs, as apt sees it."""
+    """Return the packages that apt would autoremove."""
     lines = [line.split() for line in _run(*_AUTOREMOVE, "--simulate").splitlines()]
     return [words[1] for words in lines if words[:1] in (["Remv"], ["Purg"])]
 
 
 class Marked:
-    """The packages, marked as installed for others: ``needed`` are those that somebody else's depend on."""
+    """Marks packages as automatically installed. `needed` lists those that others depend on."""
 
     def __init__(self, packages: list[str]) -> None:
         self.packages = packages

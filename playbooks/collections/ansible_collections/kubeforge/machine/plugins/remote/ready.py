@@ -12,13 +12,13 @@ POLL = 0.2
 LONGEST_POLL = 2.0
 OVERLOADED_POLL = 15.0
 RESTARTS = 20
-"""A service may be restarted while it waits for others; one that ends this often will not come up."""
+"""A service may restart while it waits for others, but one that exits this often will not come up."""
 
 
 def hopeless(before: dict[str, str], now: dict[str, str]) -> bool:
-    """Tell whether waiting for a unit makes no sense any more.
+    """Return whether to stop waiting for a unit.
 
-    One that had to be killed to restart it has failed for a moment; the rest of that job starts it.
+    A unit that was killed during a restart is briefly in the failed state, but its pending job starts it.
     """
     restarts = int(now.get("NRestarts") or 0) - int(before.get("NRestarts") or 0)
     failed = now.get("ActiveState") == "failed" and not now.get("Job")
@@ -26,7 +26,7 @@ def hopeless(before: dict[str, str], now: dict[str, str]) -> bool:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Wait for all units, then note the release; in check mode they may not even be there."""
+    """Wait for all units and record the release. Check mode skips this, as they may not exist."""
     now, new = releases.current(), params["release"]
     changed = bool(new) and new != now
     if not check:

@@ -1,9 +1,8 @@
-"""Releases side by side: what the one before wrote on this machine is kept, so that a rollback finds it.
+"""Keeps the previous release's files on the machine for a rollback.
 
-`/opt/kubeforge/venv` leads to the services in use, and IDENTITY says which release the machine runs.
-Beside it `releases/NAME` has the release before: `files`, its units and configuration as its roles wrote
-them, and `venv`, a link to its services.  Keys and kubeconfigs are the cluster's and not a release's: they
-stay as they are.
+`/opt/kubeforge/venv` links to the services in use, and IDENTITY names the current release. `releases/NAME`
+holds the previous one: its units and configuration in `files`, and a link to its services in `venv`. Keys and
+kubeconfigs belong to the cluster and are not rolled back.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import atomic_write, m
 ROOT = "/opt/kubeforge"
 IDENTITY = "/etc/kubeforge/machine.json"
 FIRST = "0.1.0"
-"""The release that wrote no IDENTITY, but always MARK."""
+"""The release that wrote MARK but no IDENTITY."""
 MARK = "/etc/modules-load.d/kubeforge.conf"
 WRITTEN = (
     "/etc/systemd/system/*.service",
@@ -37,7 +36,7 @@ WRITTEN = (
     "/etc/keepalived/keepalived.conf",
     "/var/lib/kubelet/config.yaml",
 )
-"""Where roles write; files there without our signature are somebody else's."""
+"""Paths that the roles write to. Files there without our signature are third-party."""
 UNSIGNED = ("/etc/kubernetes/cloud.conf",)
 
 
@@ -57,7 +56,7 @@ def current(top: str = "") -> str:
 
 
 def note(identity: dict[str, Any], top: str = "") -> bool:
-    """Write IDENTITY; return whether it was another one."""
+    """Write IDENTITY and return whether it changed."""
     path = f"{top}{IDENTITY}"
     text = json.dumps(identity, indent=4, sort_keys=True) + "\n"
     try:
@@ -71,14 +70,14 @@ def note(identity: dict[str, Any], top: str = "") -> bool:
 
 
 def files(top: str = "") -> list[str]:
-    """Return what roles have written, as it would be named on a machine."""
+    """Return the paths of the files that the roles wrote, without the `top` prefix."""
     found = managed_files.written([f"{top}{pattern}" for pattern in WRITTEN])
     found += [f"{top}{path}" for path in UNSIGNED if os.path.exists(f"{top}{path}")]
     return [path.removeprefix(top) for path in found]
 
 
 def copy(source: str, target: str) -> None:
-    """Copy a file with its mode and owner; it has its name when it is whole, and the time of now."""
+    """Copy a file atomically with its mode and owner, and a new modification time."""
     os.makedirs(os.path.dirname(target), exist_ok=True)
     found = os.stat(source)
     with open(source, "rb") as file:
@@ -94,9 +93,9 @@ def kept(top: str = "") -> list[str]:
 
 
 def keep(name: str, top: str = "") -> None:
-    """Keep the release `name`, which the machine still runs, and no other.
+    """Save the running release as `name`, and delete other saved releases.
 
-    One that is there is as it was before a change that was interrupted, and stays.
+    An existing copy is kept, because it predates an interrupted upgrade.
     """
     folder = f"{top}{ROOT}/releases"
     os.makedirs(folder, mode=0o700, exist_ok=True)
@@ -111,13 +110,13 @@ def keep(name: str, top: str = "") -> None:
 
 
 def forget(*names: str, top: str = "") -> None:
-    """Remove what is kept of releases; their services go when others are unpacked."""
+    """Delete saved releases. Their service trees are pruned at the next installation."""
     for name in names:
         shutil.rmtree(f"{top}{ROOT}/releases/{name}", ignore_errors=True)
 
 
 def trees(root: str = ROOT) -> set[str]:
-    """Return the folders of services that kept releases would run."""
+    """Return the service directories that saved releases refer to."""
     folder = f"{root}/releases"
     names = os.listdir(folder) if os.path.isdir(folder) else []
     return {os.path.realpath(link) for name in names if os.path.islink(link := f"{folder}/{name}/venv")}

@@ -1,4 +1,4 @@
-"""Takes off a machine what the roles put on it."""
+"""Removes everything that the roles put on a machine."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def pod_processes(root: str = "/sys/fs/cgroup") -> set[int]:
 
 
 def shims() -> set[int]:
-    """Return the processes that hold pods' containers for containerd."""
+    """Return the PIDs of the containerd shims of pods."""
     done = subprocess.run(
         ["pgrep", "--full", "containerd-shim.*-namespace k8s.io"], capture_output=True, text=True, check=False
     )
@@ -64,7 +64,7 @@ def shims() -> set[int]:
 
 
 def kill(processes: set[int]) -> None:
-    """End processes at once; one that is already gone is fine."""
+    """Kill processes, ignoring those that have already exited."""
     for process in processes:
         try:
             os.kill(process, signal.SIGKILL)
@@ -95,20 +95,20 @@ def remove_paths(paths: list[str]) -> None:
 
 
 def succeeds(*command: str) -> bool:
-    """Run a command that may find nothing to do; tell whether it did something."""
+    """Run a command if it is installed, and return whether it succeeded."""
     if not shutil.which(command[0]):
         return False
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
 def in_use(name: str) -> bool:
-    """Tell whether a unit runs, or would at boot."""
+    """Return whether a unit runs, or would at boot."""
     found = systemd.show(name)
     return found.get("ActiveState") in systemd.RUNNING or found.get("UnitFileState") == "enabled"
 
 
 def leave_containerd() -> None:
-    """Take the pods' containers and images out of a containerd that serves others too."""
+    """Remove the pods' containers and images from a containerd that other software also uses."""
     ctr = ("ctr", "--namespace", "k8s.io")
     for kind, remove in (
         ("tasks", ("delete", "--force")),
@@ -119,7 +119,8 @@ def leave_containerd() -> None:
         quiet = () if kind == "snapshots" else ("--quiet",)
         listed = subprocess.run([*ctr, kind, "list", *quiet], capture_output=True, text=True, check=False)
         lines = listed.stdout.splitlines()[0 if quiet else 1 :]
-        # The top of a stack of snapshots goes first, and lists are in no order: each round takes a layer off.
+        # A snapshot cannot be deleted before its children and the list is unordered, so each round removes
+        # one layer.
         names = [line.split()[0] for line in lines if line.strip()]
         while names:
             left = [name for name in names if not succeeds(*ctr, kind, *remove, name)]
@@ -130,7 +131,7 @@ def leave_containerd() -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Stop services, end pods, then remove mounts, devices, rules, files, users and packages.
+    """Stop services and pods, then remove mounts, devices, rules, files, users and packages.
 
     Services and files that were there before, and packages that others need, stay or come back as they were.
     """
@@ -166,7 +167,7 @@ def _units(params: dict[str, Any], shared: set[str]) -> list[str]:
 
 
 def _paths(params: dict[str, Any], shared: set[str]) -> list[str]:
-    """Return what is to be removed; the data of services that stay is theirs."""
+    """Return the paths to remove, excluding the data of services that stay."""
     kept = tuple(f"/var/lib/{name}" for name in shared)
     found = []
     for path in (path for pattern in params["paths"] for path in sorted(glob.glob(pattern))):

@@ -9,7 +9,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Restart those that run, all at once, without waiting for them."""
+    """Restart the units that are running, without waiting for them."""
     names = params["names"]
     if names and not check and (complaint := systemd.systemctl("try-restart", "--no-block", *names)):
         raise Failure(complaint)

@@ -1,4 +1,4 @@
-"""Puts the release back that this machine ran before."""
+"""Restores the release that this machine ran before."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ READS = {
     "keepalived": ["/etc/keepalived/keepalived.conf"],
     "containerd": ["/etc/containerd/config.toml"],
 }
-"""What a unit that is no service of ours reads; ours run from TREE."""
+"""The files that each third-party unit reads. Our services run from TREE."""
 UNITS = "/etc/systemd/system/"
 API_SERVER = f"{UNITS}kube-apiserver.service"
 ENCRYPTION = "--encryption-provider-config="
@@ -31,7 +31,7 @@ EMBEDDED = "--datastore=sqlite"
 
 
 def differs(path: str, kept: str) -> bool:
-    """Tell whether a file is not as it was kept."""
+    """Return whether a file differs from its saved copy in content, mode or owner."""
     try:
         found, wanted = os.stat(path), os.stat(kept)
         if (found.st_mode, found.st_uid, found.st_gid) != (wanted.st_mode, wanted.st_uid, wanted.st_gid):
@@ -52,7 +52,7 @@ def read(path: str) -> str:
 
 
 def restore(place: str, top: str = "") -> tuple[list[str], list[str]]:
-    """Put files back as they were; return which, and those that only the newer release has."""
+    """Restore the saved files. Return their paths, and those that only the newer release has."""
     files = f"{place}/files"
     kept = {
         os.path.join(folder, name).removeprefix(files)
@@ -87,7 +87,7 @@ def with_encryption(kept: str, now: str) -> str:
 
 
 def remove(paths: list[str]) -> None:
-    """Remove files of the newer release; its units end before."""
+    """Remove the newer release's files, stopping its units first."""
     for path in paths:
         if path.startswith(UNITS) and path.count("/") == UNITS.count("/"):
             systemd.systemctl("disable", "--now", os.path.basename(path))
@@ -95,7 +95,7 @@ def remove(paths: list[str]) -> None:
 
 
 def restart(name: str) -> None:
-    """Have a unit run with what is on the disk; where others could miss it, wait until it works again."""
+    """Restart a unit if its files changed, and wait for it if others depend on it."""
     unit.run(
         {
             "name": name,
@@ -112,11 +112,11 @@ def restart(name: str) -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Switch files and services, restart, wait, and only then forget that there was a way back."""
+    """Restore files and services, restart and wait, and only then delete the saved release."""
     now, names = releases.current(), releases.kept()
     if not names:
         return {"changed": False, "release": now}
-    # The one that the machine is said to run is kept while a change to another one is not finished.
+    # During an unfinished upgrade, the saved release is the one still recorded as current.
     name = names[0]
     place = f"{releases.ROOT}/releases/{name}"
     if EMBEDDED in read(f"{place}/files{API_SERVER}") and EMBEDDED not in read(API_SERVER):

@@ -32,7 +32,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     with undo.locked():
         log = undo.read()
         if params["operation"] == "finish":
-            # etcd takes up its own certificates without a restart.
+            # etcd reloads its certificates without a restart.
             reloaded = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
             health.wait([*log["units"], *reloaded], params["rollout"], health.STABLE)
             undo.write(log | {"healthy": True})

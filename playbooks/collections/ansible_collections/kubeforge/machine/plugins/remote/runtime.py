@@ -15,12 +15,15 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
 def has_bytecode(folder: str) -> bool:
-    """Tell whether a tree came compiled."""
+    """Return whether a tree includes bytecode."""
     return any("__pycache__" in directories for _, directories, _ in os.walk(folder))
 
 
 def extract(archive: str, folder: str) -> str:
-    """Return what went wrong, if anything. Each is twice as fast as the other's: Python's gzip, and tar."""
+    """Extract an archive and return any error.
+
+    Python's gzip feeds the tar program, because each is twice as fast as its counterpart.
+    """
     with tempfile.TemporaryFile("w+", dir=folder) as errors:
         command = ["tar", "--extract", "--file=-", f"--directory={folder}"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=errors, bufsize=0) as tar:
@@ -29,7 +32,7 @@ def extract(archive: str, folder: str) -> str:
                 with gzip.open(archive) as content:
                     shutil.copyfileobj(content, tar.stdin)
             except BrokenPipeError:
-                pass  # tar tells why
+                pass  # tar reports the cause
             except (EOFError, gzip.BadGzipFile, zlib.error) as error:
                 return str(error)
         errors.seek(0)
@@ -37,7 +40,7 @@ def extract(archive: str, folder: str) -> str:
 
 
 def unpack(archive: str, target: str, python: str) -> None:
-    """Unpack an archive; the folder gets its name when it is whole."""
+    """Unpack an archive into a directory that gets its final name only when complete."""
     parent = os.path.dirname(target)
     os.makedirs(parent, mode=0o755, exist_ok=True)
     partial = tempfile.mkdtemp(dir=parent, prefix=".partial-")
@@ -69,7 +72,7 @@ def unpack(archive: str, target: str, python: str) -> None:
 
 
 def switch(root: str, services: str, packages: str, python: str) -> None:
-    """Make the services a virtual environment over the packages, and the one in use."""
+    """Turn the services tree into a virtual environment that uses `packages`, and activate it."""
     os.makedirs(f"{services}/bin", exist_ok=True)
     interpreter = f"{services}/bin/python3"
     if not os.path.lexists(interpreter):
@@ -83,7 +86,7 @@ def switch(root: str, services: str, packages: str, python: str) -> None:
 
 def use(root: str, services: str) -> None:
     """Make a tree the one in use."""
-    # Services watch its time to know that they run from another tree.
+    # A newer modification time shows that running services use an outdated tree.
     os.utime(f"{services}/pyvenv.cfg")
     atomic_write.symlink(services, f"{root}/venv")
 
@@ -120,7 +123,7 @@ def packages_of(services: str, python: str) -> str:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Tell which parts are lacking; with their archives at hand, unpack them and switch."""
+    """Report the missing parts. If their archives were uploaded, unpack them and switch."""
     root, python = params["root"], params["python"]
     wanted = {part: f"{root}/{part}/{params[part]}" for part in ("packages", "services")}
     lacks = [part for part, path in wanted.items() if not os.path.isdir(path)]

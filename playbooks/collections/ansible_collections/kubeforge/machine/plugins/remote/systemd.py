@@ -1,4 +1,4 @@
-"""The few things the modules ask of systemctl and journalctl."""
+"""Thin wrappers around systemctl and journalctl."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ def show_all(names: list[str]) -> dict[str, dict[str, str]]:
 
 
 def properties(name: str, text: str) -> dict[str, str]:
-    """Return what `systemctl show` said of one unit."""
+    """Parse the output of `systemctl show` for one unit."""
     found = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     if found.get("UnitFileState") in ("enabled", "disabled"):
-        # systemd says this from memory, and we enable and disable without having it read its files again.
+        # systemd caches this state, and we enable and disable units without a daemon-reload.
         file = name if name.endswith(".timer") else f"{name}.service"
         found["UnitFileState"] = "enabled" if glob.glob(f"{LINKS}/{file}") else "disabled"
     return found
 
 
 def systemctl(*arguments: str, timeout: float = 120) -> str:
-    """Run systemctl; return what it complained about, "" when it did as asked."""
+    """Run systemctl. Return its error message, or an empty string on success."""
     try:
         done = subprocess.run(
             ["systemctl", *arguments], capture_output=True, text=True, check=False, timeout=timeout

@@ -22,7 +22,7 @@ ROOT = "/run/kubeforge-rollout"
 
 @contextmanager
 def locked() -> Iterator[None]:
-    """Wait for a step of a killed run, which goes on here after its SSH connection has closed."""
+    """Take the rollout lock. A killed run's step may still hold it after its SSH connection closed."""
     with open(f"{ROOT}.lock", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
@@ -70,7 +70,7 @@ def _digest(content: bytes | None) -> str:
 
 
 def _copy(source: str, target: str) -> None:
-    """The modification time is kept: a service that was never restarted must not look outdated."""
+    """Copy a file with its modification time, so that an unrestarted service does not look outdated."""
     found = os.stat(source)
     releases.copy(source, target)
     os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))

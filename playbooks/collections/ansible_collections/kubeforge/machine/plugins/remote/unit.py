@@ -1,4 +1,4 @@
-"""Makes a systemd unit run with what is on the disk now."""
+"""Ensures that a systemd unit runs with its current files."""
 
 from __future__ import annotations
 
@@ -15,9 +15,7 @@ ENCRYPTION = "encryption-provider-config"
 
 
 def newest(patterns: list[str]) -> float:
-    """Return the latest modification time of the files, 0 for none; one in the future (the clock was set)
-    is now.
-    """
+    """Return the files' latest modification time or 0, capped at now in case the clock was set back."""
     times = [os.stat(path).st_mtime for pattern in patterns for path in glob.glob(pattern)]
     return min(max(times, default=0.0), time.time())
 
@@ -59,7 +57,7 @@ def own_drop_ins(name: str) -> list[str]:
 
 
 def files_differ(found: dict[str, str], drop_ins: list[str]) -> bool:
-    """Tell whether a file of the unit has come, gone or changed since its start."""
+    """Return whether a unit file or drop-in was added, removed or changed since the unit started."""
     known = unit_files(found)
     return (
         not set(drop_ins) <= set(known)
@@ -69,9 +67,9 @@ def files_differ(found: dict[str, str], drop_ins: list[str]) -> bool:
 
 
 def for_itself(name: str, found: dict[str, str]) -> dict[str, str]:
-    """Return the properties with a `NeedDaemonReload` that speaks of this unit alone.
+    """Return the properties with `NeedDaemonReload` computed for this unit alone.
 
-    Newer systemd says yes of all units, also of those without a file, after anybody's `enable --no-reload`.
+    After any `enable --no-reload`, newer systemd reports it for all units, even those without a file.
     """
     if found.get("NeedDaemonReload") == "yes" == systemd.show("init.scope").get("NeedDaemonReload"):
         return {**found, "NeedDaemonReload": "yes" if files_differ(found, own_drop_ins(name)) else "no"}
@@ -91,10 +89,9 @@ def renewal(params: dict[str, Any], found: dict[str, str]) -> str:
 
 
 def outdated(found: dict[str, str], drop_ins: list[str]) -> bool:
-    """Tell whether systemd has to read the unit files again: a third of a second of CPU, which a new unit
-    does not need.
+    """Return whether a daemon-reload is needed. It costs a third of a second, and new units skip it.
 
-    It says so itself for what it has loaded, but for a drop-in whose folder was not there before.
+    systemd reports this for loaded units, but misses a drop-in in a new directory.
     """
     known = found.get("DropInPaths", "").split()
     return (
@@ -105,13 +102,15 @@ def outdated(found: dict[str, str], drop_ins: list[str]) -> bool:
 
 
 def shadowed(found: dict[str, str], own: str) -> bool:
-    """Tell whether our unit file took the place of a package's that systemd had loaded, as it does where the
-    package enables its unit. Systemd does not say so: it looks at the file that it has read."""
+    """Return whether our unit file overrides a package's that systemd has already loaded.
+
+    That happens when the package enables its unit. systemd misses it, because it checks only the loaded file.
+    """
     return found.get("FragmentPath", own) not in ("", own) and os.path.isfile(own)
 
 
 def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
-    """Do it.  Only a rolling restart of a unit that works is waited for: all else comes up on its own."""
+    """Perform the actions. Only a rolling restart of an active unit is waited for."""
     name = params["name"]
     rolling = params["rolling"] and found.get("ActiveState") == "active"
     if rolling and params["guard"] and "restart" in actions:
@@ -122,7 +121,7 @@ def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> No
         systemd.systemctl("reset-failed", name)
     for action in actions:
         waits = action == "stop" or (action == "restart" and rolling)
-        # Links for the next boot: nothing that the running systemd has to read, or hear of.
+        # These only change links for the next boot, so the running systemd need not be involved.
         links = action in ("enable", "disable")
         options = ("--root=/",) if links else () if waits else ("--no-block",)
         if complaint := systemd.systemctl(action, *options, name):

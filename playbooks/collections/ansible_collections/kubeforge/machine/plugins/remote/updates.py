@@ -31,7 +31,7 @@ def outdated(simulated: str) -> list[str]:
 
 
 def restarts(updated: list[str], units: list[str]) -> list[str]:
-    """Return the units that still run what was there before."""
+    """Return the units that must restart for the updated packages."""
     return [name for name in units if name in UNITS and any(UNITS[name].fullmatch(one) for one in updated)]
 
 
@@ -46,9 +46,9 @@ def installed() -> list[str]:
 
 
 def restart(name: str) -> None:
-    """Have a unit run with the new version, and wait for it; a member of etcd only while all others are well.
+    """Restart a unit and wait for it. etcd is restarted only while all members are healthy.
 
-    HAProxy's master starts itself anew at a reload, and keeps the connections that there are.
+    HAProxy is reloaded instead, which re-executes its master and keeps existing connections.
     """
     if name == "etcd":
         unit.wait_for_guard({"name": name, "guard": etcdctl.HEALTHY, "guard_timeout": 60})
@@ -57,7 +57,7 @@ def restart(name: str) -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Ask apt for newer versions, install them, restart what they concern."""
+    """Install available updates and restart the affected units."""
     if not check:
         packages.recover()
         with packages.transaction([]):

@@ -19,7 +19,7 @@ def members(group: str) -> list[str]:
 
 
 def exists(user: str) -> bool:
-    """Tell whether the user is there."""
+    """Return whether the user exists."""
     try:
         pwd.getpwnam(user)
     except KeyError:
@@ -28,7 +28,7 @@ def exists(user: str) -> bool:
 
 
 def group_exists(group: str) -> bool:
-    """Tell whether the group is there."""
+    """Return whether the group exists."""
     try:
         grp.getgrnam(group)
     except KeyError:
@@ -44,7 +44,7 @@ def call(*command: str) -> None:
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
-    """Make the group and the users that are missing, and put those that are there into the group."""
+    """Create the group and missing users, and add existing users to the group."""
     group, names = params["group"], params["names"]
     commands: list[tuple[str, ...]] = []
     if names and not group_exists(group):
