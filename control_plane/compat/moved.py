@@ -225,6 +225,10 @@ NAMES = {
         "Server": "control_plane.apiserver.http.request.Server",
         "Swept": "control_plane.apiserver.http.request.Swept",
     },
+    "control_plane.node.kubelet.eviction_thresholds": {
+        "pod_request": "control_plane.node.kubelet.eviction_order.pod_request",
+        "rank": "control_plane.node.kubelet.eviction_order.rank",
+    },
     "kubeforge.inventory.conversion": {"bring": "convert"},
     "kubeforge.inventory.importers.result": {"Brought": "Imported"},
     "kubeforge.pulumi.aws": {"AwsCluster": "kubeforge.pulumi.aws.cluster.AwsCluster"},

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta, quantity, selectors
+from control_plane.api import meta, quantity, selectors, v1
 from control_plane.lib.duration import parse_duration
 
 ANNOTATION: Final = "simulation.kubeforge.io/behaviour"
@@ -106,7 +106,7 @@ def parse_rule(text: str) -> Rule:
     return Rule(selector.matches if selector is not None else lambda _: True, parse_settings(settings))
 
 
-def of_pod(pod: meta.Object, rules: Iterable[Rule]) -> Behaviour:
+def of_pod(pod: v1.Pod, rules: Iterable[Rule]) -> Behaviour:
     """Returns a pod's behaviour. Later rules override earlier ones, and the annotation overrides all.
 
     Raises: ValueError for an annotation that cannot be read.

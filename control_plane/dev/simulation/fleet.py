@@ -12,10 +12,10 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.client.events import EventRecorder
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.dev.simulation import behaviour, members, nodes, pod
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
@@ -52,7 +52,7 @@ class Fleet:
         *,
         port: int = 0,
         keeps_pods: bool = True,
-        manages: Callable[[meta.Object], bool] = lambda _: True,
+        manages: Callable[[v1.Node], bool] = lambda _: True,
         lease_seconds: int = 0,
         client_of: Callable[[str], rest.Client] | None = None,
     ) -> None:
@@ -65,12 +65,12 @@ class Fleet:
         self._clock = clock
         self._rules = rules
         self._port = port
-        self._node_informer = informers.informer(resources.NODES)
-        self._pod_informer = informers.informer(resources.PODS)
+        self._node_informer: Informer[v1.Node] = informers.informer(resources.NODES)
+        self._pod_informer: Informer[v1.Pod] = informers.informer(resources.PODS)
         self._recorder = EventRecorder(client, "kubelet", clock=clock, limit=100_000)
         self._nodes: dict[str, members.Node] = {}
         self._pods: dict[str, members.Pod] = {}
-        self._early: dict[str, dict[str, meta.Object]] = {}
+        self._early: dict[str, dict[str, v1.Pod]] = {}
         self._due: list[tuple[float, str]] = []
         self._sooner = asyncio.Event()
         self._group: asyncio.TaskGroup
@@ -116,7 +116,7 @@ class Fleet:
             group.create_task(self._recorder.run(), name="node-events")
             group.create_task(self._wake_pods(), name="pod-times")
 
-    def _node_changed(self, node: meta.Object) -> None:
+    def _node_changed(self, node: v1.Node) -> None:
         name = meta.name_of(node)
         if not self._manages(node):
             self._others.add(name)
@@ -139,7 +139,7 @@ class Fleet:
             for one in list(known.pods.values()):
                 self._bring_on(one)
 
-    def _node_gone(self, node: meta.Object) -> None:
+    def _node_gone(self, node: v1.Node) -> None:
         self._others.discard(meta.name_of(node))
         known = self._nodes.pop(meta.name_of(node), None)
         if known is None:
@@ -166,7 +166,7 @@ class Fleet:
         )
         await node.keeper.run()
 
-    def _is_silent(self, node: meta.Object) -> bool:
+    def _is_silent(self, node: v1.Node) -> bool:
         """Whether the Node is not ready yet, or still has the kubelet port of another process."""
         endpoint = ((node.get("status") or {}).get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
         return not meta.is_condition_true(node, "Ready") or endpoint.get("Port", 0) != self._port
@@ -182,7 +182,7 @@ class Fleet:
             self._clock.now(),
             told.get("conditions") or (),
         )
-        status = nodes.status(given)
+        status: meta.Object = dict(nodes.status(given))
         status["addresses"] = [*status["addresses"], {"$patch": "replace"}]
         await self._client.patch(
             resources.NODES,
@@ -194,7 +194,7 @@ class Fleet:
 
     # -- pods
 
-    def find(self, namespace: str, name: str) -> tuple[meta.Object, pod.SimulatedPod] | None:
+    def find(self, namespace: str, name: str) -> tuple[v1.Pod, pod.SimulatedPod] | None:
         """Returns a pod with its latest status, and its simulation."""
         shown = self._pod_informer.lister.get(name, namespace)
         if shown is None or not pod_util.spec_of(shown).get("nodeName"):
@@ -219,7 +219,7 @@ class Fleet:
         told = ((shown or {}).get("status") or {}).get("podIP")
         return str(told or known.new_address())
 
-    def pods_of(self, node: str) -> list[tuple[meta.Object, pod.SimulatedPod]] | None:
+    def pods_of(self, node: str) -> list[tuple[v1.Pod, pod.SimulatedPod]] | None:
         """Returns the pods on a node, or None if the node is lost or unknown."""
         known = self._nodes.get(node)
         if known is None or known.lost:
@@ -230,14 +230,14 @@ class Fleet:
         """Renews the Leases of all nodes immediately."""
         await asyncio.gather(*(one.keeper.renew() for one in self._nodes.values() if one.keeper is not None))
 
-    def behaviour_of(self, shown: meta.Object) -> behaviour.Behaviour:
+    def behaviour_of(self, shown: v1.Pod) -> behaviour.Behaviour:
         try:
             return behaviour.of_pod(shown, self._rules)
         except ValueError as error:
             log.warning("pod %s: annotation %s: %s", pod_util.display(shown), behaviour.ANNOTATION, error)
             return behaviour.Behaviour()
 
-    def _pod_changed(self, shown: meta.Object) -> None:
+    def _pod_changed(self, shown: v1.Pod) -> None:
         name = pod_util.spec_of(shown).get("nodeName")
         if not name or name in self._others:
             return
@@ -261,7 +261,7 @@ class Fleet:
             return
         self._bring_on(known)
 
-    def _reject(self, shown: meta.Object, node: members.Node) -> bool:
+    def _reject(self, shown: v1.Pod, node: members.Node) -> bool:
         """Fails the pod if it does not pass kubelet admission. Returns whether it was rejected."""
         others = [one.object for one in node.pods.values() if not one.machine.terminal and not one.rejected]
         allocatable = (node.object.get("status") or {}).get("allocatable") or {}
@@ -273,7 +273,7 @@ class Fleet:
         self._record(shown, pod.Event("Warning", *problem, ""), meta.name_of(node.object))
         return True
 
-    def _pod_gone(self, shown: meta.Object) -> None:
+    def _pod_gone(self, shown: v1.Pod) -> None:
         uid = meta.uid_of(shown)
         self._early.get(pod_util.spec_of(shown).get("nodeName") or "", {}).pop(uid, None)
         known = self._pods.get(uid)
@@ -311,7 +311,7 @@ class Fleet:
                 self._sooner.set()
         known.wake = wake
 
-    def _status_of(self, known: members.Pod, does: behaviour.Behaviour) -> meta.Object:
+    def _status_of(self, known: members.Pod, does: behaviour.Behaviour) -> v1.PodStatus:
         shown, machine = known.object, known.machine
         if does.ready:
             shown = _with_probes(shown)
@@ -331,7 +331,7 @@ class Fleet:
             )
         )
 
-    def _record(self, shown: meta.Object, event: pod.Event, node: str) -> None:
+    def _record(self, shown: v1.Pod, event: pod.Event, node: str) -> None:
         about = {"apiVersion": "v1", "kind": "Pod", "metadata": shown["metadata"]}
         self._recorder.event(
             about, event.kind, event.reason, event.message, field_path=event.field, host=node
@@ -362,7 +362,7 @@ class Fleet:
             sooner.cancel()
 
 
-def _changed(old: meta.Object, new: meta.Object) -> bool:
+def _changed(old: v1.Pod, new: v1.Pod) -> bool:
     """Whether more than the status differs."""
     before, after = meta.metadata(old), meta.metadata(new)
     return any(
@@ -371,8 +371,10 @@ def _changed(old: meta.Object, new: meta.Object) -> bool:
     )
 
 
-def _with_probes(shown: meta.Object) -> meta.Object:
+def _with_probes(shown: v1.Pod) -> v1.Pod:
     """Returns the pod with a readiness probe on every container, so that rules control readiness."""
     spec = shown["spec"]
-    containers = [{**one, "readinessProbe": {"exec": {}}} for one in pod_util.containers(shown)]
+    containers: list[v1.Container] = [
+        {**one, "readinessProbe": {"exec": {}}} for one in pod_util.containers(shown)
+    ]
     return {**shown, "spec": {**spec, "containers": containers}}

@@ -8,7 +8,7 @@ from functools import lru_cache
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.dev.simulation import nodes, pod
 from control_plane.node.kubelet.node import lease
 
@@ -21,7 +21,7 @@ def _network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 class Node(msgspec.Struct):
     """A simulated node with its pods by UID. ``task`` sends its heartbeats and is None while it is lost."""
 
-    object: meta.Object
+    object: v1.Node
     pods: dict[str, Pod]
     used: set[str]
     task: asyncio.Task[None] | None = None
@@ -53,7 +53,7 @@ class Node(msgspec.Struct):
 class Pod(msgspec.Struct):
     """A Pod object with its simulation, its node and the time of its next transition."""
 
-    object: meta.Object
+    object: v1.Pod
     machine: pod.SimulatedPod
     node: Node
     wake: float = 0.0

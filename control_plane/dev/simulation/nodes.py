@@ -7,12 +7,12 @@ import platform
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from control_plane import KUBERNETES_VERSION
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.node import status as node_status
 
@@ -56,10 +56,10 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     capacity: Mapping[str, str]
     labels: Mapping[str, str]
-    taints: Sequence[meta.Object]
+    taints: Sequence[v1.Taint]
 
 
-def taint_of(text: str) -> meta.Object:
+def taint_of(text: str) -> v1.Taint:
     """Parses ``key=value:Effect``.
 
     Raises: ValueError.
@@ -97,7 +97,7 @@ def facts(
     capacity: Mapping[str, str],
     port: int,
     now: datetime,
-    old_conditions: Sequence[meta.Object] = (),
+    old_conditions: Sequence[v1.NodeCondition] = (),
 ) -> node_status.Input:
     """Builds the input from which the kubelet's code computes the node status."""
     full = {**_USUAL, **capacity}
@@ -132,18 +132,20 @@ def facts(
     )
 
 
-def status(given: node_status.Input) -> meta.Object:
+def status(given: node_status.Input) -> v1.NodeStatus:
     """Returns the node status, with a localhost address added for logs and exec."""
     made = node_status.status(given)
     made["addresses"] = [*made["addresses"], {"type": "InternalDNS", "address": "localhost"}]
-    return {key: value for key, value in made.items() if value is not None}
+    if not given.volumes_in_use:
+        del made["volumesInUse"]
+    return made
 
 
-def node(machine: Machine, port: int, now: datetime, pod_network: str = "") -> meta.Object:
+def node(machine: Machine, port: int, now: datetime, pod_network: str = "") -> v1.Node:
     """Builds the Node to register. Setting ``pod_network`` avoids waiting for pod CIDR allocation."""
     given = facts(machine.name, address_of(machine.number), machine.capacity, port, now)
     made = node_status.node_object(given, machine.labels, machine.taints, {})
-    spec: dict[str, Any] = made["spec"]
+    spec = made["spec"]
     if pod_network:
         spec |= {"podCIDR": pod_network, "podCIDRs": [pod_network]}
     made["status"] = status(given)

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.dev.simulation.behaviour import Behaviour
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.backoff import Backoff
@@ -40,7 +40,7 @@ class SimulatedPod:
     ``waiting`` the waiting reasons by container name.
     """
 
-    def __init__(self, pod: meta.Object, new_address: Callable[[], str]) -> None:
+    def __init__(self, pod: v1.Pod, new_address: Callable[[], str]) -> None:
         self.runtime = _recovered(pod)
         self.terminal = False
         self.failure: tuple[str, str] | None = None
@@ -53,7 +53,7 @@ class SimulatedPod:
         self._count = len(self.runtime.containers)
         self._wake = 0.0
 
-    def advance(self, pod: meta.Object, behaviour: Behaviour, now: float) -> float:
+    def advance(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> float:
         """Advances the pod to the Unix time ``now``. Returns the time of its next transition, or 0."""
         self._wake = 0.0
         self.waiting = {}
@@ -75,7 +75,7 @@ class SimulatedPod:
         self._probe(behaviour, now)
         return self._wake
 
-    def _overdue(self, pod: meta.Object, now: float) -> bool:
+    def _overdue(self, pod: v1.Pod, now: float) -> bool:
         deadline = pod_util.spec_of(pod).get("activeDeadlineSeconds")
         started = (pod.get("status") or {}).get("startTime")
         if self.terminal or not deadline or not started:
@@ -87,9 +87,7 @@ class SimulatedPod:
         self.failure = _DEADLINE
         return True
 
-    def _carry_out(
-        self, pod: meta.Object, plan: pod_actions.PodActions, behaviour: Behaviour, now: float
-    ) -> bool:
+    def _carry_out(self, pod: v1.Pod, plan: pod_actions.PodActions, behaviour: Behaviour, now: float) -> bool:
         """Executes the planned actions and returns whether anything changed."""
         changed = plan.create_sandbox
         if plan.create_sandbox:
@@ -104,7 +102,7 @@ class SimulatedPod:
     def _ask_at(self, moment: float) -> None:
         self._wake = min(self._wake or moment, moment)
 
-    def _begin_sandbox(self, pod: meta.Object, attempt: int, now: float) -> None:
+    def _begin_sandbox(self, pod: v1.Pod, attempt: int, now: float) -> None:
         on_host = pod_util.is_host_network(pod)
         sandbox = SandboxStatus(
             id=self._new_id(),
@@ -121,7 +119,7 @@ class SimulatedPod:
         self._count += 1
         return f"{self.runtime.uid.replace('-', ''):0<32.32}{self._count:032x}"
 
-    def _start(self, pod: meta.Object, name: str, behaviour: Behaviour, now: float) -> bool:
+    def _start(self, pod: v1.Pod, name: str, behaviour: Behaviour, now: float) -> bool:
         container = pod_util.find_container(pod, name)
         before = self.runtime.find(name)
         if container is None:
@@ -157,7 +155,7 @@ class SimulatedPod:
         self._replace(containers=(fresh, *((before,) if before is not None else ()), *others))
         return True
 
-    def _pulled(self, pod: meta.Object, container: meta.Object, behaviour: Behaviour, now: float) -> bool:
+    def _pulled(self, pod: v1.Pod, container: v1.Container, behaviour: Behaviour, now: float) -> bool:
         name, image = container["name"], container.get("image", "")
         field = pod_util.field_path(pod, name)
         first = name not in self._asked
@@ -181,7 +179,7 @@ class SimulatedPod:
         self.events.append(Event("Normal", "Pulled", text, field))
         return True
 
-    def _end_due(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
+    def _end_due(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> None:
         """Terminates the containers whose run time has elapsed."""
         mains = {container["name"] for container in pod_util.containers(pod)}
         brief = {one["name"] for one in pod_util.init_containers(pod) if not pod_util.is_sidecar(one)}
@@ -210,7 +208,7 @@ class SimulatedPod:
             if not self.ready[status.id]:
                 self._ask_at(moment)
 
-    def _stop(self, pod: meta.Object, behaviour: Behaviour, now: float) -> None:
+    def _stop(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> None:
         """Gracefully stops the containers of a pod that was deleted or exceeded its deadline."""
         if self.terminal:
             return
@@ -236,7 +234,7 @@ class SimulatedPod:
         self.terminal = True
 
 
-def _recovered(pod: meta.Object) -> PodRuntimeStatus:
+def _recovered(pod: v1.Pod) -> PodRuntimeStatus:
     """Rebuilds the runtime state from the status, because the pod may predate this process."""
     status = pod.get("status") or {}
     uid = meta.uid_of(pod)
@@ -252,7 +250,7 @@ def _recovered(pod: meta.Object) -> PodRuntimeStatus:
     return msgspec.structs.replace(runtime, sandboxes=(sandbox,), containers=containers)
 
 
-def _container(sandbox: str, told: meta.Object) -> ContainerStatus | None:
+def _container(sandbox: str, told: v1.ContainerStatus) -> ContainerStatus | None:
     """Converts an API container status. One that a Stage wrote may lack the container ID."""
     state = told.get("state") or {}
     if not ("running" in state or "terminated" in state):

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.apiserver.endpoints.connect import spdy
 from control_plane.node.kubelet import pod_util
 
@@ -23,7 +23,7 @@ _CHUNK: Final = 65536
 class Container(msgspec.Struct, frozen=True):
     """Identifies the container in which a command runs."""
 
-    pod: meta.Object
+    pod: v1.Pod
     name: str
 
 
@@ -64,7 +64,7 @@ def _environment(container: Container) -> Mapping[str, str]:
     return {"HOSTNAME": meta.name_of(container.pod), **told}
 
 
-def output_of(container: meta.Object, image: str) -> str:
+def output_of(container: v1.Container, image: str) -> str:
     """Returns a container's log: the arguments of ``echo``, or a placeholder for other commands."""
     words = [*(container.get("command") or ()), *(container.get("args") or ())]
     if words and words[0].rpartition("/")[2] == "echo":

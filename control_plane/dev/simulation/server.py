@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequen
 from datetime import UTC, datetime
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.api.errors import StatusError, bad_request, not_found
 from control_plane.component_base import delegated_auth
 from control_plane.dev.simulation import programs
@@ -100,7 +100,7 @@ class KubeletServer:
                 raise bad_request(f"advance={text}: {error}") from error
         return http.json_response({"now": meta.format_time(self._clock.now())})
 
-    def _locate(self, path: str, *, previous: bool = False) -> tuple[meta.Object, ContainerStatus]:
+    def _locate(self, path: str, *, previous: bool = False) -> tuple[v1.Pod, ContainerStatus]:
         """Finds the container for ``/<endpoint>/<namespace>/<pod>/<container>``. Raises: StatusError."""
         parts = path.strip("/").split("/")[1:]
         if len(parts) != 3:
@@ -132,9 +132,7 @@ class KubeletServer:
             return http.Response(body)
         return http.Response(self._follow(body, pod, status))
 
-    async def _follow(
-        self, body: bytes, pod: meta.Object, status: ContainerStatus
-    ) -> AsyncGenerator[bytes, None]:
+    async def _follow(self, body: bytes, pod: v1.Pod, status: ContainerStatus) -> AsyncGenerator[bytes, None]:
         """Sends the log and keeps the stream open until the container exits."""
         if body:
             yield body
@@ -187,7 +185,7 @@ def _check(peer: ssl.SSLObject | None) -> None:
         raise StatusError(401, "Unauthorized", "Unauthorized")
 
 
-def _written(pod: meta.Object, status: ContainerStatus) -> Sequence[bytes]:
+def _written(pod: v1.Pod, status: ContainerStatus) -> Sequence[bytes]:
     """Returns the container's log lines in the CRI log format."""
     told = meta.annotations_of(pod).get(LOGS)
     container = pod_util.find_container(pod, status.name) or {}

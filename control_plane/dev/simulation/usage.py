@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.dev.simulation.fleet import Fleet
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util, resources
@@ -37,7 +37,7 @@ class Measurements:
         ]
         return self._usage(sum(one.cpu for one in used), sum(one.memory for one in used))
 
-    def _usages(self, pod: meta.Object, running: set[str]) -> dict[str, Usage]:
+    def _usages(self, pod: v1.Pod, running: set[str]) -> dict[str, Usage]:
         does = self._fleet.behaviour_of(pod)
         found = {}
         for container in pod_util.lasting_containers(pod):

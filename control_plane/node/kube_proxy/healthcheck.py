@@ -11,7 +11,8 @@ import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from control_plane.api.meta import Object, ObjectKey, format_time, is_deleting
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey, format_time, is_deleting
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
 from control_plane.lib.http import server as http
@@ -23,7 +24,7 @@ log = logging.getLogger(__name__)
 _AUTOSCALER_TAINT = "ToBeDeletedByClusterAutoscaler"
 
 
-def is_eligible(node: Object | None) -> bool:
+def is_eligible(node: v1.Node | None) -> bool:
     """Load balancers may send new connections here: the node is not on its way out."""
     if node is None:
         return True

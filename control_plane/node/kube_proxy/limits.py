@@ -10,14 +10,15 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from control_plane.api.meta import Object, ObjectKey
+from control_plane.api import v1
+from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.services import ServicePort
 
 SERVICE_ENTRIES: Final = 100_000
 NAMESPACE_SERVICE_ENTRIES: Final = 300_000
 
 
-def entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[Object]]) -> int:
+def entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[v1.EndpointSlice]]) -> int:
     """Counts without expanding. ``slices``: the Service's EndpointSlices by port name."""
     return sum(
         1

@@ -18,7 +18,7 @@ import time
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 
-from control_plane.api import node_addresses
+from control_plane.api import node_addresses, v1
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -31,7 +31,7 @@ from control_plane.api.meta import (
 )
 from control_plane.api.resources import ENDPOINT_SLICES, NODES, SERVICE_CIDRS, SERVICES
 from control_plane.client.events import EventRecorder
-from control_plane.client.informer import SharedInformerFactory
+from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.node.kube_proxy import interfaces, limits, metrics, service_routes, stale_udp_flows
@@ -82,11 +82,11 @@ class Proxier:
         self._clock = clock
         self._family = family
         self._is_ipv6 = family == "ip6"
-        self._services = informers.informer(SERVICES)
-        self._slices = informers.informer(
+        self._services: Informer[v1.Service] = informers.informer(SERVICES)
+        self._slices: Informer[v1.EndpointSlice] = informers.informer(
             ENDPOINT_SLICES, label_selector=f"!{PROXY_NAME},!service.kubernetes.io/headless"
         )
-        self._node = informers.informer(
+        self._node: Informer[v1.Node] = informers.informer(
             NODES, field_selector=f"metadata.name={settings.node_name}", transform=_slim
         )
         self._slices.add_index("service", _index)
@@ -116,7 +116,7 @@ class Proxier:
         self._cidrs.on_change(self._on_service_cidr)
 
     @property
-    def node(self) -> Object | None:
+    def node(self) -> v1.Node | None:
         return self._node.lister.get(self._settings.node_name)
 
     def local_endpoints(self, key: ObjectKey) -> int:
@@ -176,13 +176,13 @@ class Proxier:
         await self._node.wait_for_sync()
         await self._routes.run()
 
-    def _on_slice(self, item: Object) -> None:
+    def _on_slice(self, item: v1.EndpointSlice) -> None:
         service = labels_of(item).get(SERVICE_NAME)
         if service:
             self._note_trigger(item)
             self._touch(ObjectKey(namespace_of(item), service))
 
-    def _note_trigger(self, item: Object) -> None:
+    def _note_trigger(self, item: v1.EndpointSlice) -> None:
         """Since when the change has been under way, for the metric; each time counts once."""
         key, trigger = key_of(item), annotations_of(item).get(TRIGGER_TIME, "")
         if self._slices.lister.by_key(key) is None:
@@ -299,7 +299,7 @@ class Proxier:
             service_cidrs=self._service_cidrs(),
         )
 
-    def _report(self, key: ObjectKey, service: Object | None, problem: str) -> None:
+    def _report(self, key: ObjectKey, service: v1.Service | None, problem: str) -> None:
         """Logs a Service that is left out and records an Event, once while the reason stays the same."""
         before = self._rejected.pop(key, "")
         if not problem or service is None:
@@ -339,13 +339,13 @@ class Proxier:
         texts = (str(item["address"]) for item in found if item.get("type") in kinds)
         return list(addresses(texts, ipv6=self._is_ipv6))
 
-    def _slices_of(self, key: ObjectKey) -> dict[str, list[Object]]:
+    def _slices_of(self, key: ObjectKey) -> dict[str, list[v1.EndpointSlice]]:
         kind = "IPv6" if self._is_ipv6 else "IPv4"
         found = self._slices.lister.by_index("service", str(key))
         return slices_by_port(item for item in found if item.get("addressType") == kind)
 
     def _entries(
-        self, ports: Iterable[ServicePort], slices: Mapping[str, list[Object]], zone: str
+        self, ports: Iterable[ServicePort], slices: Mapping[str, list[v1.EndpointSlice]], zone: str
     ) -> tuple[Entry, ...]:
         entries = []
         for port in ports:
@@ -377,7 +377,7 @@ class Proxier:
         return [item for item in found if any(ipaddress.ip_address(item) in cidr for cidr in ranges)]
 
 
-def _index(item: Object) -> Iterable[str]:
+def _index(item: v1.EndpointSlice) -> Iterable[str]:
     service = labels_of(item).get(SERVICE_NAME)
     return (f"{namespace_of(item)}/{service}",) if service else ()
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from control_plane.api import validation_names
-from control_plane.api.meta import Object, labels_of, name_of, namespace_of
+from control_plane.api import v1, validation_names
+from control_plane.api.meta import labels_of, name_of, namespace_of
 
 SERVICE_NAME = "kubernetes.io/service-name"
 PROXY_NAME = "service.kubernetes.io/service-proxy-name"
@@ -103,7 +103,7 @@ def addresses(texts: Iterable[str], *, ipv6: bool) -> tuple[str, ...]:
     return tuple(ip for ip in map(canonical, texts) if ip and (":" in ip) == ipv6)
 
 
-def is_proxied(service: Object) -> bool:
+def is_proxied(service: v1.Service) -> bool:
     """Source: proxy util ShouldSkipService."""
     spec = service["spec"]
     if spec.get("type") == "ExternalName" or spec.get("clusterIP") in (None, "", "None"):
@@ -112,7 +112,7 @@ def is_proxied(service: Object) -> bool:
     return PROXY_NAME not in labels
 
 
-def service_ports(service: Object, *, ipv6: bool = False) -> list[ServicePort]:
+def service_ports(service: v1.Service, *, ipv6: bool = False) -> list[ServicePort]:
     """The ports of a Service that this family proxies."""
     if not is_proxied(service):
         return []
@@ -157,9 +157,9 @@ def service_ports(service: Object, *, ipv6: bool = False) -> list[ServicePort]:
     return ports
 
 
-def slices_by_port(slices: Iterable[Object]) -> dict[str, list[Object]]:
+def slices_by_port(slices: Iterable[v1.EndpointSlice]) -> dict[str, list[v1.EndpointSlice]]:
     """EndpointSlices by port name, each reduced to that port, so that no port has to search all others."""
-    found: dict[str, list[Object]] = {}
+    found: dict[str, list[v1.EndpointSlice]] = {}
     for item in slices:
         if endpoints := item.get("endpoints"):
             for port in item.get("ports") or ():
@@ -167,7 +167,7 @@ def slices_by_port(slices: Iterable[Object]) -> dict[str, list[Object]]:
     return found
 
 
-def slice_endpoints(slices: Iterable[Object], port_name: str, protocol: str) -> list[Endpoint]:
+def slice_endpoints(slices: Iterable[v1.EndpointSlice], port_name: str, protocol: str) -> list[Endpoint]:
     """All endpoints of one service port, each address once, in a stable order."""
     found: dict[tuple[str, int], Endpoint] = {}
     for item in slices:

@@ -12,11 +12,11 @@ import math
 import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta, quantity, validation_names
+from control_plane.api import meta, quantity, v1, validation_names
 from control_plane.node.kubelet import limits, pod_util, resources
 
 _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
@@ -55,10 +55,10 @@ FileValue = Callable[[str, str, str], str]
 
 
 def make(
-    pod: meta.Object,
-    container: meta.Object,
+    pod: v1.Pod,
+    container: v1.Container,
     facts: Facts,
-    services: Iterable[meta.Object],
+    services: Iterable[v1.Service],
     lookup: Lookup,
     file_value: FileValue,
 ) -> Environment:
@@ -94,9 +94,9 @@ def make(
     return Environment(values, tuple(skipped))
 
 
-def service_environment(services: Iterable[meta.Object], namespace: str, links: bool) -> dict[str, str]:
+def service_environment(services: Iterable[v1.Service], namespace: str, links: bool) -> dict[str, str]:
     """Variables of the namespace's services (``links``), and always of default/kubernetes."""
-    chosen: dict[str, meta.Object] = {}
+    chosen: dict[str, v1.Service] = {}
     for service in services:
         name, home = meta.name_of(service), meta.namespace_of(service)
         master = home == "default" and name == "kubernetes"
@@ -112,7 +112,7 @@ def service_environment(services: Iterable[meta.Object], namespace: str, links: 
     return values
 
 
-def _variables_of(service: meta.Object) -> dict[str, str]:
+def _variables_of(service: v1.Service) -> dict[str, str]:
     spec = service["spec"]
     address, ports = spec["clusterIP"], spec.get("ports") or []
     if not ports:
@@ -139,11 +139,10 @@ def _variable(name: str) -> str:
     return name.replace("-", "_").upper()
 
 
-def _from_source(pod: meta.Object, source: meta.Object, lookup: Lookup, values: dict[str, str]) -> list[str]:
+def _from_source(pod: v1.Pod, source: v1.EnvFromSource, lookup: Lookup, values: dict[str, str]) -> list[str]:
     prefix = source.get("prefix") or ""
     skipped: list[str] = []
-    for field, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
-        reference = source.get(field)
+    for reference, kind in ((source.get("configMapRef"), "ConfigMap"), (source.get("secretRef"), "Secret")):
         if not reference:
             continue
         obj = lookup(kind, reference["name"])
@@ -168,9 +167,9 @@ def data_of(kind: str, obj: meta.Object) -> dict[str, str]:
 
 
 def _value_from(
-    pod: meta.Object,
-    container: meta.Object,
-    source: meta.Object,
+    pod: v1.Pod,
+    container: v1.Container,
+    source: v1.EnvVarSource,
     facts: Facts,
     lookup: Lookup,
     file_value: FileValue,
@@ -185,14 +184,16 @@ def _value_from(
         return resource_value(owner, reference, {**facts.allocatable, **resources.shared_limits(pod)})
     if "fileKeyRef" in source:
         return _from_file(source["fileKeyRef"], file_value)
-    for field, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
-        reference = source.get(field)
-        if reference:
-            return _key_value(pod, kind, reference, lookup)
+    for selector, kind in (
+        (source.get("configMapKeyRef"), "ConfigMap"),
+        (source.get("secretKeyRef"), "Secret"),
+    ):
+        if selector:
+            return _key_value(pod, kind, selector, lookup)
     raise EnvironmentFault(f"environment source {', '.join(source)} is not supported by this kubelet")
 
 
-def _from_file(reference: meta.Object, file_value: FileValue) -> str | None:
+def _from_file(reference: v1.FileKeySelector, file_value: FileValue) -> str | None:
     path, key = reference["path"], reference["key"]
     value = file_value(reference["volumeName"], path, key)
     if not value and not reference.get("optional"):
@@ -200,7 +201,9 @@ def _from_file(reference: meta.Object, file_value: FileValue) -> str | None:
     return value or None
 
 
-def _key_value(pod: meta.Object, kind: str, reference: meta.Object, lookup: Lookup) -> str | None:
+def _key_value(
+    pod: v1.Pod, kind: str, reference: v1.ConfigMapKeySelector | v1.SecretKeySelector, lookup: Lookup
+) -> str | None:
     name, key, optional = reference["name"], reference["key"], reference.get("optional")
     obj = lookup(kind, name)
     if obj is None:
@@ -215,7 +218,7 @@ def _key_value(pod: meta.Object, kind: str, reference: meta.Object, lookup: Look
     return data[key]
 
 
-def field_value(pod: meta.Object, path: str, facts: Facts) -> str:
+def field_value(pod: v1.Pod, path: str, facts: Facts) -> str:
     """A downward API field as text. Raises EnvironmentFault for a path that is not one."""
     subscript = _SUBSCRIPT.match(path)
     if subscript:
@@ -246,10 +249,13 @@ def _format_map(values: Mapping[str, str]) -> str:
     )
 
 
-def resource_value(container: meta.Object, reference: meta.Object, most: Mapping[str, str]) -> str:
+def resource_value(
+    container: v1.Container, reference: v1.ResourceFieldSelector, most: Mapping[str, str]
+) -> str:
     """A request or limit in units of the divisor, rounded up; a missing limit is the ``most`` there is."""
     kind, _, name = str(reference["resource"]).partition(".")
-    amount = ((container.get("resources") or {}).get(kind) or {}).get(name)
+    sides: Mapping[str, Any] = container.get("resources") or {}
+    amount = (sides.get(kind) or {}).get(name)
     if amount is None and kind == "limits":
         amount = most.get(name)
     divisor = str(reference.get("divisor") or "0")

@@ -16,10 +16,11 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import config as kubelet_config
 from control_plane.node.kubelet import (
+    eviction_order,
     eviction_thresholds,
     local_storage,
     machine,
@@ -47,12 +48,12 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     not for a limit of its own.
     """
 
-    active: Callable[[], Sequence[meta.Object]]
+    active: Callable[[], Sequence[v1.Pod]]
     evict: Callable[[str, str, int, bool], None]
-    record: Callable[[meta.Object, str, str, str, str], None]
+    record: Callable[[v1.Pod, str, str, str, str], None]
     record_node: Callable[[str, str, str], None]
     reclaim_disk: Callable[[], Awaitable[None]]
-    disk_usage: Callable[[meta.Object], Mapping[str, local_storage.Used]]
+    disk_usage: Callable[[v1.Pod], Mapping[str, local_storage.Used]]
     running: Callable[[str], Sequence[state.ContainerStatus]]
     on_pressure: Callable[[], None]
 
@@ -194,7 +195,7 @@ class EvictionManager:
         pods = [pod for pod in self._effects.active() if not meta.is_deleting(pod)]
         candidates = [pod for pod in pods if not pod_util.is_critical(pod)]
         usage = {meta.uid_of(pod): self._usage(pod, threshold.signal) for pod in candidates}
-        ranked = eviction_thresholds.rank(candidates, usage, resource)
+        ranked = eviction_order.rank(candidates, usage, resource)
         if not ranked:
             log.warning("the node is low on %s and there is no pod to evict", resource)
             return []
@@ -206,7 +207,7 @@ class EvictionManager:
         grace = _IMMEDIATE if threshold.hard else most if own is None else min(most, int(own))
         return [self._evict(pod, text, grace, threshold.signal)]
 
-    def _usage(self, pod: meta.Object, signal: str) -> int:
+    def _usage(self, pod: v1.Pod, signal: str) -> int:
         """What the pod has of the thing that a signal tells the want of."""
         resource = eviction_thresholds.SIGNALS[signal][1]
         if resource == "memory":
@@ -219,7 +220,7 @@ class EvictionManager:
                 total += used.inodes if resource == "inodes" else used.size
         return total
 
-    def _by_container(self, pod: meta.Object, resource: str) -> dict[str, int]:
+    def _by_container(self, pod: v1.Pod, resource: str) -> dict[str, int]:
         if resource == "ephemeral-storage":
             used = self._effects.disk_usage(pod)
             return {part.partition("/")[2]: one.size for part, one in used.items() if part[:2] == "co"}
@@ -228,20 +229,20 @@ class EvictionManager:
             return {one.name: self._working_set(self._cgroups.reader(name, one.id)) for one in running}
         return {}
 
-    def _read(self, pod: meta.Object) -> Callable[[str, str], str]:
+    def _read(self, pod: v1.Pod) -> Callable[[str, str], str]:
         """(controller, file) of the pod's cgroup to text."""
         if self._cgroups is None:
             return lambda _controller, _file: ""
         return functools.partial(self._cgroups.file, cgroups.pod_name(pod))
 
-    def memory_usage(self, pod: meta.Object) -> int:
+    def memory_usage(self, pod: v1.Pod) -> int:
         """Working set of the pod's cgroup in bytes."""
         return self._working_set(self._read(pod))
 
     def _working_set(self, read: Callable[[str, str], str]) -> int:
         return cgroups.memory(read, self._cgroups is not None and self._cgroups.v2).working_set
 
-    def _evict(self, pod: meta.Object, text: str, grace: int, signal: str) -> str:
+    def _evict(self, pod: v1.Pod, text: str, grace: int, signal: str) -> str:
         metrics.EVICTIONS.labels(signal).inc()
         self._effects.record(pod, "Warning", "Evicted", text, "")
         self._effects.evict(meta.uid_of(pod), text, grace, signal in eviction_thresholds.SIGNALS)
@@ -262,7 +263,7 @@ class EvictionManager:
         return evicted
 
 
-def _has_storage_limit(pod: meta.Object) -> bool:
+def _has_storage_limit(pod: v1.Pod) -> bool:
     if any(
         (volume.get("emptyDir") or {}).get("sizeLimit")
         for volume in pod_util.spec_of(pod).get("volumes") or ()
@@ -271,7 +272,7 @@ def _has_storage_limit(pod: meta.Object) -> bool:
     return any("ephemeral-storage" in resources.container_limits(one) for one in pod_util.all_containers(pod))
 
 
-def storage_violation(pod: meta.Object, usage: Mapping[str, local_storage.Used]) -> tuple[str, str] | None:
+def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.Used]) -> tuple[str, str] | None:
     """Signal and message of the limit that the pod is over; ``usage`` as ``LocalStorage`` has it."""
 
     def used(part: str) -> int:

@@ -5,16 +5,16 @@ Source: kubernetes pkg/kubelet/eviction/{helpers,types}.go.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from fractions import Fraction
 from typing import Final
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.duration import parse_duration
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util
 
 SIGNALS: Final[Mapping[str, tuple[str, str]]] = {
     "memory.available": ("MemoryPressure", "memory"),
@@ -124,26 +124,6 @@ def met(
     return tuple(crossed)
 
 
-def rank(pods: Sequence[meta.Object], usage: Mapping[str, int], resource: str) -> list[meta.Object]:
-    """The first goes first: those above their request, then by priority, then by how far above.
-
-    ``usage`` of what is scarce, by uid. Nobody requests processes or inodes: of processes the priority alone
-    comes before the number.
-    """
-
-    def key(pod: meta.Object) -> tuple[bool, int, int]:
-        used, request = usage.get(meta.uid_of(pod), 0), pod_request(pod, resource)
-        within = resource != "pids" and used <= request
-        return within, int(pod_util.spec_of(pod).get("priority") or 0), request - used
-
-    return sorted(pods, key=key)
-
-
-def pod_request(pod: meta.Object, name: str) -> int:
-    amount = resources.pod_requests(pod).get(name)
-    return resources.whole(amount) if amount is not None else 0
-
-
 def message(resource: str, threshold: Threshold, seen: Observation) -> str:
     text = f"The node was low on resource: {resource}. "
     limit = threshold.limit(seen.capacity)
@@ -151,7 +131,7 @@ def message(resource: str, threshold: Threshold, seen: Observation) -> str:
     return f"{text}Threshold quantity: {amounts[0]}, available: {amounts[1]}. "
 
 
-def offenders(pod: meta.Object, resource: str, usage: Mapping[str, int]) -> str:
+def offenders(pod: v1.Pod, resource: str, usage: Mapping[str, int]) -> str:
     """Names the containers that use more than they request."""
     text = ""
     for container in pod_util.containers(pod):

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from fractions import Fraction
 from typing import Final
 
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.node.kubelet import pod_util, resources
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
@@ -18,7 +18,7 @@ _PREFIX: Final = "hugepages-"
 _UNITS: Final = ("KB", "MB", "GB")
 
 
-def limits(container: meta.Object, machine: Mapping[str, int]) -> list[cri.HugepageLimit]:
+def limits(container: v1.Container, machine: Mapping[str, int]) -> list[cri.HugepageLimit]:
     """Of all sizes: what a container does not ask for it cannot take."""
     asked = resources.container_limits(container)
     return [
@@ -35,7 +35,7 @@ def _kernel_name(resource: str) -> str:
     return f"{size}{_UNITS[unit]}"
 
 
-def page_size(pod: meta.Object, medium: str) -> int:
+def page_size(pod: v1.Pod, medium: str) -> int:
     """Bytes, for an emptyDir whose medium is ``HugePages`` or ``HugePages-<size>``.
 
     Raises ValueError: the pod does not ask for such pages, or for several sizes.

@@ -6,21 +6,23 @@ Source: kubernetes pkg/kubelet/config/apiserver.go, pkg/kubelet/kubelet.go (NewM
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
-from control_plane.api import resources
+from control_plane.api import resources, v1
 from control_plane.client import informer, rest
 
 
 class Informers(msgspec.Struct, frozen=True):
-    pods: informer.Informer
-    node: informer.Informer
-    services: informer.Informer
+    pods: informer.Informer[v1.Pod]
+    node: informer.Informer[v1.Node]
+    services: informer.Informer[v1.Service]
     runtime_classes: informer.Informer
     csi_drivers: informer.Informer
 
     @property
-    def all(self) -> tuple[informer.Informer, ...]:
+    def all(self) -> tuple[informer.Informer[Any], ...]:
         return self.pods, self.node, self.services, self.runtime_classes, self.csi_drivers
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import pod_util
@@ -60,7 +60,7 @@ class LocalStorage:
         clock: Clock,
         *,
         log_root: str,
-        pods: Callable[[], Sequence[meta.Object]],
+        pods: Callable[[], Sequence[v1.Pod]],
         pod_dir: Callable[[str], str],
     ) -> None:
         self._runtime = runtime
@@ -76,7 +76,7 @@ class LocalStorage:
             await self.measure()
             await self._clock.sleep(_SECONDS)
 
-    def of(self, pod: meta.Object) -> Mapping[str, Used]:
+    def of(self, pod: v1.Pod) -> Mapping[str, Used]:
         """By ``volume/<name>``, ``container/<name>`` and ``logs``, as last measured."""
         return self._used.get(meta.uid_of(pod), {})
 
@@ -101,7 +101,7 @@ class LocalStorage:
         self._used = measured
         self._measured_at = self._clock.monotonic()
 
-    def _paths(self, pod: meta.Object) -> dict[str, str]:
+    def _paths(self, pod: v1.Pod) -> dict[str, str]:
         volumes = os.path.join(self._pod_dir(meta.uid_of(pod)), "volumes", "kubernetes.io~empty-dir")
         paths = {
             f"volume/{volume['name']}": os.path.join(volumes, volume["name"])

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from fractions import Fraction
 from typing import Final, NamedTuple
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import pod_util, resources
 
 _PAGE: Final = 4096
@@ -23,12 +23,12 @@ class Protection(NamedTuple):
     low: int
 
 
-def _request(container: meta.Object) -> int:
+def _request(container: v1.Container) -> int:
     return resources.whole(resources.container_requests(container).get("memory", Fraction(0)))
 
 
 def of_container(
-    pod: meta.Object, container: meta.Object, *, factor: float | None, tiered: bool, allocatable: int
+    pod: v1.Pod, container: v1.Container, *, factor: float | None, tiered: bool, allocatable: int
 ) -> dict[str, str]:
     """Control files. ``factor``: where between request and limit it is slowed down, None for never;
     ``allocatable``: the node's memory for pods, for containers without a limit."""
@@ -49,12 +49,12 @@ def of_container(
     return found
 
 
-def of_pod(pod: meta.Object) -> Protection:
+def of_pod(pod: v1.Pod) -> Protection:
     request = resources.whole(resources.pod_requests(pod).get("memory", Fraction(0)))
     return Protection(request, 0) if pod_util.qos_class(pod) == "Guaranteed" else Protection(0, request)
 
 
-def of_all(pods: Iterable[meta.Object]) -> Protection:
+def of_all(pods: Iterable[v1.Pod]) -> Protection:
     """What the cgroups above those of pods need, as nobody is protected more than what it lies in."""
     found = [of_pod(pod) for pod in pods]
     return Protection(sum(one.least for one in found), sum(one.low for one in found))

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from control_plane.api import meta, resources
+from control_plane.api import meta, resources, v1
 from control_plane.client import informer, rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.volumes import payload
@@ -54,7 +54,7 @@ class ObjectCache:
         self._on_change = on_change
         self._entries: dict[Reference, _Entry] = {}
 
-    def register(self, pod: meta.Object) -> None:
+    def register(self, pod: v1.Pod) -> None:
         """Starts to watch what the pod refers to; calling it again after a change of the pod is right."""
         uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
         wanted = {(kind, namespace, name) for kind, name in payload.references(pod)}

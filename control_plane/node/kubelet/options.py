@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
+from control_plane.api import v1
 from control_plane.component_base import configfile, flags
 from control_plane.component_base.flag_tables import kubelet as command_line
 from control_plane.node.kubelet import config, cpuset
@@ -30,7 +31,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     root_dir: str = "/var/lib/kubelet"
     node_ips: tuple[str, ...] = ()
     node_labels: dict[str, str] = {}
-    taints: tuple[dict[str, Any], ...] = ()
+    taints: tuple[v1.Taint, ...] = ()
     external_cloud: bool = False
     legacy_container_hash: bool = False
     flags: dict[str, str] = {}
@@ -144,7 +145,7 @@ def build(values: flags.Values) -> Options:
         root_dir=os.path.abspath(values.string("root-dir")),
         node_ips=values.strings("node-ip"),
         node_labels=values.mapping("node-labels"),
-        taints=tuple(taints),
+        taints=cast("tuple[v1.Taint, ...]", tuple(taints)),
         legacy_container_hash=values.boolean("legacy-container-hash"),
         external_cloud=values.string("cloud-provider") == "external",
         credential_providers=provider_config.load(providers, programs) if providers or programs else (),

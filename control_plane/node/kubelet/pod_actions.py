@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
@@ -79,7 +79,7 @@ class _InitPlan(msgspec.Struct, frozen=True, kw_only=True):
     kill: tuple[Kill, ...] = ()
 
 
-def sandbox_changed(pod: meta.Object, status: PodRuntimeStatus) -> tuple[bool, int, str]:
+def sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[bool, int, str]:
     """Whether a new sandbox is needed, the attempt number of the one to use, the id of the present one."""
     if not status.sandboxes:
         return True, 0, ""
@@ -94,7 +94,7 @@ def sandbox_changed(pod: meta.Object, status: PodRuntimeStatus) -> tuple[bool, i
     return False, newest.attempt, newest.id
 
 
-def should_restart(pod: meta.Object, container: meta.Object, status: ContainerStatus | None) -> bool:
+def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
     """Whether a main container that does not run should be started."""
     if meta.is_deleting(pod):
         return False
@@ -105,7 +105,7 @@ def should_restart(pod: meta.Object, container: meta.Object, status: ContainerSt
     return pod_util.restarts_after(pod, container, status.exit_code)
 
 
-def restart_askers(pod: meta.Object, status: PodRuntimeStatus) -> set[str]:
+def restart_askers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
     """Containers whose exit asks, by a rule of theirs, for a new start of all (KEP-5532)."""
     found = set()
     for container in (*pod_util.init_containers(pod), *pod_util.containers(pod)):
@@ -117,7 +117,7 @@ def restart_askers(pod: meta.Object, status: PodRuntimeStatus) -> set[str]:
     return found
 
 
-def compute(pod: meta.Object, status: PodRuntimeStatus, health: Health) -> PodActions:
+def compute(pod: v1.Pod, status: PodRuntimeStatus, health: Health) -> PodActions:
     """What to do now for a pod that shall run."""
     if restart_askers(pod, status):
         return PodActions(restart_all=True)
@@ -152,9 +152,7 @@ def compute(pod: meta.Object, status: PodRuntimeStatus, health: Health) -> PodAc
     )
 
 
-def _with_new_sandbox(
-    pod: meta.Object, status: PodRuntimeStatus, attempt: int, sandbox_id: str
-) -> PodActions:
+def _with_new_sandbox(pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandbox_id: str) -> PodActions:
     nothing = PodActions(kill_pod=True, sandbox_id=sandbox_id, attempt=attempt)
     if pod_util.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
         return nothing
@@ -176,7 +174,7 @@ def _with_new_sandbox(
     )
 
 
-def _stays_ended(pod: meta.Object, container: meta.Object, status: ContainerStatus | None) -> bool:
+def _stays_ended(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
     """A container that has done its work under OnFailure (or its own Never) does not run again in a new
     sandbox.
     """
@@ -186,7 +184,7 @@ def _stays_ended(pod: meta.Object, container: meta.Object, status: ContainerStat
 
 
 def _plan_main(
-    pod: meta.Object, status: PodRuntimeStatus, health: Health
+    pod: v1.Pod, status: PodRuntimeStatus, health: Health
 ) -> tuple[tuple[str, ...], list[Kill], int]:
     starts: list[str] = []
     kills: list[Kill] = []
@@ -215,7 +213,7 @@ def _plan_main(
 
 
 def _sick(
-    pod: meta.Object, container: meta.Object, current: ContainerStatus, health: Health
+    pod: v1.Pod, container: v1.Container, current: ContainerStatus, health: Health
 ) -> tuple[Kill | None, bool]:
     """Why a running main container must be killed, and whether it then starts again."""
     name = container["name"]
@@ -232,7 +230,7 @@ def _sick(
     return None, restart
 
 
-def is_initialized(pod: meta.Object, status: PodRuntimeStatus) -> bool:
+def is_initialized(pod: v1.Pod, status: PodRuntimeStatus) -> bool:
     """Whether a main container has been made in the present sandbox: then init containers are over."""
     sandbox_id = status.sandboxes[0].id if status.sandboxes else ""
     mains = {container["name"] for container in pod_util.containers(pod)}
@@ -244,7 +242,7 @@ def is_initialized(pod: meta.Object, status: PodRuntimeStatus) -> bool:
     )
 
 
-def _plan_init(pod: meta.Object, status: PodRuntimeStatus, health: Health, sandbox_id: str) -> _InitPlan:
+def _plan_init(pod: v1.Pod, status: PodRuntimeStatus, health: Health, sandbox_id: str) -> _InitPlan:
     inits = pod_util.init_containers(pod)
     if not inits:
         return _InitPlan(initialized=True)
@@ -297,7 +295,7 @@ def _plan_init(pod: meta.Object, status: PodRuntimeStatus, health: Health, sandb
     return _InitPlan(initialized=True, start=tuple(starts), kill=tuple(kills))
 
 
-def _init_container(pod: meta.Object, container: meta.Object, current: ContainerStatus) -> str:
+def _init_container(pod: v1.Pod, container: v1.Container, current: ContainerStatus) -> str:
     """done, wait, again or failed."""
     if current.state is State.RUNNING:
         return "wait"
@@ -309,7 +307,7 @@ def _init_container(pod: meta.Object, container: meta.Object, current: Container
 
 
 def _sidecar(
-    container: meta.Object, current: ContainerStatus | None, health: Health
+    container: v1.Container, current: ContainerStatus | None, health: Health
 ) -> tuple[Kill | None, bool]:
     name = container["name"]
     if current is None or current.state in (State.EXITED, State.CREATED):
@@ -329,7 +327,7 @@ def _sidecar(
     return None, False
 
 
-def _sidecar_started(container: meta.Object, current: ContainerStatus, health: Health) -> bool:
+def _sidecar_started(container: v1.Container, current: ContainerStatus, health: Health) -> bool:
     if current.state is not State.RUNNING:
         return False
     return not container.get("startupProbe") or health.startup.get(current.id) is True

@@ -13,13 +13,13 @@ import asyncio
 import base64
 import logging
 import random
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 import msgspec
 from prometheus_client import Gauge
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import informer, rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.certificates import keys, pem
@@ -39,7 +39,7 @@ _STATES: Final = Gauge(
     ["signer_name", "state"],
 )
 
-Record = Callable[[meta.Object, str, str, str, str], None]
+Record = Callable[[v1.Pod, str, str, str, str], None]
 
 
 class Credentials(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,7 +123,7 @@ class PodCertificates:
         clock: Clock,
         *,
         node_name: str,
-        node: Callable[[], meta.Object | None],
+        node: Callable[[], v1.Node | None],
         wake: Callable[[set[str]], None],
         record: Record,
     ) -> None:
@@ -144,7 +144,7 @@ class PodCertificates:
         self._sources: dict[tuple[str, str, int], _Source] = {}
 
     async def credentials(
-        self, pod: meta.Object, volume: str, index: int, source: Mapping[str, Any]
+        self, pod: v1.Pod, volume: str, index: int, source: v1.PodCertificateProjection
     ) -> Credentials:
         """Of the podCertificate ``source`` that stands at ``index`` in a projected volume.
 
@@ -160,7 +160,7 @@ class PodCertificates:
             self._measure(now)
 
     async def _proceed(
-        self, pod: meta.Object, source: Mapping[str, Any], state: _Source, now: float
+        self, pod: v1.Pod, source: v1.PodCertificateProjection, state: _Source, now: float
     ) -> Credentials:
         if state.pending is not None:
             self._look(pod, state, state.pending, now)
@@ -193,7 +193,7 @@ class PodCertificates:
         except TimeoutError as error:
             raise VolumeError("PodCertificateRequest informer has not yet synced") from error
 
-    def _look(self, pod: meta.Object, state: _Source, pending: _Pending, now: float) -> None:
+    def _look(self, pod: v1.Pod, state: _Source, pending: _Pending, now: float) -> None:
         """Takes over what the signer has answered."""
         request = self._requests.lister.get(pending.name, meta.namespace_of(pod))
         if request is None:
@@ -210,7 +210,7 @@ class PodCertificates:
                 self._record(pod, "Warning", kind, text, "")
                 state.refusal, state.pending = refusal, None
 
-    async def _ask(self, pod: meta.Object, source: Mapping[str, Any], now: float) -> _Pending:
+    async def _ask(self, pod: v1.Pod, source: v1.PodCertificateProjection, now: float) -> _Pending:
         """Makes a key and a request. Raises StatusError, Unavailable, KeyFault."""
         namespace = meta.namespace_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final, cast
 
-from control_plane.api import meta, qos, resource_claims
+from control_plane.api import meta, qos, resource_claims, v1
 from control_plane.node.kubelet import limits
 
 CONFIG_SOURCE: Final = "kubernetes.io/config.source"
@@ -20,34 +20,46 @@ CONFIG_SEEN: Final = "kubernetes.io/config.seen"
 SYSTEM_CRITICAL_PRIORITY: Final = 2_000_000_000
 
 
-def spec_of(pod: meta.Object) -> dict[str, Any]:
-    spec: dict[str, Any] = pod.get("spec") or {}
-    return spec
+def spec_of(pod: v1.Pod) -> v1.PodSpec:
+    return pod.get("spec") or {}
 
 
-def containers(pod: meta.Object) -> list[meta.Object]:
+def containers(pod: v1.Pod) -> list[v1.Container]:
     return spec_of(pod).get("containers") or []
 
 
-def init_containers(pod: meta.Object) -> list[meta.Object]:
+def init_containers(pod: v1.Pod) -> list[v1.Container]:
     return spec_of(pod).get("initContainers") or []
 
 
-def ephemeral_containers(pod: meta.Object) -> list[meta.Object]:
-    return spec_of(pod).get("ephemeralContainers") or []
+def ephemeral_containers(pod: v1.Pod) -> list[v1.Container]:
+    # An EphemeralContainer has every field of a Container.
+    return cast("list[v1.Container]", spec_of(pod).get("ephemeralContainers") or [])
 
 
-def all_containers(pod: meta.Object) -> Iterator[meta.Object]:
+def all_containers(pod: v1.Pod) -> Iterator[v1.Container]:
     yield from init_containers(pod)
     yield from containers(pod)
     yield from ephemeral_containers(pod)
 
 
-def find_container(pod: meta.Object, name: str) -> meta.Object | None:
+def find_container(pod: v1.Pod, name: str) -> v1.Container | None:
     return next((container for container in all_containers(pod) if container["name"] == name), None)
 
 
-def field_path(pod: meta.Object, name: str) -> str:
+def find_container_status(status: v1.PodStatus, name: str) -> v1.ContainerStatus | None:
+    for statuses in (
+        status.get("containerStatuses"),
+        status.get("initContainerStatuses"),
+        status.get("ephemeralContainerStatuses"),
+    ):
+        for one in statuses or ():
+            if one.get("name") == name:
+                return one
+    return None
+
+
+def field_path(pod: v1.Pod, name: str) -> str:
     """``spec.containers{name}``, for the events of one container."""
     fields = (
         ("containers", containers(pod)),
@@ -60,54 +72,52 @@ def field_path(pod: meta.Object, name: str) -> str:
     return ""
 
 
-def back_off_text(pod: meta.Object, container: str, seconds: float) -> str:
+def back_off_text(pod: v1.Pod, container: str, seconds: float) -> str:
     """Why a container that crashed does not run yet."""
     minutes, rest = divmod(int(seconds), 60)
     delay = f"{minutes}m{rest}s" if minutes else f"{rest}s"
     return f"back-off {delay} restarting failed container={container} pod={display(pod)}"
 
 
-def without_claimed(pod: meta.Object) -> meta.Object:
+def without_claimed(pod: v1.Pod) -> v1.Pod:
     """A pod that does not ask for the extended resources that a claim of devices stands for."""
     if not resource_claims.extended_claim_name(pod):
         return pod
 
-    def less(container: meta.Object) -> meta.Object:
+    def less(container: v1.Container) -> v1.Container:
         claimed = resource_claims.claimed_resources(pod, container["name"])
-        amounts = {
-            field: {name: amount for name, amount in some.items() if name not in claimed}
-            for field, some in (container.get("resources") or {}).items()
-            if field in ("requests", "limits")
-        }
-        return {**container, "resources": {**(container.get("resources") or {}), **amounts}}
+        own = (container.get("resources") or {}).copy()
+        for side in ("requests", "limits"):
+            if side in own:
+                own[side] = {name: amount for name, amount in own[side].items() if name not in claimed}
+        return {**container, "resources": own}
 
-    changed = {
-        field: [less(one) for one in pod["spec"][field]]
-        for field in ("containers", "initContainers")
-        if pod["spec"].get(field)
-    }
-    return {**pod, "spec": {**pod["spec"], **changed}}
+    spec = pod["spec"].copy()
+    for field in ("containers", "initContainers"):
+        if spec.get(field):
+            spec[field] = [less(one) for one in spec[field]]
+    return {**pod, "spec": spec}
 
 
-def is_sidecar(container: meta.Object) -> bool:
+def is_sidecar(container: v1.Container) -> bool:
     """An init container that keeps running beside the main ones."""
     return container.get("restartPolicy") == "Always"
 
 
-def lasting_containers(pod: meta.Object) -> list[meta.Object]:
+def lasting_containers(pod: v1.Pod) -> list[v1.Container]:
     """Those that run as long as the pod does: main containers, then sidecars."""
     return [*containers(pod), *filter(is_sidecar, init_containers(pod))]
 
 
-def is_host_network(pod: meta.Object) -> bool:
+def is_host_network(pod: v1.Pod) -> bool:
     return bool(spec_of(pod).get("hostNetwork"))
 
 
-def restart_policy(pod: meta.Object) -> str:
+def restart_policy(pod: v1.Pod) -> str:
     return spec_of(pod).get("restartPolicy") or "Always"
 
 
-def restart_action(container: meta.Object, exit_code: int) -> str | None:
+def restart_action(container: v1.Container, exit_code: int) -> str | None:
     """``Restart`` or ``RestartAllContainers`` when one of the container's rules speaks of that exit code."""
     for rule in container.get("restartPolicyRules") or ():
         codes = rule.get("exitCodes") or {}
@@ -117,7 +127,7 @@ def restart_action(container: meta.Object, exit_code: int) -> str | None:
     return None
 
 
-def may_restart_all(pod: meta.Object) -> bool:
+def may_restart_all(pod: v1.Pod) -> bool:
     return any(
         rule.get("action") == "RestartAllContainers"
         for container in (*init_containers(pod), *containers(pod))
@@ -125,7 +135,7 @@ def may_restart_all(pod: meta.Object) -> bool:
     )
 
 
-def restarts_after(pod: meta.Object, container: meta.Object, exit_code: int) -> bool:
+def restarts_after(pod: v1.Pod, container: v1.Container, exit_code: int) -> bool:
     """Whether a main container that ended with ``exit_code`` runs again.
 
     Its rules, its policy, then the pod's.
@@ -138,45 +148,45 @@ def restarts_after(pod: meta.Object, container: meta.Object, exit_code: int) -> 
     return policy != "OnFailure" or exit_code != 0
 
 
-def is_static(pod: meta.Object) -> bool:
+def is_static(pod: v1.Pod) -> bool:
     source = meta.annotations_of(pod).get(CONFIG_SOURCE)
     return source is not None and source != "api"
 
 
-def is_mirror(pod: meta.Object) -> bool:
+def is_mirror(pod: v1.Pod) -> bool:
     return CONFIG_MIRROR in meta.annotations_of(pod)
 
 
-def is_critical(pod: meta.Object) -> bool:
+def is_critical(pod: v1.Pod) -> bool:
     if is_static(pod) or is_mirror(pod):
         return True
     return int(spec_of(pod).get("priority") or 0) >= SYSTEM_CRITICAL_PRIORITY
 
 
-def full_name(pod: meta.Object) -> str:
+def full_name(pod: v1.Pod) -> str:
     """``<name>_<namespace>``: how static pods and their mirrors are matched."""
     return f"{meta.name_of(pod)}_{meta.namespace_of(pod)}"
 
 
-def display(pod: meta.Object) -> str:
+def display(pod: v1.Pod) -> str:
     return f"{meta.name_of(pod)}_{meta.namespace_of(pod)}({meta.uid_of(pod)})"
 
 
-def phase(pod: meta.Object) -> str:
+def phase(pod: v1.Pod) -> str:
     return (pod.get("status") or {}).get("phase") or ""
 
 
-def is_terminal(pod: meta.Object) -> bool:
+def is_terminal(pod: v1.Pod) -> bool:
     return phase(pod) in ("Succeeded", "Failed")
 
 
-def has_privileged(pod: meta.Object) -> bool:
+def has_privileged(pod: v1.Pod) -> bool:
     return any(
         (container.get("securityContext") or {}).get("privileged") for container in all_containers(pod)
     )
 
 
-def qos_class(pod: meta.Object) -> str:
+def qos_class(pod: v1.Pod) -> str:
     """Guaranteed, Burstable or BestEffort by cpu and memory of all containers."""
     known = (pod.get("status") or {}).get("qosClass")
     if known:

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Any
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, meta, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_certificates, tokens, trust_bundles
@@ -29,21 +28,21 @@ class Projections:
         self._certificates = certificates
 
     async def texts(
-        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+        self, pod: v1.Pod, volume: str, index: int, part: v1.VolumeProjection
     ) -> Mapping[str, str] | None:
         """Files by path of the part at ``index`` of a projected volume; None for a part of another kind.
 
         Raises VolumeError.
         """
         if part.get("serviceAccountToken"):
-            source = part["serviceAccountToken"]
+            token = part["serviceAccountToken"]
             try:
-                return {source["path"]: (await self._tokens.token(pod, source)).value}
+                return {token["path"]: (await self._tokens.token(pod, token)).value}
             except (errors.StatusError, rest.Unavailable) as error:
                 raise payload.VolumeError(f"failed to fetch token: {error}") from error
         if part.get("clusterTrustBundle"):
-            source = part["clusterTrustBundle"]
-            return {source["path"]: await self._bundles.anchors(meta.uid_of(pod), source)}
+            bundle = part["clusterTrustBundle"]
+            return {bundle["path"]: await self._bundles.anchors(meta.uid_of(pod), bundle)}
         if part.get("podCertificate"):
             source = part["podCertificate"]
             found = await self._certificates.credentials(pod, volume, index, source)
@@ -62,7 +61,7 @@ def build(
     token_manager: tokens.TokenManager,
     *,
     node_name: str,
-    node: Callable[[], meta.Object | None],
+    node: Callable[[], v1.Node | None],
     wake: Callable[[set[str]], None],
     record: pod_certificates.Record,
 ) -> Projections:

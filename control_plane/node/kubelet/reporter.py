@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.client import events
 
 log = logging.getLogger(__name__)
@@ -21,13 +21,13 @@ class Reporter:
         self,
         recorder: events.EventRecorder | None,
         node_name: str,
-        target: Callable[[meta.Object], meta.Object | None],
+        target: Callable[[v1.Pod], v1.Pod | None],
     ) -> None:
         self._recorder = recorder
         self._node_name = node_name
         self._target = target
 
-    def pod(self, pod: meta.Object, kind: str, reason: str, message: str, field: str) -> None:
+    def pod(self, pod: v1.Pod, kind: str, reason: str, message: str, field: str) -> None:
         """About a pod (about its mirror, for a static one)."""
         if self._recorder is None:
             log.info("%s %s/%s: %s: %s", kind, meta.namespace_of(pod), meta.name_of(pod), reason, message)

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from fractions import Fraction
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import meta, quantity, v1
 from control_plane.node.kubelet import pod_util
 
 MIN_SHARES: Final = 2
@@ -58,23 +58,23 @@ def _parsed(amounts: Mapping[str, str] | None) -> dict[str, Fraction]:
     return {name: quantity.parse(text) for name, text in (amounts or {}).items()}
 
 
-def container_requests(container: meta.Object) -> dict[str, Fraction]:
+def container_requests(container: v1.Container) -> dict[str, Fraction]:
     """Requests, where a limit without a request counts as one."""
     resources = container.get("resources") or {}
     return _parsed({**(resources.get("limits") or {}), **(resources.get("requests") or {})})
 
 
-def container_limits(container: meta.Object) -> dict[str, Fraction]:
+def container_limits(container: v1.Container) -> dict[str, Fraction]:
     return _parsed((container.get("resources") or {}).get("limits"))
 
 
-def shared_limits(pod: meta.Object) -> dict[str, str]:
+def shared_limits(pod: v1.Pod) -> dict[str, str]:
     """What the pod's containers may use together, where the pod says so as a whole."""
     limits: dict[str, str] = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
     return {name: amount for name, amount in limits.items() if quantity.parse(amount)}
 
 
-def effective(pod: meta.Object, own: meta.Object) -> meta.Object:
+def effective(pod: v1.Pod, own: v1.ResourceRequirements) -> v1.ResourceRequirements:
     """A container's resources, with the pod's limits where it has none: the kernel wants one for each."""
     shared = shared_limits(pod)
     if not shared:
@@ -94,7 +94,7 @@ def _maximum(total: dict[str, Fraction], other: Amounts) -> None:
             total[name] = amount
 
 
-def _aggregate(pod: meta.Object, of: str) -> dict[str, Fraction]:
+def _aggregate(pod: v1.Pod, of: Literal["requests", "limits"]) -> dict[str, Fraction]:
     read = container_requests if of == "requests" else container_limits
     total: dict[str, Fraction] = {}
     for container in pod_util.containers(pod):
@@ -118,7 +118,7 @@ def _aggregate(pod: meta.Object, of: str) -> dict[str, Fraction]:
     return total
 
 
-def pod_requests(pod: meta.Object) -> dict[str, Fraction]:
+def pod_requests(pod: v1.Pod) -> dict[str, Fraction]:
     """What the pod counts for on its node.
 
     The larger of its main containers and its init phase, plus overhead.
@@ -126,7 +126,7 @@ def pod_requests(pod: meta.Object) -> dict[str, Fraction]:
     return _aggregate(pod, "requests")
 
 
-def pod_limits(pod: meta.Object) -> dict[str, Fraction]:
+def pod_limits(pod: v1.Pod) -> dict[str, Fraction]:
     return _aggregate(pod, "limits")
 
 
@@ -139,7 +139,7 @@ def whole(amount: Fraction) -> int:
 
 
 def pod_cgroup_limits(
-    pod: meta.Object, *, enforce_cpu: bool, pids: int = -1, period: int = QUOTA_PERIOD
+    pod: v1.Pod, *, enforce_cpu: bool, pids: int = -1, period: int = QUOTA_PERIOD
 ) -> CgroupLimits:
     """Limits of the pod's own cgroup: a limit holds only where every container has one."""
     requests, limits = pod_requests(pod), pod_limits(pod)
@@ -174,7 +174,7 @@ def room_for(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
     )
 
 
-def burstable_shares(pods: Iterable[meta.Object]) -> int:
+def burstable_shares(pods: Iterable[v1.Pod]) -> int:
     """CPU shares of the burstable class: the sum of what its pods request."""
     total = Fraction(0)
     for pod in pods:
@@ -183,7 +183,7 @@ def burstable_shares(pods: Iterable[meta.Object]) -> int:
     return cpu_shares(milli(total))
 
 
-def oom_score_adj(pod: meta.Object, container: meta.Object, memory_capacity: int) -> int:
+def oom_score_adj(pod: v1.Pod, container: v1.Container, memory_capacity: int) -> int:
     """How readily the kernel kills the container.
 
     Guaranteed pods and those critical to the node last, best-effort ones first; a sidecar never before all
@@ -201,17 +201,17 @@ def oom_score_adj(pod: meta.Object, container: meta.Object, memory_capacity: int
     return max(1000 + GUARANTEED_OOM, min(score, BEST_EFFORT_OOM - 1))
 
 
-def _memory_request(container: meta.Object) -> int:
+def _memory_request(container: v1.Container) -> int:
     return whole(container_requests(container).get("memory", Fraction(0)))
 
 
-def _unclaimed_memory(pod: meta.Object, container: meta.Object) -> int:
+def _unclaimed_memory(pod: v1.Pod, container: v1.Container) -> int:
     """The container's part of what the pod asks for as a whole and no container does."""
     spec, inits = pod_util.spec_of(pod), pod_util.init_containers(pod)
     wanted = _parsed((spec.get("resources") or {}).get("requests")).get("memory")
     if not wanted:
         return 0
-    bare = {key: value for key, value in spec.items() if key not in ("resources", "overhead")}
+    bare: v1.PodSpec = {**spec, "resources": {}, "overhead": {}}
     left = wanted - pod_requests({"spec": bare}).get("memory", Fraction(0))
     beside = len(pod_util.lasting_containers(pod))
     if container in inits and not pod_util.is_sidecar(container):
@@ -224,7 +224,7 @@ def qos_cgroup(qos: str) -> tuple[str, ...]:
     return ("kubepods",) if qos == "Guaranteed" else ("kubepods", qos.lower())
 
 
-def pod_cgroup(pod: meta.Object) -> tuple[str, ...]:
+def pod_cgroup(pod: v1.Pod) -> tuple[str, ...]:
     return (*qos_cgroup(pod_util.qos_class(pod)), f"pod{meta.uid_of(pod)}")
 
 

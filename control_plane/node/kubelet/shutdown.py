@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration, ShutdownPeriod
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
@@ -42,11 +42,9 @@ def periods(config: KubeletConfiguration) -> tuple[ShutdownPeriod, ...]:
     )
 
 
-def groups(
-    given: Sequence[ShutdownPeriod], pods: Collection[meta.Object]
-) -> list[tuple[int, list[meta.Object]]]:
+def groups(given: Sequence[ShutdownPeriod], pods: Collection[v1.Pod]) -> list[tuple[int, list[v1.Pod]]]:
     """Seconds, and the pods that end within them: those from a priority on, below the next one."""
-    found: list[tuple[int, list[meta.Object]]] = [(one.shutdown_grace_period_seconds, []) for one in given]
+    found: list[tuple[int, list[v1.Pod]]] = [(one.shutdown_grace_period_seconds, []) for one in given]
     for pod in pods:
         priority = int(pod_util.spec_of(pod).get("priority") or 0)
         reached = sum(one.priority <= priority for one in given)
@@ -72,7 +70,7 @@ class Shutdown:
         given: Sequence[ShutdownPeriod],
         clock: Clock,
         *,
-        active: Callable[[], Collection[meta.Object]],
+        active: Callable[[], Collection[v1.Pod]],
         end: End,
         gone: Callable[[Collection[str]], bool],
         changed: Callable[[], None],

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from fractions import Fraction
 from typing import NamedTuple
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import machine, pod_util, resources
 
 
@@ -21,7 +21,7 @@ class Swap(NamedTuple):
     available: int
 
 
-def limit(pod: meta.Object, container: meta.Object, memory: int, swap: int) -> int:
+def limit(pod: v1.Pod, container: v1.Container, memory: int, swap: int) -> int:
     """With LimitedSwap: a container's share of the machine's swap is its request's share of the memory.
 
     None for pods that are Guaranteed, BestEffort or critical, nor where the request is the limit.

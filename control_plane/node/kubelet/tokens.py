@@ -7,12 +7,11 @@ Source: kubernetes pkg/kubelet/token/token_manager.go.
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 
@@ -42,7 +41,7 @@ class TokenManager:
         self._clock = clock
         self._cache: dict[tuple[str, str, tuple[str, ...], int], Token] = {}
 
-    async def token(self, pod: meta.Object, source: Mapping[str, Any]) -> Token:
+    async def token(self, pod: v1.Pod, source: v1.ServiceAccountTokenProjection) -> Token:
         """Raises StatusError or Unavailable when there is no valid token and none can be had."""
         uid = meta.uid_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"

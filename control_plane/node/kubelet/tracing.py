@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import tracing
 from control_plane.component_base.kubelet_configuration import Tracing
 from control_plane.lib.grpc.channel import Metadata
@@ -30,7 +30,7 @@ class Spans:
         self._tracer = provider.get_tracer("k8s.io/kubernetes/pkg/kubelet") if provider else None
 
     @contextlib.contextmanager
-    def pod(self, name: str, pod: meta.Object, update_type: str = "") -> Iterator[None]:
+    def pod(self, name: str, pod: v1.Pod, update_type: str = "") -> Iterator[None]:
         """Around a piece of work for a pod."""
         if self._tracer is None:
             yield

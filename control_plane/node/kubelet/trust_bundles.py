@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Final
 
-from control_plane.api import meta, resources, selectors
+from control_plane.api import meta, resources, selectors, v1
 from control_plane.client import informer, rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.certificates import pem
@@ -22,7 +22,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 _SYNC_SECONDS: Final = 10.0
 
 
-def choose(source: Mapping[str, Any], bundles: Iterable[meta.Object]) -> list[meta.Object]:
+def choose(source: v1.ClusterTrustBundleProjection, bundles: Iterable[meta.Object]) -> list[meta.Object]:
     """The bundles that a clusterTrustBundle source means: one by name, or a signer's with certain labels.
 
     No selector matches nothing, an empty one everything. Raises VolumeError: none, and it is not optional.
@@ -68,7 +68,7 @@ class TrustBundles:
         self._users: set[str] = set()
         self._salt = secrets.token_bytes(16)
 
-    async def anchors(self, uid: str, source: Mapping[str, Any]) -> str:
+    async def anchors(self, uid: str, source: v1.ClusterTrustBundleProjection) -> str:
         """The file of a clusterTrustBundle source in a pod's volume. Raises VolumeError."""
         if self._task is None:
             self._task = self._group.create_task(self._informer.run(), name="watch-clustertrustbundles")

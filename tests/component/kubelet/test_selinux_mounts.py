@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.kubelet.test_selinux import LABEL, LEVEL, machine
+from tests.unit.control_plane.node.kubelet.test_selinux import LABEL, LEVEL, machine
 
 from control_plane.node.kubelet.volumes import manager
 from tests.csi.driver import NodeDriver

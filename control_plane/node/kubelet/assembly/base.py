@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.client import events, rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import informers, machine, reporter, startup, tokens
@@ -62,7 +62,7 @@ class Base(msgspec.Struct, frozen=True, kw_only=True):
     health: RuntimeHealth
     cache: RuntimeCache
 
-    def own_node(self) -> meta.Object | None:
+    def own_node(self) -> v1.Node | None:
         """The Node object as last seen."""
         return self.api.informers.node.lister.get(self.host.options.node_name) if self.api else None
 
@@ -110,6 +110,9 @@ def build(host: Host, client: rest.Client | None, group: asyncio.TaskGroup) -> B
     )
     node_changed = asyncio.Event()
 
+    def own_node() -> v1.Node | None:
+        return api.informers.node.lister.get(options.node_name) if api else None
+
     def health_changed() -> None:
         node_changed.set()
         workers.wake_all()
@@ -124,7 +127,7 @@ def build(host: Host, client: rest.Client | None, group: asyncio.TaskGroup) -> B
         workers=workers,
         report=reporter.Reporter(api.recorder if api else None, options.node_name, mirrors.target),
         node_changed=node_changed,
-        health=RuntimeHealth(runtime, host.identity.version, clock, health_changed),
+        health=RuntimeHealth(runtime, host.identity.version, clock, health_changed, own_node),
         cache=RuntimeCache(
             runtime, clock, workers.wake, host.identity.name, ipv6_first=":" in host.addresses[0]
         ),

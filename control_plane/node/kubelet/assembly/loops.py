@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import watchdog
 from control_plane.node.kubelet.assembly.base import Base
 from control_plane.node.kubelet.assembly.membership import Membership
@@ -26,7 +26,7 @@ from control_plane.node.kubelet.server.pods_api import PodsApi
 _MIRRORS_SECONDS: Final = 5.0
 
 Loops = dict[str, Callable[[], Coroutine[Any, Any, None]]]
-StaticPods = dict[str, dict[str, meta.Object]]
+StaticPods = dict[str, dict[str, v1.Pod]]
 """By the kind of their source, and uid."""
 
 
@@ -104,7 +104,7 @@ async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
 async def _follow_static_pods(base: Base, pods: Pods, source: static.Source, found: StaticPods) -> None:
     """Of what runs already, the mirrors tell how well it does: that is worth a short wait."""
 
-    def tell(own: dict[str, meta.Object]) -> None:
+    def tell(own: dict[str, v1.Pod]) -> None:
         found[source.kind] = own
         pods.manager.static_pods({uid: pod for some in found.values() for uid, pod in some.items()})
 

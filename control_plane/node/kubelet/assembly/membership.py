@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.node import Node
 from control_plane.node.kubelet.certificates.manager import Rotation
@@ -25,7 +25,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
 def build(base: Base, api: ApiServer, csi: CsiPlugin, node: Node, listener: Listener) -> Membership:
     options, config, clock = base.host.options, base.host.options.config, base.host.clock
 
-    def registered(found: meta.Object) -> None:
+    def registered(found: v1.Node) -> None:
         base.mirrors.set_node_uid(meta.uid_of(found))
         csi.node_registered(found)
         base.workers.wake_all()

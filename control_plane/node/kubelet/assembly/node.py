@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.node.kubelet import metrics, placement, pod_util, shutdown
 from control_plane.node.kubelet.assembly.base import Base
@@ -31,7 +31,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     shutdown: shutdown.Shutdown
     facts: NodeFacts
 
-    def admit(self, pod: meta.Object, others: Sequence[meta.Object]) -> admission.Rejection | None:
+    def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         if self.shutdown.now:
             return shutdown.REJECTION
         lacking = admission.lacking(
@@ -42,7 +42,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         spec = pod_util.spec_of(pod)
         return lacking or admission.check(
             # ``prepare`` looks at these.
-            {**pod, "spec": {**spec, "nodeSelector": None, "affinity": None}},
+            {**pod, "spec": {**spec, "nodeSelector": {}, "affinity": {}}},
             self.base.own_node(),
             others,
             self.facts.allocatable(),
@@ -50,10 +50,10 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
             self.base.host.options.config.allowed_unsafe_sysctls,
         )
 
-    async def prepare(self, pod: meta.Object) -> admission.Rejection | None:
+    async def prepare(self, pod: v1.Pod) -> admission.Rejection | None:
         return await self._attracts(pod) or await self._make_room(pod)
 
-    async def _attracts(self, pod: meta.Object) -> admission.Rejection | None:
+    async def _attracts(self, pod: v1.Pod) -> admission.Rejection | None:
         """Whether the node is one that the pod wants. It may have been bound for a label that is so new that
         it has not been heard of here."""
         api, node = self.base.api, self.base.own_node()
@@ -67,7 +67,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         except (errors.StatusError, rest.Unavailable):
             return refusal
 
-    async def _make_room(self, pod: meta.Object) -> admission.Rejection | None:
+    async def _make_room(self, pod: v1.Pod) -> admission.Rejection | None:
         """Ends other pods where a critical one has no room beside them."""
         if not pod_util.is_critical(pod):
             return None
@@ -85,7 +85,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
             await self.base.host.clock.sleep(_LOOK_SECONDS)
         return None
 
-    def fits(self, pod: meta.Object) -> admission.Rejection | None:
+    def fits(self, pod: v1.Pod) -> admission.Rejection | None:
         """Whether there is room for another size of a pod that runs."""
         others = [other for other in self.base.workers.active() if meta.uid_of(other) != meta.uid_of(pod)]
         problem = self.placement.resize_problem(pod)

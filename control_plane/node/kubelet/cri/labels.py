@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 
 POD_NAME: Final = "io.kubernetes.pod.name"
 POD_NAMESPACE: Final = "io.kubernetes.pod.namespace"
@@ -26,7 +26,7 @@ POD_DELETION_GRACE: Final = "io.kubernetes.pod.deletionGracePeriod"
 POD_TERMINATION_GRACE: Final = "io.kubernetes.pod.terminationGracePeriod"
 
 
-def pod_labels(pod: meta.Object) -> dict[str, str]:
+def pod_labels(pod: v1.Pod) -> dict[str, str]:
     return {
         POD_NAME: meta.name_of(pod),
         POD_NAMESPACE: meta.namespace_of(pod),
@@ -34,17 +34,17 @@ def pod_labels(pod: meta.Object) -> dict[str, str]:
     }
 
 
-def sandbox_labels(pod: meta.Object) -> dict[str, str]:
+def sandbox_labels(pod: v1.Pod) -> dict[str, str]:
     """The pod's own labels with the kubelet's over them."""
     return {**meta.labels_of(pod), **pod_labels(pod)}
 
 
-def container_labels(container: meta.Object, pod: meta.Object) -> dict[str, str]:
+def container_labels(container: v1.Container, pod: v1.Pod) -> dict[str, str]:
     return {**pod_labels(pod), CONTAINER_NAME: container["name"]}
 
 
 def container_annotations(
-    container: meta.Object, pod: meta.Object, restart_count: int, *, legacy_hash: bool = False
+    container: v1.Container, pod: v1.Pod, restart_count: int, *, legacy_hash: bool = False
 ) -> dict[str, str]:
     annotations = {
         CONTAINER_HASH: container_hash(container, legacy=legacy_hash),
@@ -66,7 +66,7 @@ def container_annotations(
     return annotations
 
 
-def container_hash(container: meta.Object, *, legacy: bool = False) -> str:
+def container_hash(container: v1.Container, *, legacy: bool = False) -> str:
     """Return the hash of the name and image, whose change replaces a running container.
 
     It must equal upstream's, or switching kubelets would restart every container. Upstream takes FNV-1a of
@@ -75,7 +75,7 @@ def container_hash(container: meta.Object, *, legacy: bool = False) -> str:
     return _hash(container["name"], container.get("image", ""), legacy)
 
 
-def has_changed(container: meta.Object, recorded: str) -> bool:
+def has_changed(container: v1.Container, recorded: str) -> bool:
     """Return whether a container that was created with the hash `recorded` differs from its spec."""
     return recorded not in ("", container_hash(container)) and recorded != container_hash(
         container, legacy=True

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util, resources
@@ -74,7 +74,7 @@ class DeviceManager:
         present: Callable[[], Collection[str] | None],
         changed: Callable[[], None],
         touched: Callable[[set[str]], None],
-        active: Callable[[], Sequence[meta.Object]] = tuple,
+        active: Callable[[], Sequence[v1.Pod]] = tuple,
     ) -> None:
         self._folder = os.path.join(root_dir, "device-plugins")
         os.makedirs(self._folder, mode=0o755, exist_ok=True)
@@ -165,7 +165,7 @@ class DeviceManager:
 
     # ---- pods
 
-    async def admit(self, pod: meta.Object) -> tuple[str, str] | None:
+    async def admit(self, pod: v1.Pod) -> tuple[str, str] | None:
         """Gives all containers what they ask for. Returns reason and message when that cannot be."""
         if not any(self.wanted(one) for one in containers_of(pod)):
             return None
@@ -178,7 +178,7 @@ class DeviceManager:
         return None
 
     @contextlib.asynccontextmanager
-    async def giving(self, pod: meta.Object) -> AsyncIterator[Reusable]:
+    async def giving(self, pod: v1.Pod) -> AsyncIterator[Reusable]:
         """While inside, the containers of a new pod get their devices; all of them, or none.
 
         Raises: PluginFailed, OSError.
@@ -196,12 +196,12 @@ class DeviceManager:
                 self._book.forget(uid)
                 raise
 
-    def wanted(self, container: meta.Object) -> dict[str, int]:
+    def wanted(self, container: v1.Container) -> dict[str, int]:
         limits = resources.container_requests(container)
         return {name: int(limits[name]) for name in limits if name in self._resources and limits[name]}
 
     async def give(
-        self, pod: meta.Object, container: meta.Object, reusable: Reusable, near: int | None = None
+        self, pod: v1.Pod, container: v1.Container, reusable: Reusable, near: int | None = None
     ) -> None:
         """Init containers are over when the others start, which get the same devices; but for sidecars.
 
@@ -263,7 +263,7 @@ class DeviceManager:
                 chosen.add(device)
         return chosen
 
-    async def access(self, pod: meta.Object, container: str) -> Access:
+    async def access(self, pod: v1.Pod, container: str) -> Access:
         """For a start of a container. Raises: PluginFailed."""
         if meta.uid_of(pod) in self._book.unknown:
             # The list of resources was lost too, so any extended resource may be a device.
@@ -303,7 +303,7 @@ class DeviceManager:
 
     # ---- what others are told
 
-    def health(self, uid: str) -> dict[str, list[meta.Object]]:
+    def health(self, uid: str) -> dict[str, list[v1.ResourceStatus]]:
         """For the status of each container that has devices. Source: KEP-4680."""
         return {
             container: [
@@ -333,7 +333,7 @@ class DeviceManager:
         return {name: resource.devices for name, resource in self._resources.items()}
 
 
-def containers_of(pod: meta.Object) -> Iterator[meta.Object]:
+def containers_of(pod: v1.Pod) -> Iterator[v1.Container]:
     """In the order in which they get what they ask for, without what claims stand for."""
     pod = pod_util.without_claimed(pod)
     yield from pod_util.init_containers(pod)

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices.manager import DeviceManager
 
@@ -28,18 +28,18 @@ class Placement:
     def __init__(self, devices: DeviceManager) -> None:
         self._devices = devices
 
-    async def admit(self, pod: meta.Object) -> tuple[str, str] | None:
+    async def admit(self, pod: v1.Pod) -> tuple[str, str] | None:
         """Gives the pod's containers what is theirs alone; reason and message where that cannot be."""
         return await self._devices.admit(pod)
 
-    def place(self, pod: meta.Object, name: str, linux: cri.LinuxContainerResources) -> None:
+    def place(self, pod: v1.Pod, name: str, linux: cri.LinuxContainerResources) -> None:
         """Adds to what a container is made with."""
 
-    def is_exclusive(self, pod: meta.Object) -> bool:
+    def is_exclusive(self, pod: v1.Pod) -> bool:
         """Whether a container of it has processors alone: its time on them is not limited."""
         return False
 
-    def resize_problem(self, pod: meta.Object) -> str:
+    def resize_problem(self, pod: v1.Pod) -> str:
         """Why the resources of a running pod cannot be changed in place; empty where they can."""
         return ""
 

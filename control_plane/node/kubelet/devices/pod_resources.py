@@ -12,7 +12,7 @@ from typing import Final
 
 from prometheus_client import Counter, Gauge
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.grpc.server import Method, Server
 from control_plane.lib.grpc.status import Code, RpcError
 from control_plane.node.kubelet import pod_util
@@ -74,7 +74,7 @@ class PodResources:
         devices: DeviceManager,
         claims: ClaimManager,
         placement: Placement,
-        pods: Callable[[], Sequence[meta.Object]],
+        pods: Callable[[], Sequence[v1.Pod]],
     ) -> None:
         self._folder = os.path.join(root_dir, "pod-resources")
         self._devices = devices
@@ -125,7 +125,7 @@ class PodResources:
             memory=_memory(self._placement.allocatable_memory),
         ).SerializeToString()
 
-    def _of(self, pod: meta.Object) -> api.PodResources:
+    def _of(self, pod: v1.Pod) -> api.PodResources:
         uid, known = meta.uid_of(pod), self._devices.all_devices()
         given = self._devices.given(uid)
         containers = [

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from fractions import Fraction
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import cpuset, pod_util, resources
 from control_plane.node.kubelet.cpuset import CpuSet
 from control_plane.node.kubelet.managers import assignment
@@ -23,7 +23,7 @@ Given = dict[str, dict[str, CpuSet]]
 """By the pod's uid, then by the container's name."""
 
 
-def wanted(pod: meta.Object, container: meta.Object) -> int:
+def wanted(pod: v1.Pod, container: v1.Container) -> int:
     """How many processors a container shall have alone."""
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return 0
@@ -31,12 +31,12 @@ def wanted(pod: meta.Object, container: meta.Object) -> int:
     return int(amount) if amount.denominator == 1 else 0
 
 
-def wanted_by_pod(pod: meta.Object) -> int:
+def wanted_by_pod(pod: v1.Pod) -> int:
     """At any one time."""
     return pod_total(pod, lambda container: wanted(pod, container))
 
 
-def pod_total(pod: meta.Object, of: Callable[[meta.Object], int]) -> int:
+def pod_total(pod: v1.Pod, of: Callable[[v1.Container], int]) -> int:
     """Init containers run one after the other, beside the sidecars before them."""
     sidecars = most = 0
     for container in pod_util.init_containers(pod):

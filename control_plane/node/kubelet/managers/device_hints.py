@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.devices.manager import DeviceManager, nodes_mask
 from control_plane.node.kubelet.managers.hints import Hint, Hints
 from control_plane.node.kubelet.managers.topology import masks
 
 
-def wanted(devices: DeviceManager, pod: meta.Object) -> dict[str, int]:
+def wanted(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
     """Of each resource, what a pod needs at any one time."""
     total: dict[str, int] = {}
     for container in pod_util.containers(pod):

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import pod_util, resources
 from control_plane.node.kubelet.devices.placement import Block
 from control_plane.node.kubelet.managers import cpus
@@ -46,7 +46,7 @@ Nodes = dict[int, NodeState]
 Given = dict[str, dict[str, list[Block]]]
 
 
-def wanted(pod: meta.Object, container: meta.Object) -> dict[str, int]:
+def wanted(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return {}
     requests = resources.container_requests(container)
@@ -57,7 +57,7 @@ def wanted(pod: meta.Object, container: meta.Object) -> dict[str, int]:
     }
 
 
-def wanted_by_pod(pod: meta.Object) -> dict[str, int]:
+def wanted_by_pod(pod: v1.Pod) -> dict[str, int]:
     """At any one time, of what its main containers have."""
     names = {name for container in pod_util.containers(pod) for name in wanted(pod, container)}
 

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from control_plane.api import meta, quantity
+from control_plane.api import meta, quantity, v1
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import cpuset, machine, pod_util
@@ -120,7 +120,7 @@ class ManagedPlacement(plain.Placement):
 
     # ---- pods
 
-    async def admit(self, pod: meta.Object) -> tuple[str, str] | None:
+    async def admit(self, pod: v1.Pod) -> tuple[str, str] | None:
         uid = meta.uid_of(pod)
         async with self._lock:
             self._collect(uid)
@@ -158,7 +158,7 @@ class ManagedPlacement(plain.Placement):
         if uid:
             self._begin(uid)
 
-    async def _give(self, pod: meta.Object, reusable: devices.Reusable) -> None:
+    async def _give(self, pod: v1.Pod, reusable: devices.Reusable) -> None:
         """Raises: Refused, PluginFailed."""
         whole = self._config.topology_manager_scope == "pod"
         place = self._merge(self._hints_of_pod(pod)) if whole else hints.UNASKED
@@ -188,7 +188,7 @@ class ManagedPlacement(plain.Placement):
         return place
 
     def _hints(
-        self, pod: meta.Object, container: meta.Object, reusable: devices.Reusable
+        self, pod: v1.Pod, container: v1.Container, reusable: devices.Reusable
     ) -> Iterator[hints.Hints]:
         yield device_hints.of(self._devices, self._devices.wanted(container), reusable, self._machine.nodes)
         if self._cpus is not None:
@@ -196,7 +196,7 @@ class ManagedPlacement(plain.Placement):
         if self._memory is not None:
             yield self._memory.hints(memory.wanted(pod, container))
 
-    def _hints_of_pod(self, pod: meta.Object) -> Iterator[hints.Hints]:
+    def _hints_of_pod(self, pod: v1.Pod) -> Iterator[hints.Hints]:
         yield device_hints.of(self._devices, device_hints.wanted(self._devices, pod), {}, self._machine.nodes)
         if self._cpus is not None:
             yield self._cpus.hints(cpus.wanted_by_pod(pod))
@@ -205,7 +205,7 @@ class ManagedPlacement(plain.Placement):
 
     # ---- containers
 
-    def place(self, pod: meta.Object, name: str, linux: cri.LinuxContainerResources) -> None:
+    def place(self, pod: v1.Pod, name: str, linux: cri.LinuxContainerResources) -> None:
         uid = meta.uid_of(pod)
         if self._cpus is not None:
             alone = self._cpus.given.get(uid, {}).get(name)
@@ -218,7 +218,7 @@ class ManagedPlacement(plain.Placement):
             linux.cpuset_mems = cpuset.text(nodes)
             self._end_earlier(pod, name)
 
-    def _end_earlier(self, pod: meta.Object, name: str) -> None:
+    def _end_earlier(self, pod: v1.Pod, name: str) -> None:
         """Memory of init containers that are over is for other pods."""
         assert self._memory is not None
         for container in pod_util.init_containers(pod):
@@ -227,10 +227,10 @@ class ManagedPlacement(plain.Placement):
             if not pod_util.is_sidecar(container):
                 self._memory.release(meta.uid_of(pod), container["name"])
 
-    def is_exclusive(self, pod: meta.Object) -> bool:
+    def is_exclusive(self, pod: v1.Pod) -> bool:
         return self._cpus is not None and bool(self._cpus.given.get(meta.uid_of(pod)))
 
-    def resize_problem(self, pod: meta.Object) -> str:
+    def resize_problem(self, pod: v1.Pod) -> str:
         for manager, name in ((self._cpus, "CPU"), (self._memory, "Memory")):
             if manager is not None and pod_util.qos_class(pod) == "Guaranteed":
                 return f"Resize is infeasible for Guaranteed Pods alongside {name} Manager static policy"

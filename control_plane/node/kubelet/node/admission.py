@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
 
-from control_plane.api import meta, node_affinity, quantity, tolerations
+from control_plane.api import meta, node_affinity, quantity, tolerations, v1
 from control_plane.node.kubelet import pod_util, resources
 
 Rejection = tuple[str, str]
@@ -34,9 +34,9 @@ _IPC_SYSCTLS = ("kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue.")
 
 
 def check(
-    pod: meta.Object,
-    node: meta.Object | None,
-    others: Sequence[meta.Object],
+    pod: v1.Pod,
+    node: v1.Node | None,
+    others: Sequence[v1.Pod],
     allocatable: Mapping[str, str],
     pressure: Mapping[str, bool],
     unsafe_sysctls: Sequence[str] = (),
@@ -56,7 +56,7 @@ def check(
     )
 
 
-def lacking(pod: meta.Object, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
+def lacking(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
     """Protection that a pod asks for, and that runtime or kernel would leave out without a word."""
     context = pod_util.spec_of(pod).get("securityContext") or {}
     if context.get("supplementalGroupsPolicy") == "Strict" and not strict_groups:
@@ -70,7 +70,7 @@ def lacking(pod: meta.Object, *, strict_groups: bool, apparmor: bool) -> Rejecti
 
 
 def resize(
-    pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str], problem: str = ""
+    pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str], problem: str = ""
 ) -> Rejection | None:
     """Whether a running pod may have the resources it asks for now; ``problem``: why it may have none.
 
@@ -91,18 +91,18 @@ def resize(
     return ("Deferred", short[1]) if short is not None else None
 
 
-def _pressure(pod: meta.Object, pressure: Mapping[str, bool]) -> Rejection | None:
+def _pressure(pod: v1.Pod, pressure: Mapping[str, bool]) -> Rejection | None:
     conditions = [kind for kind, under in pressure.items() if under]
     if not conditions or pod_util.is_critical(pod):
         return None
-    taint = {"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"}
+    taint: v1.Taint = {"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"}
     bearable = pod_util.qos_class(pod) != "BestEffort" or _tolerates(pod, taint)
     if conditions == ["MemoryPressure"] and bearable:
         return None
     return "Evicted", f"The node had condition: [{' '.join(conditions)}]. "
 
 
-def _sysctls(pod: meta.Object, unsafe: Sequence[str]) -> Rejection | None:
+def _sysctls(pod: v1.Pod, unsafe: Sequence[str]) -> Rejection | None:
     spec = pod_util.spec_of(pod)
     for sysctl in (spec.get("securityContext") or {}).get("sysctls") or ():
         name = str(sysctl.get("name") or "").replace("/", ".")
@@ -122,7 +122,7 @@ def _covers(allowed: str, name: str) -> bool:
     return name.startswith(allowed[:-1]) if allowed.endswith("*") else name == allowed
 
 
-def _system(pod: meta.Object) -> Rejection | None:
+def _system(pod: v1.Pod) -> Rejection | None:
     if meta.labels_of(pod).get("kubernetes.io/os", "linux") != "linux":
         text = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label"
         return "PodOSSelectorNodeLabelDoesNotMatch", text
@@ -131,17 +131,17 @@ def _system(pod: meta.Object) -> Rejection | None:
     return None
 
 
-def affinity(pod: meta.Object, node: meta.Object) -> Rejection | None:
+def affinity(pod: v1.Pod, node: v1.Node) -> Rejection | None:
     if node_affinity.matches(pod_util.spec_of(pod), node):
         return None
     return "NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector"
 
 
-def _tolerates(pod: meta.Object, taint: Mapping[str, str]) -> bool:
-    return tolerations.any_tolerates(pod_util.spec_of(pod).get("tolerations") or (), dict(taint))
+def _tolerates(pod: v1.Pod, taint: v1.Taint) -> bool:
+    return tolerations.any_tolerates(pod_util.spec_of(pod).get("tolerations") or (), taint)
 
 
-def _taints(pod: meta.Object, node: meta.Object) -> Rejection | None:
+def _taints(pod: v1.Pod, node: v1.Node) -> Rejection | None:
     for taint in (node.get("spec") or {}).get("taints") or ():
         if taint.get("effect") == "NoExecute" and not _tolerates(pod, taint):
             text = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate"
@@ -149,9 +149,7 @@ def _taints(pod: meta.Object, node: meta.Object) -> Rejection | None:
     return None
 
 
-def _fits(
-    pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str]
-) -> Rejection | None:
+def _fits(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]) -> Rejection | None:
     room = {name: quantity.parse(text) for name, text in allocatable.items()}
     if len(others) + 1 > room.get("pods", Fraction(110)):
         return _out_of("pods", Fraction(1), Fraction(len(others)), room.get("pods", Fraction(110)))
@@ -172,7 +170,7 @@ def _out_of(name: str, wanted: Fraction, used: Fraction, room: Fraction) -> Reje
     return f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}"
 
 
-def _ports(pod: meta.Object, others: Sequence[meta.Object]) -> Rejection | None:
+def _ports(pod: v1.Pod, others: Sequence[v1.Pod]) -> Rejection | None:
     taken = {port for other in others for port in _host_ports(other)}
     for protocol, address, number in _host_ports(pod):
         for other_protocol, other_address, other_number in taken:
@@ -185,7 +183,7 @@ def _ports(pod: meta.Object, others: Sequence[meta.Object]) -> Rejection | None:
     return None
 
 
-def _host_ports(pod: meta.Object) -> set[tuple[str, str, int]]:
+def _host_ports(pod: v1.Pod) -> set[tuple[str, str, int]]:
     return {
         (port.get("protocol") or "TCP", port.get("hostIP") or "0.0.0.0", port["hostPort"])
         for container in pod_util.lasting_containers(pod)

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import eviction
@@ -41,7 +41,7 @@ class NodeFacts:
         problems: Callable[[], Sequence[str]],
         eviction_manager: eviction.EvictionManager,
         volumes_in_use: Callable[[], Sequence[str]],
-        own_node: Callable[[], meta.Object | None],
+        own_node: Callable[[], v1.Node | None],
         devices: Callable[[], Mapping[str, tuple[int, int]]],
         health: RuntimeHealth,
     ) -> None:
@@ -57,7 +57,7 @@ class NodeFacts:
         self._devices, self._health = devices, health
         self._images: tuple[status.Image, ...] = ()
 
-    def _now(self, old_conditions: Sequence[meta.Object]) -> status.Input:
+    def _now(self, old_conditions: Sequence[v1.NodeCondition]) -> status.Input:
         options, config = self._options, self._options.config
         most = config.max_pods
         if config.pods_per_core > 0:
@@ -96,7 +96,7 @@ class NodeFacts:
     def allocatable(self) -> dict[str, str]:
         return status.allocatable(self._now(()))
 
-    async def with_images(self, old_conditions: Sequence[meta.Object]) -> status.Input:
+    async def with_images(self, old_conditions: Sequence[v1.NodeCondition]) -> status.Input:
         """All that the node's status tells."""
         most = self._options.config.node_status_max_images
         try:

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import Final
 
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.node.kubelet import pod_util, resources
 
 MESSAGE: Final = "Preempted in order to admit critical pod"
@@ -24,11 +24,11 @@ class NoVictims(Exception):
     """Whoever ended, there would be no room."""
 
 
-def _requests(pod: meta.Object) -> Amounts:
+def _requests(pod: v1.Pod) -> Amounts:
     return {**resources.pod_requests(pod_util.without_claimed(pod)), "pods": Fraction(1)}
 
 
-def missing(pod: meta.Object, others: Sequence[meta.Object], allocatable: Mapping[str, str]) -> Amounts:
+def missing(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]) -> Amounts:
     """How much of each resource the node has too little for the pod beside the others."""
     used = [_requests(other) for other in others]
     found = {}
@@ -39,12 +39,12 @@ def missing(pod: meta.Object, others: Sequence[meta.Object], allocatable: Mappin
     return {name: amount for name, amount in found.items() if amount > 0}
 
 
-def victims(pod: meta.Object, others: Sequence[meta.Object], short: Amounts) -> list[meta.Object]:
+def victims(pod: v1.Pod, others: Sequence[v1.Pod], short: Amounts) -> list[v1.Pod]:
     """``short``: what is ``missing``. Raises: NoVictims."""
     weaker = [other for other in others if _may_end_for(pod, other)]
     if left := _after(short, weaker):
         raise NoVictims(f"no set of running pods found to reclaim resources: {', '.join(left)}")
-    chosen: list[meta.Object] = []
+    chosen: list[v1.Pod] = []
     for rank, qos in enumerate(_CLASSES):
         # Only what the lesser classes cannot give together.
         lesser = [other for other in weaker if pod_util.qos_class(other) in _CLASSES[rank + 1 :]]
@@ -53,14 +53,14 @@ def victims(pod: meta.Object, others: Sequence[meta.Object], short: Amounts) -> 
     return chosen
 
 
-def _may_end_for(pod: meta.Object, other: meta.Object) -> bool:
+def _may_end_for(pod: v1.Pod, other: v1.Pod) -> bool:
     if not pod_util.is_critical(other):
         return True
     mine, its = (pod_util.spec_of(one).get("priority") for one in (pod, other))
     return mine is not None and its is not None and int(mine) > int(its)
 
 
-def _after(short: Amounts, gone: Sequence[meta.Object]) -> Amounts:
+def _after(short: Amounts, gone: Sequence[v1.Pod]) -> Amounts:
     """What is still missing when these pods have ended."""
     freed = [_requests(one) for one in gone]
     left = {
@@ -70,11 +70,11 @@ def _after(short: Amounts, gone: Sequence[meta.Object]) -> Amounts:
     return {name: amount for name, amount in left.items() if amount > 0}
 
 
-def _nearest(pods: Sequence[meta.Object], short: Amounts) -> list[meta.Object]:
+def _nearest(pods: Sequence[v1.Pod], short: Amounts) -> list[v1.Pod]:
     """Those that come nearest to what is missing, one after the other until nothing is."""
     left, chosen = list(pods), []
 
-    def distance(pod: meta.Object) -> tuple[Fraction, Fraction, Fraction]:
+    def distance(pod: v1.Pod) -> tuple[Fraction, Fraction, Fraction]:
         has, zero = _requests(pod), Fraction(0)
         parts = (max(zero, amount - has.get(name, zero)) / amount for name, amount in short.items())
         return sum((part * part for part in parts), zero), has.get("memory", zero), has.get("cpu", zero)

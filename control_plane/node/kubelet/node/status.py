@@ -11,11 +11,11 @@ import math
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from fractions import Fraction
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
-from control_plane.api import meta, quantity, validation_names
+from control_plane.api import meta, quantity, v1, validation_names
 from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
@@ -53,8 +53,8 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     pressure: Mapping[str, bool]
     ready_problems: Sequence[str]
     now: datetime
-    old_conditions: Sequence[meta.Object]
-    runtime_handlers: Sequence[meta.Object] = ()
+    old_conditions: Sequence[v1.NodeCondition]
+    runtime_handlers: Sequence[v1.NodeRuntimeHandler] = ()
     strict_groups: bool = False
     external_cloud: bool = False
     provider_id: str = ""
@@ -93,7 +93,7 @@ def capacity(given: Input) -> dict[str, str]:
     }
 
 
-def extended(node: meta.Object | None) -> dict[str, str]:
+def extended(node: v1.Node | None) -> dict[str, str]:
     """Resources that somebody has written into the node's capacity: what they say stands."""
     capacity_ = ((node or {}).get("status") or {}).get("capacity") or {}
     return {name: amount for name, amount in capacity_.items() if validation_names.is_extended_resource(name)}
@@ -129,11 +129,13 @@ def allocatable(given: Input) -> dict[str, str]:
     return result | {name: str(healthy) for name, (_, healthy) in given.devices.items()}
 
 
-def status(given: Input) -> meta.Object:
-    addresses = [{"type": "InternalIP", "address": address} for address in given.addresses]
+def status(given: Input) -> v1.NodeStatus:
+    addresses: list[v1.NodeAddress] = [
+        {"type": "InternalIP", "address": address} for address in given.addresses
+    ]
     addresses.append({"type": "Hostname", "address": given.hostname})
     machine = given.machine
-    result: meta.Object = {
+    result: v1.NodeStatus = {
         "addresses": addresses,
         "capacity": capacity(given),
         "allocatable": allocatable(given),
@@ -156,7 +158,7 @@ def status(given: Input) -> meta.Object:
         "images": [{"names": list(image.names), "sizeBytes": image.size} for image in given.images],
         "declaredFeatures": list(DECLARED_FEATURES),
         # None takes the field away.
-        "volumesInUse": list(given.volumes_in_use) or None,
+        "volumesInUse": cast("list[str]", list(given.volumes_in_use) or None),
     }
     result["features"] = {"supplementalGroupsPolicy": given.strict_groups}
     if given.runtime_handlers:
@@ -164,7 +166,7 @@ def status(given: Input) -> meta.Object:
     return result
 
 
-def handlers(found: Mapping[str, cri.RuntimeHandlerFeatures]) -> tuple[meta.Object, ...]:
+def handlers(found: Mapping[str, cri.RuntimeHandlerFeatures]) -> tuple[v1.NodeRuntimeHandler, ...]:
     """What the runtime tells of its handlers; the default one has no name."""
     return tuple(
         {
@@ -178,8 +180,8 @@ def handlers(found: Mapping[str, cri.RuntimeHandlerFeatures]) -> tuple[meta.Obje
     )
 
 
-def conditions(given: Input) -> list[meta.Object]:
-    wanted = []
+def conditions(given: Input) -> list[v1.NodeCondition]:
+    wanted: list[v1.NodeCondition] = []
     for kind, bad, good, _ in _PRESSURES:
         under = given.pressure.get(kind, False)
         wanted.append(
@@ -201,7 +203,7 @@ def conditions(given: Input) -> list[meta.Object]:
     )
     stamp = meta.format_time(given.now)
     known = {condition["type"]: condition for condition in given.old_conditions}
-    result = []
+    result: list[v1.NodeCondition] = []
     for condition in wanted:
         before = known.pop(condition["type"], None)
         same = before is not None and before.get("status") == condition["status"]
@@ -214,10 +216,10 @@ def _problem_text(problems: Sequence[str]) -> str:
     return problems[0] if len(problems) == 1 else f"[{', '.join(problems)}]"
 
 
-def changed(old: meta.Object, new: meta.Object) -> bool:
+def changed(old: v1.NodeStatus, new: v1.NodeStatus) -> bool:
     """Whether anything but heartbeats differs."""
 
-    def bare(value: meta.Object) -> Any:
+    def bare(value: v1.NodeStatus) -> Any:
         conditions_ = [
             {key: item for key, item in condition.items() if key not in _HEARTBEAT_FIELDS}
             for condition in value.get("conditions") or ()
@@ -237,8 +239,8 @@ def label_of_host(name: str) -> str:
 
 
 def node_object(
-    given: Input, labels: Mapping[str, str], taints: Sequence[meta.Object], annotations: Mapping[str, str]
-) -> meta.Object:
+    given: Input, labels: Mapping[str, str], taints: Sequence[v1.Taint], annotations: Mapping[str, str]
+) -> v1.Node:
     """What this node registers as."""
     base = {
         "beta.kubernetes.io/arch": given.machine.architecture,
@@ -247,21 +249,23 @@ def node_object(
         "kubernetes.io/os": "linux",
         "kubernetes.io/hostname": label_of_host(given.hostname),
     }
-    all_taints = [dict(taint) for taint in taints]
+    all_taints = [taint.copy() for taint in taints]
     if given.external_cloud:
         all_taints.append(
             {"key": "node.cloudprovider.kubernetes.io/uninitialized", "value": "true", "effect": "NoSchedule"}
         )
-    spec: meta.Object = {"taints": all_taints} if all_taints else {}
+    spec: v1.NodeSpec = {"taints": all_taints} if all_taints else {}
     if given.provider_id:
         spec["providerID"] = given.provider_id
-    node: meta.Object = {
+    node: v1.Node = {
         "apiVersion": "v1",
         "kind": "Node",
         "metadata": {"name": given.name, "labels": {**base, **labels}},
         "spec": spec,
-        "status": {key: value for key, value in status(given).items() if value is not None},
+        "status": status(given),
     }
+    if not given.volumes_in_use:
+        del node["status"]["volumesInUse"]
     if annotations:
         node["metadata"]["annotations"] = dict(annotations)
     return node

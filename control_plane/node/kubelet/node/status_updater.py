@@ -13,7 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.node import status as node_status
@@ -45,15 +45,15 @@ class NodeKeeper:
         clock: Clock,
         *,
         name: str,
-        compute: Callable[[Sequence[meta.Object]], Awaitable[node_status.Input]],
+        compute: Callable[[Sequence[v1.NodeCondition]], Awaitable[node_status.Input]],
         labels: dict[str, str],
-        taints: Sequence[meta.Object],
+        taints: Sequence[v1.Taint],
         register: bool,
         update_seconds: float,
         report_seconds: float,
         provided_ips: Sequence[str],
         changed: asyncio.Event,
-        on_registered: Callable[[meta.Object], None],
+        on_registered: Callable[[v1.Node], None],
         record: Callable[[str, str, str], None],
     ) -> None:
         self._client = client
@@ -67,7 +67,7 @@ class NodeKeeper:
         self._report_seconds = report_seconds
         self._on_registered = on_registered
         self._record = record
-        self._sent: meta.Object = {}
+        self._sent: v1.NodeStatus = {}
         self._sent_at = 0.0
         self._annotations = _annotations(provided_ips)
         self._changed = changed
@@ -75,12 +75,12 @@ class NodeKeeper:
         self.uid = ""
         """The Node object's, as last registered."""
 
-    def updated(self, old: meta.Object, new: meta.Object) -> None:
+    def updated(self, old: v1.Node, new: v1.Node) -> None:
         """The Node object has changed in the API."""
         if node_status.extended(old) != node_status.extended(new):
             self._changed.set()
 
-    def deleted(self, _: meta.Object) -> None:
+    def deleted(self, _: v1.Node) -> None:
         """The Node object has gone from the API: register again."""
         self.registered = False
         self._changed.set()
@@ -121,7 +121,7 @@ class NodeKeeper:
 
     async def _register_once(self) -> None:
         try:
-            node = await self._client.get(resources.NODES, self._name)
+            node: v1.Node = await self._client.get(resources.NODES, self._name)
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise
@@ -140,7 +140,7 @@ class NodeKeeper:
         self.uid = meta.uid_of(node)
         self._on_registered(node)
 
-    async def _fix_metadata(self, node: meta.Object) -> None:
+    async def _fix_metadata(self, node: v1.Node) -> None:
         """What follows from the machine is put right on a node that is there already."""
         facts = await self._compute(())
         wanted = node_status.node_object(facts, {}, (), {})["metadata"]["labels"]
@@ -164,29 +164,27 @@ class NodeKeeper:
         patch: dict[str, Any] = {
             key: value for key, value in fresh.items() if key != "conditions" and self._sent.get(key) != value
         }
-        for name in ("capacity", "allocatable"):
+        for side in ("capacity", "allocatable"):
             # An extended resource that was taken from the capacity goes from both.
-            gone = (self._sent.get(name) or {}).keys() - fresh[name].keys()
+            gone = self._sent[side].keys() - fresh[side].keys() if self._sent.get(side) else ()
             if gone:
-                patch[name] = {**fresh[name], **dict.fromkeys(gone)}
+                patch[side] = {**fresh[side], **dict.fromkeys(gone)}
         if "addresses" in patch:
             patch["addresses"] = [*patch["addresses"], {"$patch": "replace"}]
         patch["conditions"] = [
             condition for condition in fresh["conditions"] if condition.get("lastHeartbeatTime")
         ]
-        answer = await self._client.patch(
+        answer: v1.Node = await self._client.patch(
             resources.NODES, self._name, {"status": patch}, patch_type=rest.STRATEGIC, subresource="status"
         )
         for event in news(self._name, self._sent, fresh):
             self._record(*event)
-        self._sent = {
-            **(answer.get("status") or {}),
-            **{key: fresh[key] for key in fresh if key != "conditions"},
-        }
+        del fresh["conditions"]
+        self._sent = {**(answer.get("status") or {}), **fresh}
         self._sent_at = now
 
 
-def news(name: str, before: meta.Object, now: meta.Object) -> list[tuple[str, str, str]]:
+def news(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> list[tuple[str, str, str]]:
     """Events (type, reason, message) for what two statuses of the node tell differently."""
     found = []
     boot_id, known = now["nodeInfo"]["bootID"], (before.get("nodeInfo") or {}).get("bootID")

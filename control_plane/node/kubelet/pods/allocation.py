@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import pod_util, resources
 from control_plane.node.kubelet.cri import state
@@ -30,8 +30,8 @@ _FILE: Final = "allocation.json"
 POD: Final = ""
 """The key of the pod's own resources; the others are containers' names."""
 
-Resources = dict[str, meta.Object]
-Fits = Callable[[meta.Object], admission.Rejection | None]
+Resources = dict[str, v1.ResourceRequirements]
+Fits = Callable[[v1.Pod], admission.Rejection | None]
 """Why a pod, as it wants to be, cannot be had now: (Deferred or Infeasible, message)."""
 
 
@@ -45,14 +45,14 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     bounds: Resources = {}
 
 
-def resources_of(pod: meta.Object) -> Resources:
+def resources_of(pod: v1.Pod) -> Resources:
     found = {POD: pod_util.spec_of(pod).get("resources") or {}}
     for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
         found[container["name"]] = container.get("resources") or {}
     return found
 
 
-def _reported(pod: meta.Object) -> Resources:
+def _reported(pod: v1.Pod) -> Resources:
     """The resources of the running containers according to the pod's status, else to its spec."""
     found, status = resources_of(pod), pod.get("status") or {}
     for one in (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())):
@@ -60,17 +60,17 @@ def _reported(pod: meta.Object) -> Resources:
             found[one["name"]] = {**found[one["name"]], **(one.get("resources") or {})}
     if not pod_util.spec_of(pod).get("overhead"):  # the status would include it
         shown = status.get("resources") or {}
-        found[POD] = {
-            side: {name: (shown.get(side) or {}).get(name, amount) for name, amount in amounts.items()}
-            for side, amounts in found[POD].items()
-            if side in ("requests", "limits")
-        }
+        asked, found[POD] = found[POD], {}
+        for side in ("requests", "limits"):
+            if side in asked:
+                reported = shown.get(side) or {}
+                found[POD][side] = {name: reported.get(name, amount) for name, amount in asked[side].items()}
     return found
 
 
-def with_resources(pod: meta.Object, given: Resources) -> meta.Object:
+def with_resources(pod: v1.Pod, given: Resources) -> v1.Pod:
     """The pod with other resources than its spec asks for."""
-    spec = dict(pod_util.spec_of(pod))
+    spec = pod_util.spec_of(pod).copy()
     for field in ("containers", "initContainers"):
         if spec.get(field):
             spec[field] = [
@@ -82,20 +82,22 @@ def with_resources(pod: meta.Object, given: Resources) -> meta.Object:
     return {**pod, "spec": spec}
 
 
-def same(left: meta.Object, right: meta.Object) -> bool:
+def same(left: v1.ResourceRequirements, right: v1.ResourceRequirements) -> bool:
     """Whether two resources are equal by amount: 1000m of CPU are 1."""
     return _amounts(left) == _amounts(right)
 
 
-def _amounts(given: meta.Object) -> dict[tuple[str, str], object]:
+def _amounts(given: v1.ResourceRequirements) -> dict[tuple[str, str], object]:
     return {
         (side, name): quantity.parse(text)
-        for side in ("requests", "limits")
-        for name, text in (given.get(side) or {}).items()
+        for side, amounts in (("requests", given.get("requests")), ("limits", given.get("limits")))
+        for name, text in (amounts or {}).items()
     }
 
 
-def needs_restart(container: meta.Object, before: meta.Object, after: meta.Object) -> bool:
+def needs_restart(
+    container: v1.Container, before: v1.ResourceRequirements, after: v1.ResourceRequirements
+) -> bool:
     """Whether a resource changes that the container's resizePolicy wants a restart for."""
     old, new = _amounts(before), _amounts(after)
     changed = {
@@ -107,25 +109,25 @@ def needs_restart(container: meta.Object, before: meta.Object, after: meta.Objec
     )
 
 
-def _effective(of_pod: meta.Object, own: meta.Object) -> meta.Object:
+def _effective(of_pod: v1.ResourceRequirements, own: v1.ResourceRequirements) -> v1.ResourceRequirements:
     return resources.effective({"spec": {"resources": of_pod}}, own)
 
 
 class Allocation:
     """One pod's. ``adopt`` is called at the start of a sync, which then works with what it returns."""
 
-    def __init__(self, pod: meta.Object, folder: str) -> None:
+    def __init__(self, pod: v1.Pod, folder: str) -> None:
         self._path = os.path.join(folder, _FILE)
         self._record = self._read(pod) or Record(allocated=resources_of(pod), actuated=resources_of(pod))
         self._saved: Record | None = None
         self.pending: admission.Rejection | None = None
         self.error = ""
 
-    def _differs(self, pod: meta.Object) -> bool:
+    def _differs(self, pod: v1.Pod) -> bool:
         asked = resources_of(pod)
         return any(not same(asked[name], self._record.allocated.get(name, {})) for name in asked)
 
-    def adopt(self, pod: meta.Object, fits: Fits) -> meta.Object:
+    def adopt(self, pod: v1.Pod, fits: Fits) -> v1.Pod:
         """Allocates what the pod asks for if the node has it; the pod as it may run now."""
         self.pending = fits(pod) if self._differs(pod) else None
         if self.pending is None and self._differs(pod):
@@ -133,7 +135,7 @@ class Allocation:
             self.error = ""
         return self.view(pod)
 
-    def view(self, pod: meta.Object) -> meta.Object:
+    def view(self, pod: v1.Pod) -> v1.Pod:
         """The pod with the resources that it has been given."""
         return with_resources(pod, self._record.allocated) if self._differs(pod) else pod
 
@@ -144,17 +146,17 @@ class Allocation:
         allocated, actuated = self._record.allocated, self._record.actuated
         return any(not same(wanted, actuated.get(name, {})) for name, wanted in allocated.items())
 
-    def before(self, pod: meta.Object) -> meta.Object | None:
+    def before(self, pod: v1.Pod) -> v1.Pod | None:
         """The pod with the resources that its containers still have, while they differ."""
         return with_resources(pod, self._record.actuated) if self.in_progress else None
 
     @property
-    def actuated(self) -> Mapping[str, meta.Object]:
+    def actuated(self) -> Mapping[str, v1.ResourceRequirements]:
         return self._record.actuated
 
     def changes(
-        self, pod: meta.Object, runtime: state.PodRuntimeStatus
-    ) -> tuple[dict[str, meta.Object], dict[str, str]]:
+        self, pod: v1.Pod, runtime: state.PodRuntimeStatus
+    ) -> tuple[dict[str, v1.Container], dict[str, str]]:
         """Running containers to change in place, and names of those that must start anew; both by id."""
         in_place, restart = {}, {}
         for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
@@ -195,7 +197,7 @@ class Allocation:
             atomic_write.write(self._path, msgspec.json.encode(record))
             self._saved = record
 
-    def _read(self, pod: meta.Object) -> Record | None:
+    def _read(self, pod: v1.Pod) -> Record | None:
         try:
             with open(self._path, "rb") as stream:
                 return msgspec.json.decode(stream.read(), type=Record)
@@ -207,12 +209,12 @@ class Allocation:
 
     # ---- the status
 
-    def conditions(self) -> list[meta.Object]:
-        found = []
+    def conditions(self) -> list[v1.PodCondition]:
+        found: list[v1.PodCondition] = []
         if self.pending is not None:
             reason, message = self.pending
             found.append({"type": "PodResizePending", "status": "True", "reason": reason, "message": message})
         if self.in_progress:
-            problem = {"reason": "Error", "message": self.error} if self.error else {}
+            problem: v1.PodCondition = {"reason": "Error", "message": self.error} if self.error else {}
             found.append({"type": "PodResizeInProgress", "status": "True", **problem})
         return found

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, meta, v1
 from control_plane.client import rest
 from control_plane.node.kubelet import metrics, pod_util
 from control_plane.node.kubelet.cri import client, state
@@ -37,9 +37,9 @@ _ORPHANS_GRACE_SECONDS: Final = 1
 class Node(Protocol):
     """Whether pods may run here."""
 
-    def admit(self, pod: meta.Object, others: Sequence[meta.Object]) -> admission.Rejection | None: ...
+    def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None: ...
 
-    async def prepare(self, pod: meta.Object) -> admission.Rejection | None:
+    async def prepare(self, pod: v1.Pod) -> admission.Rejection | None:
         """Returns when a pod that was admitted can start, or why it cannot after all."""
 
 
@@ -61,16 +61,16 @@ class PodManager:
         self._killing: set[str] = set()
 
     # ---- the API
-    def added(self, pod: meta.Object) -> None:
+    def added(self, pod: v1.Pod) -> None:
         if pod_util.is_mirror(pod):
             self._mirror_seen(pod)
         else:
             self._upsert(pod)
 
-    def updated(self, _: meta.Object, pod: meta.Object) -> None:
+    def updated(self, _: v1.Pod, pod: v1.Pod) -> None:
         self.added(pod)
 
-    def deleted(self, pod: meta.Object) -> None:
+    def deleted(self, pod: v1.Pod) -> None:
         if pod_util.is_mirror(pod):
             self._mirrors.gone(pod)
             owner = self._static_of(pod)
@@ -84,7 +84,7 @@ class PodManager:
             worker.end(removed=True, grace=None if grace is None else max(int(grace), 1))
         self._services.status.forget(meta.uid_of(pod))
 
-    def _mirror_seen(self, mirror: meta.Object) -> None:
+    def _mirror_seen(self, mirror: v1.Pod) -> None:
         self._mirrors.observed(mirror)
         owner = self._static_of(mirror)
         if owner is None:
@@ -94,7 +94,7 @@ class PodManager:
         else:
             self._services.status.target_appeared(owner.pod)
 
-    def _static_of(self, mirror: meta.Object) -> PodWorker | None:
+    def _static_of(self, mirror: v1.Pod) -> PodWorker | None:
         name = pod_util.full_name(mirror)
         for uid in self._static:
             worker = self._workers.get(uid)
@@ -103,7 +103,7 @@ class PodManager:
         return None
 
     # ---- static pods
-    def static_pods(self, pods: dict[str, meta.Object]) -> None:
+    def static_pods(self, pods: dict[str, v1.Pod]) -> None:
         for uid in self._static - set(pods):
             worker = self._workers.get(uid)
             if worker is not None:
@@ -114,7 +114,7 @@ class PodManager:
                 self._upsert(pod)
 
     # ---- workers
-    def _upsert(self, pod: meta.Object) -> None:
+    def _upsert(self, pod: v1.Pod) -> None:
         uid = meta.uid_of(pod)
         worker = self._workers.get(uid)
         if worker is not None:
@@ -157,13 +157,13 @@ class PodManager:
             # What it held may be what a deferred resize waits for.
             self._workers.wake_many({other.uid for other in self._workers if other.resize_pending})
 
-    def _admit(self, pod: meta.Object, others: Sequence[meta.Object]) -> admission.Rejection | None:
+    def _admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         try:
             return self._node.admit(pod, others)
         except Exception as error:
             return _unexpected(pod, error)
 
-    async def _prepare(self, pod: meta.Object) -> admission.Rejection | None:
+    async def _prepare(self, pod: v1.Pod) -> admission.Rejection | None:
         try:
             return await self._node.prepare(pod) or await self._services.placement.admit(pod)
         except Exception as error:
@@ -243,7 +243,7 @@ class PodManager:
 
     async def _kill_orphan(self, status: state.PodRuntimeStatus) -> None:
         """A pod that nobody knows of any more: it was deleted while no kubelet ran."""
-        pod: meta.Object = {
+        pod: v1.Pod = {
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {"name": status.name, "namespace": status.namespace, "uid": status.uid},
@@ -261,7 +261,7 @@ class PodManager:
             self._killing.discard(status.uid)
 
 
-def _unexpected(pod: meta.Object, error: Exception) -> admission.Rejection:
+def _unexpected(pod: v1.Pod, error: Exception) -> admission.Rejection:
     """A fault of ours leaves no pod pending for ever, and holds up no other."""
     log.error("%s: unexpected failure during admission", pod_util.display(pod), exc_info=error)
     return "UnexpectedAdmissionError", f"{type(error).__name__}: {error}"

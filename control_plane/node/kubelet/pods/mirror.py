@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.node.kubelet import pod_util
 
@@ -21,32 +21,32 @@ class MirrorClient:
         self._client = client
         self._node_name = node_name
         self._node_uid = ""
-        self._mirrors: dict[str, meta.Object] = {}
+        self._mirrors: dict[str, v1.Pod] = {}
 
     def set_node_uid(self, uid: str) -> None:
         self._node_uid = uid
 
-    def observed(self, mirror: meta.Object) -> None:
+    def observed(self, mirror: v1.Pod) -> None:
         self._mirrors[pod_util.full_name(mirror)] = mirror
 
-    def gone(self, mirror: meta.Object) -> None:
+    def gone(self, mirror: v1.Pod) -> None:
         self._mirrors.pop(pod_util.full_name(mirror), None)
 
-    def of(self, pod: meta.Object) -> meta.Object | None:
+    def of(self, pod: v1.Pod) -> v1.Pod | None:
         """The mirror that shows this very version of the static pod."""
         mirror = self._mirrors.get(pod_util.full_name(pod))
         if mirror is None or meta.is_deleting(mirror) or not _matches(mirror, pod):
             return None
         return mirror
 
-    def target(self, pod: meta.Object) -> meta.Object | None:
+    def target(self, pod: v1.Pod) -> v1.Pod | None:
         """The object of the API that stands for a pod: itself, or a static one's mirror (None: none)."""
         return self.of(pod) if pod_util.is_static(pod) else pod
 
-    def orphans(self, full_names: set[str]) -> list[meta.Object]:
+    def orphans(self, full_names: set[str]) -> list[v1.Pod]:
         return [mirror for name, mirror in self._mirrors.items() if name not in full_names]
 
-    async def ensure(self, pod: meta.Object) -> None:
+    async def ensure(self, pod: v1.Pod) -> None:
         """Makes the mirror, or replaces one of an older version; failures are left to the next sync."""
         if self._client is None or not self._node_uid or self.of(pod) is not None:
             return
@@ -74,7 +74,7 @@ class MirrorClient:
                 return
             log.warning("cannot create the mirror pod of %s: %s", pod_util.display(pod), error)
 
-    async def delete(self, mirror: meta.Object) -> None:
+    async def delete(self, mirror: v1.Pod) -> None:
         """Raises StatusError, Unavailable."""
         if self._client is None:
             return
@@ -92,6 +92,6 @@ class MirrorClient:
         self.gone(mirror)
 
 
-def _matches(mirror: meta.Object, pod: meta.Object) -> bool:
+def _matches(mirror: v1.Pod, pod: v1.Pod) -> bool:
     wanted = meta.annotations_of(pod).get(pod_util.CONFIG_HASH)
     return meta.annotations_of(mirror).get(pod_util.CONFIG_MIRROR) == wanted

@@ -6,9 +6,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.node.kubelet.objects import ObjectCache
 from control_plane.node.kubelet.projections import Projections
@@ -30,7 +29,7 @@ class References:
         self._projections = projections
         self._claims: dict[tuple[str, str], tuple[meta.Object, meta.Object]] = {}
 
-    def register(self, pod: meta.Object) -> None:
+    def register(self, pod: v1.Pod) -> None:
         """Its ConfigMaps and Secrets are watched from now on."""
         if self._objects is not None:
             self._objects.register(pod)
@@ -48,7 +47,7 @@ class References:
         if self._objects is not None:
             self._objects.collect()
 
-    async def all(self, pod: meta.Object) -> dict[tuple[str, str], meta.Object | None]:
+    async def all(self, pod: v1.Pod) -> dict[tuple[str, str], meta.Object | None]:
         """Its ConfigMaps and Secrets by kind and name. Raises CacheTimeout."""
         if self._objects is None:
             return {}
@@ -59,14 +58,14 @@ class References:
         )
         return dict(zip(references, found, strict=True))
 
-    async def lookup(self, pod: meta.Object, kind: str, name: str) -> meta.Object | None:
+    async def lookup(self, pod: v1.Pod, kind: str, name: str) -> meta.Object | None:
         """A ConfigMap or Secret of the pod's namespace. Raises VolumeError, CacheTimeout."""
         if self._objects is None:
             raise payload.VolumeError(f'{kind.lower()} "{name}" cannot be read: {_NO_API}')
         return await self._objects.get(kind, meta.namespace_of(pod), name, meta.uid_of(pod))
 
     async def projected(
-        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+        self, pod: v1.Pod, volume: str, index: int, part: v1.VolumeProjection
     ) -> Mapping[str, str] | None:
         """See ``Projections.texts``. Raises VolumeError."""
         if self._projections is not None:
@@ -76,7 +75,7 @@ class References:
                 raise payload.VolumeError(f"{kind} cannot be projected: {_NO_API}")
         return None
 
-    async def claim(self, pod: meta.Object, name: str) -> tuple[meta.Object, meta.Object]:
+    async def claim(self, pod: v1.Pod, name: str) -> tuple[meta.Object, meta.Object]:
         """A bound claim and its volume; as last seen when the API server is away, so that pods go on.
 
         Raises VolumeError.

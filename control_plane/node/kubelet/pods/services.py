@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.client import informer
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration
 from control_plane.lib.clock import Clock
@@ -24,7 +24,6 @@ from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.devices.placement import Placement
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.references import References
-from control_plane.node.kubelet.pods.worker import SyncFailed
 from control_plane.node.kubelet.probes.manager import ProbeManager
 from control_plane.node.kubelet.resource_claims.driver import ClaimFault
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
@@ -39,6 +38,14 @@ if TYPE_CHECKING:
 
 _SERVICES_SYNC_SECONDS = 10.0
 _NO_FEATURES = cri.RuntimeHandlerFeatures()
+
+
+class SyncFailed(Exception):
+    """A pod sync cannot continue. A non-empty ``reason`` is recorded as a Warning event."""
+
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 class PodServices:
@@ -56,13 +63,13 @@ class PodServices:
         references: References,
         mirrors: MirrorClient,
         record: containers.Record,
-        service_informer: informer.Informer | None,
+        service_informer: informer.Informer[v1.Service] | None,
         runtime_classes: informer.Informer | None,
         config: KubeletConfiguration,
         host_ips: tuple[str, ...],
         allocatable: Callable[[], dict[str, str]],
         network_error: Callable[[], str],
-        fits: Callable[[meta.Object], admission.Rejection | None],
+        fits: Callable[[v1.Pod], admission.Rejection | None],
         devices: DeviceManager,
         claims: ClaimManager,
         placement: Placement,
@@ -97,23 +104,21 @@ class PodServices:
         self._handlers = handlers
         self._users: user_namespaces.UserNamespaces | None = None
 
-    async def ensure_mirror(self, pod: meta.Object) -> None:
+    async def ensure_mirror(self, pod: v1.Pod) -> None:
         await self._mirrors.ensure(pod)
 
-    def remove_logs(self, pod: meta.Object) -> None:
+    def remove_logs(self, pod: v1.Pod) -> None:
         folder = translate.log_directory(pod, self._node.log_root)
         log_files.remove_pod(folder, meta.name_of(pod), meta.namespace_of(pod))
 
-    def device_health(self, pod: meta.Object) -> dict[str, list[meta.Object]]:
+    def device_health(self, pod: v1.Pod) -> dict[str, list[v1.ResourceStatus]]:
         """Of the devices that its containers have, from plug-ins and by claims."""
         found = self.devices.health(meta.uid_of(pod))
         for container, told in self.claims.health(pod).items():
             found[container] = [*found.get(container, ()), *told]
         return found
 
-    async def gather_context(
-        self, pod: meta.Object, before: meta.Object | None = None
-    ) -> containers.PodContext:
+    async def gather_context(self, pod: v1.Pod, before: v1.Pod | None = None) -> containers.PodContext:
         """Everything a start of containers may need; volumes are mounted when this returns.
 
         ``before``: the pod with the resources that its containers still have, while they are being changed.
@@ -166,14 +171,14 @@ class PodServices:
             recursive_read_only=self.has_recursive_read_only(pod),
         )
 
-    def has_recursive_read_only(self, pod: meta.Object) -> bool:
+    def has_recursive_read_only(self, pod: v1.Pod) -> bool:
         """Whether the pod's runtime handler supports recursive read-only mounts."""
         try:
             return self._handlers().get(self._handler(pod), _NO_FEATURES).recursive_read_only_mounts
         except SyncFailed:
             return False
 
-    async def _own_users(self, pod: meta.Object, handler: str) -> cri.UserNamespace | None:
+    async def _own_users(self, pod: v1.Pod, handler: str) -> cri.UserNamespace | None:
         """Raises SyncFailed."""
         if pod_util.spec_of(pod).get("hostUsers") is not False:
             return None
@@ -206,7 +211,7 @@ class PodServices:
             text = f"Failed to create pod sandbox: cannot read {path} (resolvConf): {error.strerror}"
             raise SyncFailed("FailedCreatePodSandBox", text) from error
 
-    async def _services_synced(self, pod: meta.Object) -> None:
+    async def _services_synced(self, pod: v1.Pod) -> None:
         if self._services is None or pod_util.is_static(pod) or self._services.has_synced:
             return
         try:
@@ -217,13 +222,13 @@ class PodServices:
                 "", "services have not yet been read at least once, cannot construct envvars"
             ) from error
 
-    async def limit(self, pod: meta.Object, before: meta.Object | None = None) -> str:
+    async def limit(self, pod: v1.Pod, before: v1.Pod | None = None) -> str:
         """Makes the pod's cgroup with its limits, or room for ``before`` too; the runtime's name of it."""
         if self.cgroups is None:
             return ""
         pids = self._config.pod_pids_limit
 
-        def limits_of(one: meta.Object) -> node_resources.CgroupLimits:
+        def limits_of(one: v1.Pod) -> node_resources.CgroupLimits:
             enforce = self._node.enforce_cpu_limits and not self.placement.is_exclusive(one)
             return node_resources.pod_cgroup_limits(
                 one, enforce_cpu=enforce, pids=pids, period=self._node.cpu_period
@@ -241,7 +246,7 @@ class PodServices:
         await self.cgroups.ensure(name, limits)
         return self.cgroups.parent_of(name)
 
-    async def limit_classes(self, manager: cgroups.CgroupManager, pods: Sequence[meta.Object]) -> None:
+    async def limit_classes(self, manager: cgroups.CgroupManager, pods: Sequence[v1.Pod]) -> None:
         """What lies above the cgroups of pods follows the sum of their requests. Raises CgroupError."""
         limits = node_resources.CgroupLimits(cpu_shares=node_resources.burstable_shares(pods))
         if self._node.tiered_memory:
@@ -253,7 +258,7 @@ class PodServices:
             limits = msgspec.structs.replace(limits, memory_low=low)
         await manager.set_class(("kubepods", "burstable"), limits)
 
-    def _handler(self, pod: meta.Object) -> str:
+    def _handler(self, pod: v1.Pod) -> str:
         name = pod_util.spec_of(pod).get("runtimeClassName")
         if not name:
             return ""

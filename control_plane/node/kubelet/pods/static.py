@@ -15,11 +15,11 @@ import logging
 import os
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 import yaml
 
-from control_plane.api import codec, errors, meta
+from control_plane.api import codec, errors, meta, v1
 from control_plane.component_base import inotify
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.pods import static_rules
@@ -39,7 +39,7 @@ _SETTLE_SECONDS: Final = 0.05
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _POD: Final = meta.GroupVersionKind("", "v1", "Pod")
 
-_EVERYTHING: Final = {"operator": "Exists", "effect": "NoExecute"}
+_EVERYTHING: Final[v1.Toleration] = {"operator": "Exists", "effect": "NoExecute"}
 """What pods of files tolerate."""
 
 _FROM_API: Final = {
@@ -52,7 +52,7 @@ _FROM_API: Final = {
 }
 """Volumes, and parts of projected ones, with what they need."""
 
-OnPods = Callable[[dict[str, meta.Object]], None]
+OnPods = Callable[[dict[str, v1.Pod]], None]
 
 
 class ManifestError(ValueError):
@@ -77,7 +77,7 @@ def load(text: bytes) -> Any:
         raise ManifestError(f"not YAML: {' '.join(str(error).split())}") from error
 
 
-def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> meta.Object:
+def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> v1.Pod:
     """The pod of a manifest, with the name, uid and annotations that static pods have.
 
     ``source``: where it lies, by the source's ``kind``. Raises: ManifestError: not a Pod, or without what a
@@ -86,11 +86,11 @@ def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> me
     if not isinstance(document, dict) or document.get("kind") != "Pod" or document.get("apiVersion") != "v1":
         raise ManifestError("not a v1 Pod")
     try:
-        pod = codec.check(document, _POD).obj
+        pod = cast("v1.Pod", codec.check(document, _POD).obj)
     except errors.StatusError as error:
         raise ManifestError(str(error)) from error
-    metadata = dict(pod.get("metadata") or {})
-    spec = dict(pod.get("spec") or {})
+    metadata = meta.metadata(pod).copy()
+    spec = pod_util.spec_of(pod).copy()
     if not metadata.get("name") or not spec.get("containers"):
         raise ManifestError("metadata.name and spec.containers are required")
     digest = hashlib.md5(f"host:{node_name}\n{kind}:{source}\n".encode(), usedforsecurity=False)
@@ -110,9 +110,9 @@ def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> me
     if kind == "file" and _EVERYTHING not in tolerations:
         spec["tolerations"] = [*tolerations, _EVERYTHING]
     _default(spec)
-    if kind := _needed({**pod, "spec": spec}):
+    if kind := _needed({"spec": spec}):
         raise ManifestError(f"static pods may not reference {kind}")
-    made = {
+    made: v1.Pod = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": metadata,
@@ -124,7 +124,7 @@ def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> me
     return made
 
 
-def _needed(pod: meta.Object) -> str:
+def _needed(pod: v1.Pod) -> str:
     """What of the API server's the pod refers to; empty for nothing.
 
     Source: kubernetes pkg/api/pod/util.go (HasAPIObjectReference).
@@ -144,7 +144,7 @@ def _needed(pod: meta.Object) -> str:
     return ""
 
 
-def _default(spec: dict[str, Any]) -> None:
+def _default(spec: v1.PodSpec) -> None:
     """The defaults the API server would have set that the kubelet relies on."""
     spec.setdefault("restartPolicy", "Always")
     spec.setdefault("dnsPolicy", "ClusterFirst")
@@ -169,7 +169,7 @@ class Directory:
         self._node_name = node_name
         self._check_seconds = check_seconds
         self.has_synced = False
-        self._by_file: dict[str, tuple[tuple[float, int], meta.Object]] = {}
+        self._by_file: dict[str, tuple[tuple[float, int], v1.Pod]] = {}
         self._changed = asyncio.Event()
 
     async def run(self, on_pods: OnPods) -> None:
@@ -204,7 +204,7 @@ class Directory:
         except OSError as error:
             log.error("cannot read static pod directory %s: %s", self._directory, error)
             return
-        present: dict[str, tuple[tuple[float, int], meta.Object]] = {}
+        present: dict[str, tuple[tuple[float, int], v1.Pod]] = {}
         for name in names:
             path = os.path.join(self._directory, name)
             if name.startswith(".") or not os.path.isfile(path):

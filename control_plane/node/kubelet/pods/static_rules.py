@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from control_plane.api import errors, meta, validation_names
+from control_plane.api import errors, v1, validation_names
 
 _POLICIES: Final = ("Always", "OnFailure", "Never")
 _DNS_POLICIES: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "None")
@@ -18,7 +18,7 @@ _DNS_POLICIES: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "N
 Found = list[errors.FieldError]
 
 
-def faults(pod: meta.Object) -> Found:
+def faults(pod: v1.Pod) -> Found:
     """What is wrong with a pod that has its defaults."""
     found: Found = []
     metadata, spec = pod["metadata"], pod["spec"]
@@ -28,14 +28,20 @@ def faults(pod: meta.Object) -> Found:
     for index, volume in enumerate(spec.get("volumes") or ()):
         _unique(volume, f"spec.volumes[{index}].name", volumes, found)
     names: set[str] = set()
-    for field in ("containers", "initContainers"):
-        for index, container in enumerate(spec.get(field) or ()):
+    for field, containers in (
+        ("containers", spec.get("containers")),
+        ("initContainers", spec.get("initContainers")),
+    ):
+        for index, container in enumerate(containers or ()):
             path = f"spec.{field}[{index}]"
             _unique(container, f"{path}.name", names, found)
             _container(container, path, volumes, found)
-    for field, choices in (("restartPolicy", _POLICIES), ("dnsPolicy", _DNS_POLICIES)):
-        if spec[field] not in choices:
-            found.append(errors.field_not_supported(f"spec.{field}", spec[field], choices))
+    for field, value, choices in (
+        ("restartPolicy", spec["restartPolicy"], _POLICIES),
+        ("dnsPolicy", spec["dnsPolicy"], _DNS_POLICIES),
+    ):
+        if value not in choices:
+            found.append(errors.field_not_supported(f"spec.{field}", value, choices))
     return found
 
 
@@ -48,7 +54,7 @@ def _name(
     found += [errors.field_invalid(path, name, problem) for problem in problems(name)]
 
 
-def _unique(named: meta.Object, path: str, names: set[str], found: Found) -> None:
+def _unique(named: v1.Volume | v1.Container, path: str, names: set[str], found: Found) -> None:
     name = named.get("name") or ""
     if not name:
         found.append(errors.field_required(path))
@@ -59,7 +65,7 @@ def _unique(named: meta.Object, path: str, names: set[str], found: Found) -> Non
     names.add(name)
 
 
-def _container(container: meta.Object, path: str, volumes: Collection[str], found: Found) -> None:
+def _container(container: v1.Container, path: str, volumes: Collection[str], found: Found) -> None:
     if not container.get("image"):
         found.append(errors.field_required(f"{path}.image"))
     for index, mount in enumerate(container.get("volumeMounts") or ()):
@@ -69,8 +75,10 @@ def _container(container: meta.Object, path: str, volumes: Collection[str], foun
         if not mount.get("mountPath"):
             found.append(errors.field_required(f"{where}.mountPath"))
     for index, port in enumerate(container.get("ports") or ()):
-        for field in ("containerPort", "hostPort"):
-            number = port.get(field)
+        for field, number in (
+            ("containerPort", port.get("containerPort")),
+            ("hostPort", port.get("hostPort")),
+        ):
             where = f"{path}.ports[{index}].{field}"
             if number:
                 problems = validation_names.is_port_number(number)

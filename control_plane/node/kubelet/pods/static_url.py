@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.http import client
 from control_plane.lib.tls import trust as tls_trust
@@ -83,7 +83,7 @@ class Url:
             on_pods(await asyncio.to_thread(self._pods, data))
             self._data, self.has_synced = data, True
 
-    def _pods(self, data: bytes) -> dict[str, meta.Object]:
+    def _pods(self, data: bytes) -> dict[str, v1.Pod]:
         """Raises: ManifestError, for all of them if one cannot be used."""
         document = static.load(data) if data else {"kind": "PodList"}
         items = [document]
@@ -92,7 +92,7 @@ class Url:
             if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
                 raise static.ManifestError("the items of the PodList are not pods")
             items = [{**item, "apiVersion": "v1", "kind": "Pod"} for item in items]
-        found: dict[str, meta.Object] = {}
+        found: dict[str, v1.Pod] = {}
         for item in items:
             pod = static.pod_of(item, self._url, self._node_name, self.kind)
             if found.setdefault(pod_util.full_name(pod), pod) is not pod:

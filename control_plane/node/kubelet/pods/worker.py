@@ -14,21 +14,19 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, meta, v1
 from control_plane.client import rest
 from control_plane.node.kubelet import metrics, objects, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import allocation
+from control_plane.node.kubelet.pods.services import PodServices, SyncFailed
 from control_plane.node.kubelet.resource_claims.driver import ClaimFault
 from control_plane.node.kubelet.runtime import cgroups, containers, manager
 from control_plane.node.kubelet.status import facts, generate
 from control_plane.node.kubelet.volumes.manager import MountFailed
 from control_plane.node.kubelet.volumes.payload import VolumeError
-
-if TYPE_CHECKING:
-    from control_plane.node.kubelet.pods.services import PodServices
 
 log = logging.getLogger(__name__)
 
@@ -38,16 +36,8 @@ _NETWORK_RETRY: Final = 1.0
 _RESIZE_RETRY: Final = 10.0
 
 
-class SyncFailed(Exception):
-    """A sync could not go on; ``reason`` becomes a Warning event when it is not empty."""
-
-    def __init__(self, reason: str, message: str) -> None:
-        super().__init__(message)
-        self.reason = reason
-
-
 class PodWorker:
-    def __init__(self, services: PodServices, pod: meta.Object) -> None:
+    def __init__(self, services: PodServices, pod: v1.Pod) -> None:
         self._services = services
         self.pod = pod
         self.uid = meta.uid_of(pod)
@@ -80,7 +70,7 @@ class PodWorker:
     def wake(self) -> None:
         self._wake.set()
 
-    def update(self, pod: meta.Object) -> None:
+    def update(self, pod: v1.Pod) -> None:
         """A new version of the pod."""
         self.pod = pod
         self._operation = "update"
@@ -112,7 +102,7 @@ class PodWorker:
         self.end(failure=(reason, message))
 
     @property
-    def allocated(self) -> meta.Object:
+    def allocated(self) -> v1.Pod:
         """The pod with the resources that this node has given it."""
         return self._given.view(self.pod)
 
@@ -296,7 +286,7 @@ class PodWorker:
             raise problem
         return _RESIZE_RETRY if self._given.error and deadline is None else deadline
 
-    async def _context(self, pod: meta.Object) -> tuple[containers.PodContext | None, Exception | None]:
+    async def _context(self, pod: v1.Pod) -> tuple[containers.PodContext | None, Exception | None]:
         """What a start of containers needs, or why there is none: what runs already does not need it."""
         try:
             context = await self._services.gather_context(pod, self._given.before(pod))
@@ -310,7 +300,7 @@ class PodWorker:
             await asyncio.to_thread(self._given.save)
 
     # ---- resources
-    def _adopt(self) -> meta.Object:
+    def _adopt(self) -> v1.Pod:
         """Looks at the newest version of the pod; what it asks of resources it gets if there is room."""
         before = self._given.pending
         self._seen = pod = self._given.adopt(self.pod, self._services.fits)
@@ -326,7 +316,7 @@ class PodWorker:
             )
         return pod
 
-    async def _resize(self, pod: meta.Object, runtime: state.PodRuntimeStatus) -> dict[str, str]:
+    async def _resize(self, pod: v1.Pod, runtime: state.PodRuntimeStatus) -> dict[str, str]:
         """Changes running containers in place; ids and names of those that must start anew instead."""
         if not self._given.in_progress:
             return {}
@@ -342,7 +332,7 @@ class PodWorker:
                 self._given.has(container["name"])
         return restart
 
-    async def _end_resize(self, pod: meta.Object) -> None:
+    async def _end_resize(self, pod: v1.Pod) -> None:
         """The pod's own limits come last: until now they held what was before too."""
         if not self._resizing or self._given.error:
             return
@@ -352,7 +342,7 @@ class PodWorker:
         self._resizing = False
         self._services.record(pod, "Normal", "ResizeCompleted", "Pod resize completed", "")
 
-    def _past_deadline(self, status: meta.Object) -> float | None:
+    def _past_deadline(self, status: v1.PodStatus) -> float | None:
         """Seconds left of activeDeadlineSeconds, None where there is none."""
         limit = pod_util.spec_of(self.pod).get("activeDeadlineSeconds")
         if limit is None or not status.get("startTime"):
@@ -360,7 +350,7 @@ class PodWorker:
         started = meta.parse_time(status["startTime"])
         return float(limit) - (self._services.clock.now() - started).total_seconds()
 
-    def _publish(self, *, terminal: bool = False) -> meta.Object:
+    def _publish(self, *, terminal: bool = False) -> v1.PodStatus:
         """Computes the status and hands it to the status manager."""
         services = self._services
         if self._rejected and self.failure is not None:
@@ -394,15 +384,19 @@ class PodWorker:
             self._starting = None
         return status
 
-    def _not_over(self, status: meta.Object) -> meta.Object:
+    def _not_over(self, status: v1.PodStatus) -> v1.PodStatus:
         """A final phase says that nothing runs any more, and whoever reads it starts a successor: until then
         the pod keeps the phase it has."""
         if status["phase"] not in ("Succeeded", "Failed"):
             return status
         old = self._services.status.get(self.pod)
-        shown = {key: value for key, value in status.items() if key not in ("reason", "message")}
-        kept = {key: old[key] for key in ("reason", "message") if old.get(key)}
-        return {**shown, **kept, "phase": old.get("phase") or "Pending"}
+        shown: v1.PodStatus = {**status, "phase": old.get("phase") or "Pending"}
+        for key in ("reason", "message"):
+            if old.get(key):
+                shown[key] = old[key]
+            elif key in shown:
+                del shown[key]
+        return shown
 
     # ---- ending
     async def _terminate(self) -> float | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet.pods.worker import PodWorker
 
 
@@ -35,24 +35,24 @@ class PodWorkers:
     def remove(self, uid: str) -> None:
         self._workers.pop(uid, None)
 
-    def by_name(self, namespace: str, name: str) -> meta.Object | None:
+    def by_name(self, namespace: str, name: str) -> v1.Pod | None:
         """The newest pod of that name: its predecessor may still be cleaning up."""
-        for pod in reversed(self.pods()):
+        for pod in self.pods()[::-1]:
             if meta.name_of(pod) == name and meta.namespace_of(pod) == namespace:
                 return pod
         return None
 
-    def pods(self) -> list[meta.Object]:
+    def pods(self) -> list[v1.Pod]:
         return [worker.pod for worker in self]
 
-    def active(self) -> list[meta.Object]:
+    def active(self) -> list[v1.Pod]:
         """Pods that hold resources, with those they hold: neither over nor rejected."""
         return [worker.allocated for worker in self.holding()]
 
     def holding(self) -> list[PodWorker]:
         return [worker for worker in self if worker.state in ("syncing", "terminating")]
 
-    def beside(self, uid: str) -> list[meta.Object]:
+    def beside(self, uid: str) -> list[v1.Pod]:
         """What the other pods hold. For the scheduler one that has gone from the API takes no room any more,
         whatever is left of it here."""
         return [one.allocated for one in self.holding() if one.uid != uid and not one.removed]

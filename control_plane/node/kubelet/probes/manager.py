@@ -12,13 +12,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final, Literal
 
 import msgspec
 from prometheus_client import Counter
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import state
@@ -29,7 +29,11 @@ log = logging.getLogger(__name__)
 STARTUP: Final = "startup"
 LIVENESS: Final = "liveness"
 READINESS: Final = "readiness"
-_FIELDS: Final = {STARTUP: "startupProbe", LIVENESS: "livenessProbe", READINESS: "readinessProbe"}
+_FIELDS: Final[dict[str, Literal["startupProbe", "livenessProbe", "readinessProbe"]]] = {
+    STARTUP: "startupProbe",
+    LIVENESS: "livenessProbe",
+    READINESS: "readinessProbe",
+}
 _TITLES: Final = {STARTUP: "Startup", LIVENESS: "Liveness", READINESS: "Readiness"}
 
 PROBES: Final = Counter(
@@ -48,11 +52,11 @@ class Tally(msgspec.Struct, frozen=True):
     last: bool | None = None
     run: int = 0
 
-    def add(self, success: bool, probe: Mapping[str, Any]) -> tuple[Tally, bool]:
+    def add(self, success: bool, probe: v1.Probe) -> tuple[Tally, bool]:
         """The next tally, and whether the result counts now."""
         run = self.run + 1 if self.last == success else 1
         threshold = int(
-            probe.get("successThreshold" if success else "failureThreshold") or (1 if success else 3)
+            (probe.get("successThreshold") or 1) if success else (probe.get("failureThreshold") or 3)
         )
         return Tally(success, run), run >= threshold
 
@@ -83,11 +87,11 @@ class ProbeManager:
     def _results(self, kind: str) -> dict[str, bool]:
         return {STARTUP: self.startup, LIVENESS: self.liveness, READINESS: self.readiness}[kind]
 
-    def recall(self, uid: str, told: meta.Object) -> None:
+    def recall(self, uid: str, told: v1.PodStatus) -> None:
         """Takes over what an earlier kubelet knew, from the status it has told: containers that were healthy
         when it stopped are not taken for new ones."""
-        for field in ("containerStatuses", "initContainerStatuses"):
-            for container in told.get(field) or ():
+        for statuses in (told.get("containerStatuses"), told.get("initContainerStatuses")):
+            for container in statuses or ():
                 container_id = str(container.get("containerID") or "").partition("://")[2]
                 if not container_id or "running" not in (container.get("state") or {}):
                     continue
@@ -97,11 +101,11 @@ class ProbeManager:
                 if container.get("ready"):
                     self.readiness.setdefault(container_id, True)
 
-    def reconcile(self, pod: meta.Object, status: state.PodRuntimeStatus, *, ending: bool = False) -> None:
+    def reconcile(self, pod: v1.Pod, status: state.PodRuntimeStatus, *, ending: bool = False) -> None:
         """``ending``: only readiness goes on until the containers are gone."""
         uid = meta.uid_of(pod)
         running = {found.name: found for found in status.containers if found.state is state.State.RUNNING}
-        wanted: dict[Key, tuple[meta.Object, state.ContainerStatus]] = {}
+        wanted: dict[Key, tuple[v1.Container, state.ContainerStatus]] = {}
         for container in pod_util.lasting_containers(pod):
             found = running.get(container["name"])
             if found is None:
@@ -143,8 +147,8 @@ class ProbeManager:
 
     async def _run(
         self,
-        pod: meta.Object,
-        container: meta.Object,
+        pod: v1.Pod,
+        container: v1.Container,
         found: state.ContainerStatus,
         kind: str,
         status: state.PodRuntimeStatus,
@@ -176,11 +180,11 @@ class ProbeManager:
 
     async def _once(
         self,
-        pod: meta.Object,
-        container: meta.Object,
+        pod: v1.Pod,
+        container: v1.Container,
         found: state.ContainerStatus,
         kind: str,
-        probe: Mapping[str, Any],
+        probe: v1.Probe,
         host: str,
     ) -> bool | None:
         """Whether the probe succeeded; None when the runtime could not run it."""
@@ -222,7 +226,7 @@ class ProbeManager:
         return None if result == "unknown" else result == "successful"
 
 
-def _command(action: Mapping[str, Any], container: meta.Object) -> list[str]:
+def _command(action: v1.ExecAction, container: v1.Container) -> list[str]:
     """With ``$(NAME)`` for variables that the container's spec itself gives a value."""
     values = {entry["name"]: str(entry.get("value") or "") for entry in container.get("env") or ()}
     try:

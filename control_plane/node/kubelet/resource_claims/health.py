@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.grpc import messages
 from control_plane.lib.grpc.channel import Channel
@@ -42,7 +42,7 @@ class Health:
         self._clock, self._changed = clock, changed
         self._devices: dict[tuple[str, str], _Told] = {}
 
-    def of(self, pool: str, device: str) -> meta.Object:
+    def of(self, pool: str, device: str) -> v1.ResourceHealth:
         """As a pod's status has it."""
         told = self._devices.get((pool, device))
         if told is None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from control_plane.api import errors, meta, resource_claims
+from control_plane.api import errors, meta, resource_claims, v1
 from control_plane.api.resources import RESOURCE_CLAIMS, RESOURCE_SLICES
 from control_plane.client import rest
 from control_plane.component_base import tasks
@@ -192,24 +192,26 @@ class ClaimManager:
 
     # ---- pods
 
-    async def prepare(self, pod: meta.Object) -> None:
+    async def prepare(self, pod: v1.Pod) -> None:
         """Returns when all devices of a pod's claims are ready. Raises: ClaimFault."""
         if not resource_claims.entries(pod) and not resource_claims.extended_claim_name(pod):
             return
         with metrics.claim_operation("PrepareResources"):
             await self._prepare(pod)
 
-    async def _prepare(self, pod: meta.Object) -> None:
+    async def _prepare(self, pod: v1.Pod) -> None:
         extended = resource_claims.extended_claim_name(pod)
-        own = [{"name": _EXTENDED, "resourceClaimName": extended}] if extended else []
-        for entry in (*resource_claims.entries(pod), *own):
+        own: list[v1.PodResourceClaim] = (
+            [{"name": _EXTENDED, "resourceClaimName": extended}] if extended else []
+        )
+        for entry in (*(pod_util.spec_of(pod).get("resourceClaims") or ()), *own):
             if not any(entry["name"] in one.entries.get(meta.uid_of(pod), ()) for one in self._ready()):
                 await self._prepare_entry(pod, entry)
 
     def _ready(self) -> Iterator[Claim]:
         return (claim for claim in self._claims.values() if claim.devices is not None)
 
-    async def _prepare_entry(self, pod: meta.Object, entry: meta.Object) -> None:
+    async def _prepare_entry(self, pod: v1.Pod, entry: v1.PodResourceClaim) -> None:
         name = resource_claims.claim_name(pod, entry)
         if name == "":
             return
@@ -238,7 +240,7 @@ class ClaimManager:
                 known.devices = tuple(found)
                 self._save()
 
-    async def _allocated(self, pod: meta.Object, entry: meta.Object, name: str) -> meta.Object:
+    async def _allocated(self, pod: v1.Pod, entry: v1.PodResourceClaim, name: str) -> meta.Object:
         if self._api is None:
             raise ClaimFault("no API server is configured")
         try:
@@ -292,7 +294,7 @@ class ClaimManager:
         """The UIDs of those that have something."""
         return {uid for claim in self._claims.values() for uid in claim.entries}
 
-    def of_container(self, pod: meta.Object, name: str) -> Iterator[tuple[Claim, list[Device]]]:
+    def of_container(self, pod: v1.Pod, name: str) -> Iterator[tuple[Claim, list[Device]]]:
         """The claims that a container asks for, with the devices that it gets."""
         container = pod_util.find_container(pod, name) or {}
         for wanted in (container.get("resources") or {}).get("claims") or ():
@@ -301,14 +303,14 @@ class ClaimManager:
             for request in requests:
                 yield from self._given(pod, _EXTENDED, request)
 
-    def _given(self, pod: meta.Object, entry: str, request: str) -> Iterator[tuple[Claim, list[Device]]]:
+    def _given(self, pod: v1.Pod, entry: str, request: str) -> Iterator[tuple[Claim, list[Device]]]:
         for claim in self._ready():
             if entry in claim.entries.get(meta.uid_of(pod), ()):
                 yield claim, [device for device in claim.devices or () if device.answers(request)]
 
-    def health(self, pod: meta.Object) -> dict[str, list[meta.Object]]:
+    def health(self, pod: v1.Pod) -> dict[str, list[v1.ResourceStatus]]:
         """For the status of each container that asks for claims. Source: KEP-4680."""
-        found: dict[str, list[meta.Object]] = {}
+        found: dict[str, list[v1.ResourceStatus]] = {}
         for container in pod_util.containers(pod) if resource_claims.entries(pod) else ():
             for wanted in (container.get("resources") or {}).get("claims") or ():
                 name, request = wanted["name"], wanted.get("request") or ""
@@ -318,16 +320,21 @@ class ClaimManager:
                     for device in given
                 }
                 if devices:
-                    told = [{"resourceID": id_, **how} for id_, how in devices.items()]
-                    entry = {"name": f"claim:{name}{request and '/'}{request}", "resources": told}
+                    told: list[v1.ResourceHealth] = [
+                        {"resourceID": id_, **how} for id_, how in devices.items()
+                    ]
+                    entry: v1.ResourceStatus = {
+                        "name": f"claim:{name}{request and '/'}{request}",
+                        "resources": told,
+                    }
                     found.setdefault(container["name"], []).append(entry)
         return found
 
-    def _health_of(self, device: Device) -> meta.Object:
+    def _health_of(self, device: Device) -> v1.ResourceHealth:
         told = self._health.get(device.driver)
         return told.of(device.pool, device.name) if told is not None else {"health": "Unknown"}
 
-    def cdi_devices(self, pod: meta.Object, container: str) -> tuple[str, ...]:
+    def cdi_devices(self, pod: v1.Pod, container: str) -> tuple[str, ...]:
         found = (device for _, devices in self.of_container(pod, container) for device in devices)
         return tuple(dict.fromkeys(name for device in found for name in device.cdi))
 

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import metrics, resources
 
 _ROOT: Final = "/sys/fs/cgroup"
@@ -321,7 +321,7 @@ def _text(path: str) -> str:
         return ""
 
 
-def pod_name(pod: meta.Object) -> Name:
+def pod_name(pod: v1.Pod) -> Name:
     return resources.pod_cgroup(pod)
 
 

@@ -11,15 +11,15 @@ import logging
 import os
 import secrets
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final, cast
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import environment, pod_actions, pod_util
-from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.crash_loop_backoff import CrashLoopBackOff
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices import manager as devices
@@ -46,7 +46,7 @@ _LEAST_GRACE_SECONDS: Final = 2
 #: A start that is cut short is a failed one for the runtime, though the pod only ends.
 STARTING_SECONDS: Final = 10.0
 
-Record = Callable[[meta.Object, str, str, str, str], None]
+Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
 
 
@@ -63,7 +63,7 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
     """What a sync of a pod has gathered before anything is started."""
 
     facts: environment.Facts
-    services: tuple[meta.Object, ...]
+    services: tuple[v1.Service, ...]
     lookup: Mapping[tuple[str, str], meta.Object | None]
     pull_secrets: tuple[meta.Object, ...]
     volumes: Mapping[str, volume_manager.Mounted]
@@ -101,12 +101,12 @@ class ContainerRunner:
         self._devices = device_manager
         self._claims = claim_manager
         self._places = places
-        self._backoff = Backoff(10.0, crash_loop_maximum)
+        self._backoff = CrashLoopBackOff(crash_loop_maximum)
 
     # ---- starting
     async def start(
         self,
-        pod: meta.Object,
+        pod: v1.Pod,
         name: str,
         sandbox_id: str,
         sandbox: cri.PodSandboxConfig,
@@ -183,18 +183,11 @@ class ContainerRunner:
         return container_id
 
     def _check_backoff(
-        self, pod: meta.Object, spec: meta.Object, before: state.ContainerStatus | None, path: str
+        self, pod: v1.Pod, spec: v1.Container, before: state.ContainerStatus | None, path: str
     ) -> None:
         """Raises ContainerFault while a container that ended must wait."""
-        if before is None or before.state is not state.State.EXITED:
-            return
         name = spec["name"]
-        key = f"{meta.uid_of(pod)}_{name}_{before.hash}"
-        now = self._clock.now().timestamp()
-        finished = before.finished_at / 1e9
-        wait = self._backoff.remaining(key, finished, now)
-        if wait > 0:
-            delay = self._backoff.delay(key)
+        if wait := self._backoff.check(meta.uid_of(pod), before, self._clock.now().timestamp()):
             self._record(
                 pod,
                 "Warning",
@@ -202,13 +195,13 @@ class ContainerRunner:
                 f"Back-off restarting failed container {name} in pod {pod_util.display(pod)}",
                 path,
             )
-            raise ContainerFault("CrashLoopBackOff", pod_util.back_off_text(pod, name, delay), wait)
-        self._backoff.advance(key, finished, now)
+            text = pod_util.back_off_text(pod, name, wait.delay)
+            raise ContainerFault("CrashLoopBackOff", text, wait.remaining)
 
     async def _container_config(
         self,
-        pod: meta.Object,
-        spec: meta.Object,
+        pod: v1.Pod,
+        spec: v1.Container,
         image: cri.Image,
         mounted: Mapping[str, cri.ImageSpec],
         attempt: int,
@@ -234,7 +227,7 @@ class ContainerRunner:
                 f"Keys [{keys}] were skipped since they are considered invalid environment variable names.",
                 "",
             )
-        target = spec.get("targetContainerName")
+        target = cast("v1.EphemeralContainer", spec).get("targetContainerName")
         target_status = self._cache.get(meta.uid_of(pod)).find(target) if target else None
         given = translate.Inputs(
             image=image,
@@ -253,7 +246,7 @@ class ContainerRunner:
 
     async def _mounts(
         self,
-        spec: meta.Object,
+        spec: v1.Container,
         values: dict[str, str],
         mounted: Mapping[str, cri.ImageSpec],
         context: PodContext,
@@ -302,14 +295,14 @@ class ContainerRunner:
         made.append(cri.Mount(container_path=path, host_path=file, selinux_relabel=self._node.selinux))
         return made
 
-    def _link_log(self, pod: meta.Object, name: str, container_id: str, attempt: int) -> None:
+    def _link_log(self, pod: v1.Pod, name: str, container_id: str, attempt: int) -> None:
         path = os.path.join(translate.log_directory(pod, self._node.log_root), name, f"{attempt}.log")
         log_files.link(path, meta.name_of(pod), meta.namespace_of(pod), name, container_id)
 
     async def _post_start(
         self,
-        pod: meta.Object,
-        spec: meta.Object,
+        pod: v1.Pod,
+        spec: v1.Container,
         container_id: str,
         sandbox_id: str,
         context: PodContext,
@@ -332,7 +325,7 @@ class ContainerRunner:
             raise ContainerFault("PostStartHookError", f"PostStartHook failed: {error}") from error
 
     # ---- stopping
-    async def kill_planned(self, pod: meta.Object, kill: pod_actions.Kill) -> None:
+    async def kill_planned(self, pod: v1.Pod, kill: pod_actions.Kill) -> None:
         status = next(
             (
                 found
@@ -345,12 +338,13 @@ class ContainerRunner:
             probe = "livenessProbe" if kill.liveness else "startupProbe" if kill.startup else ""
             await self.kill(pod, status, kill.message, probe=probe)
 
-    def grace_of(self, pod: meta.Object, spec: meta.Object | None, probe: str = "") -> int:
+    def grace_of(self, pod: v1.Pod, spec: v1.Container | None, probe: str = "") -> int:
         """Seconds a container has for its end: the deletion's, the failed probe's own, or the pod's."""
         deletion = meta.metadata(pod).get("deletionGracePeriodSeconds")
         if deletion is not None:
             return int(deletion)
-        own = ((spec or {}).get(probe) or {}).get("terminationGracePeriodSeconds") if probe else None
+        probes = cast("Mapping[str, v1.Probe]", spec or {})
+        own = (probes.get(probe) or {}).get("terminationGracePeriodSeconds")
         if own is not None:
             return int(own)
         grace = pod_util.spec_of(pod).get("terminationGracePeriodSeconds")
@@ -358,7 +352,7 @@ class ContainerRunner:
 
     async def kill(
         self,
-        pod: meta.Object,
+        pod: v1.Pod,
         status: state.ContainerStatus,
         message: str = "",
         *,
@@ -398,10 +392,10 @@ class ContainerRunner:
 
     async def _pre_stop(
         self,
-        pod: meta.Object,
-        spec: meta.Object,
+        pod: v1.Pod,
+        spec: v1.Container,
         status: state.ContainerStatus,
-        hook: Mapping[str, Any],
+        hook: v1.LifecycleHandler,
         grace: int,
     ) -> int:
         """Runs the hook, at most for the grace period; the seconds it took."""
@@ -431,11 +425,11 @@ class ContainerRunner:
             log_files.remove(status.log_path)
 
     def forget(self, uid: str) -> None:
-        self._backoff.forget(f"{uid}_")
+        self._backoff.forget(uid)
         self._images.forget(uid)
 
 
-def _devices(spec: meta.Object, context: PodContext) -> Iterator[cri.Device]:
+def _devices(spec: v1.Container, context: PodContext) -> Iterator[cri.Device]:
     """Block volumes of a container."""
     for device in spec.get("volumeDevices") or ():
         volume = context.volumes[device["name"]]

@@ -18,7 +18,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
@@ -63,7 +63,7 @@ class Accounts:
     async def get(self, namespace: str, name: str) -> meta.Object:
         return await self._client.get(resources.SERVICE_ACCOUNTS, name, namespace)
 
-    async def token(self, pod: meta.Object, audience: str) -> str:
+    async def token(self, pod: v1.Pod, audience: str) -> str:
         return (await self._tokens.token(pod, {"audience": audience})).value
 
 
@@ -100,7 +100,7 @@ class CredentialProviders:
     ) -> None:
         self._plugins = [_Plugin(provider, folder, clock, accounts) for provider in providers]
 
-    async def logins(self, pod: meta.Object, image: str) -> Sequence[keyring.Login]:
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.Login]:
         """For an image's full name."""
         found: list[keyring.Login] = []
         for plugin in self._plugins:
@@ -119,7 +119,7 @@ class _Plugin:
             weakref.WeakValueDictionary()
         )
 
-    async def logins(self, pod: meta.Object, image: str) -> Sequence[keyring.Login]:
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.Login]:
         if not any(keyring.covers(pattern, image) for pattern in self._provider.match_images):
             return ()
         try:
@@ -141,7 +141,7 @@ class _Plugin:
         return keyring.read(entries, identity.origin)
 
     # ---- the pod
-    async def _identity(self, pod: meta.Object) -> _Identity:
+    async def _identity(self, pod: v1.Pod) -> _Identity:
         wanted = self._provider.token_attributes
         name = pod_util.spec_of(pod).get("serviceAccountName") or ""
         if wanted is None:

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util
 
 _MAX_SEARCHES: Final = 32
@@ -42,7 +42,7 @@ def parse_resolv_conf(text: str) -> Resolver:
     return Resolver(tuple(servers), searches, tuple(options.values()))
 
 
-def pod_resolver(pod: meta.Object, host: Resolver, cluster_dns: tuple[str, ...], domain: str) -> Resolver:
+def pod_resolver(pod: v1.Pod, host: Resolver, cluster_dns: tuple[str, ...], domain: str) -> Resolver:
     spec = pod_util.spec_of(pod)
     policy = spec.get("dnsPolicy") or "ClusterFirst"
     cluster = policy == "ClusterFirstWithHostNet" or (
@@ -79,7 +79,7 @@ def _fit(searches: tuple[str, ...]) -> tuple[str, ...]:
     return fitting
 
 
-def hosts_file(pod: meta.Object, ips: tuple[str, ...], hostname: str, domain: str, node_hosts: str) -> str:
+def hosts_file(pod: v1.Pod, ips: tuple[str, ...], hostname: str, domain: str, node_hosts: str) -> str:
     """The pod's /etc/hosts; pods on the node's network get the node's with their aliases."""
     aliases = [
         f"{alias['ip']}\t" + "\t".join(alias.get("hostnames") or ())
@@ -103,7 +103,7 @@ def hosts_file(pod: meta.Object, ips: tuple[str, ...], hostname: str, domain: st
     return "\n".join(lines) + "\n" + tail
 
 
-def hostname_and_domain(pod: meta.Object, node_name: str, cluster_domain: str) -> tuple[str, str]:
+def hostname_and_domain(pod: v1.Pod, node_name: str, cluster_domain: str) -> tuple[str, str]:
     """The pod's host name and, with a subdomain, its domain.
 
     Source: pkg/kubelet/kubelet_pods.go (GeneratePodHostNameAndDomain).

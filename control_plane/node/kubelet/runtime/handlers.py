@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 from urllib.parse import quote, urljoin, urlsplit
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.grpc.channel import Channel
 from control_plane.lib.grpc.status import Code, RpcError
@@ -39,7 +39,7 @@ class ActionWarned(Exception):
     """The action ended well, and there is something to tell about it."""
 
 
-def resolve_port(port: Any, container: meta.Object) -> int:
+def resolve_port(port: int | str, container: v1.Container) -> int:
     """A number, or the number of the container's port of that name. Raises ActionFailed."""
     if isinstance(port, int):
         return port
@@ -95,7 +95,7 @@ class ActionRunner:
         return output
 
     async def http_get(
-        self, action: Mapping[str, Any], container: meta.Object, host: str, timeout: float
+        self, action: v1.HTTPGetAction, container: v1.Container, host: str, timeout: float
     ) -> str:
         """Body of an answer from 200 to 299.
 
@@ -111,8 +111,8 @@ class ActionRunner:
 
     async def _http(
         self,
-        action: Mapping[str, Any],
-        container: meta.Object,
+        action: v1.HTTPGetAction,
+        container: v1.Container,
         host: str,
         timeout: float | None,
         agent: str,
@@ -157,7 +157,7 @@ class ActionRunner:
         raise ValueError(f"stopped after {limits.PROBE_REDIRECTS} redirects")
 
     async def tcp_connect(
-        self, action: Mapping[str, Any], container: meta.Object, host: str, timeout: float
+        self, action: v1.TCPSocketAction, container: v1.Container, host: str, timeout: float
     ) -> str:
         port = resolve_port(action["port"], container)
         address = action.get("host") or host
@@ -171,7 +171,7 @@ class ActionRunner:
             raise ActionFailed(f"dial tcp {address}:{port}: connect: {error.strerror}") from error
         return ""
 
-    async def grpc_check(self, action: Mapping[str, Any], host: str, timeout: float) -> str:
+    async def grpc_check(self, action: v1.GRPCAction, host: str, timeout: float) -> str:
         """grpc.health.v1.Health/Check. Source: grpc/health/v1/health.proto."""
         name = str(action.get("service") or "").encode()
         request = b"\x0a" + _varint(len(name)) + name if name else b""
@@ -191,7 +191,7 @@ class ActionRunner:
             raise ActionFailed(f'service unhealthy (responded with "{_health(status)}")')
         return "service healthy"
 
-    async def _hook_get(self, action: Mapping[str, Any], container: meta.Object, host: str) -> None:
+    async def _hook_get(self, action: v1.HTTPGetAction, container: v1.Container, host: str) -> None:
         """Tries HTTP where HTTPS is asked for and the server has none."""
         try:
             await self._http(action, container, host, None, _HOOK_AGENT)
@@ -202,7 +202,7 @@ class ActionRunner:
                 one for one in action.get("httpHeaders") or () if one["name"].lower() != "authorization"
             ]
             try:
-                plain = {**action, "scheme": "HTTP", "httpHeaders": headers}
+                plain: v1.HTTPGetAction = {**action, "scheme": "HTTP", "httpHeaders": headers}
                 await self._http(plain, container, host, None, _HOOK_AGENT)
             except ActionFailed:
                 raise error from None
@@ -212,7 +212,7 @@ class ActionRunner:
             ) from error
 
     async def hook(
-        self, hook: Mapping[str, Any], container: meta.Object, container_id: str, host: str
+        self, hook: v1.LifecycleHandler, container: v1.Container, container_id: str, host: str
     ) -> None:
         """One lifecycle hook, to its end, however long it takes. Raises ActionFailed, ActionWarned.
 

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from control_plane.api import v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -24,12 +25,19 @@ class RuntimeHealth:
     """``version``: as ``containerd://2.1.0``. It changes when the runtime is updated under the kubelet."""
 
     def __init__(
-        self, runtime: client.RuntimeClient, version: str, clock: Clock, on_change: Callable[[], None]
+        self,
+        runtime: client.RuntimeClient,
+        version: str,
+        clock: Clock,
+        on_change: Callable[[], None],
+        own_node: Callable[[], v1.Node | None] = lambda: None,
     ) -> None:
         self.version = version
         self._runtime = runtime
         self._clock = clock
         self._on_change = on_change
+        self._own_node = own_node
+        self._sent_cidrs = self._cidr_error = ""
         self.runtime_problem = "container runtime status check may not have completed yet"
         self.network_problem = ""
         #: What its handlers can do, by name; runtimes of before 2024 do not tell.
@@ -51,6 +59,7 @@ class RuntimeHealth:
         self.version = f"{told.runtime_name}://{told.runtime_version}"
         self.handlers = {handler.name: handler.features for handler in reply.runtime_handlers}
         self.features = reply.features
+        await self._send_pod_cidrs()
         conditions = {condition.type: condition for condition in reply.status.conditions}
         runtime, network = conditions.get("RuntimeReady"), conditions.get("NetworkReady")
         self.runtime_problem = self.network_problem = ""
@@ -63,6 +72,26 @@ class RuntimeHealth:
             detail = f" reason:{network.reason} message:{network.message}" if network is not None else ""
             self.network_problem = f"container runtime network not ready: NetworkReady=false{detail}"
         return (self.problems, self.version) != before
+
+    async def _send_pod_cidrs(self) -> None:
+        """Sends the node's pod CIDRs to the runtime when they change. The next check retries a failure.
+
+        containerd needs them to render a CNI ``conf_template``. Until then, its network is not ready.
+
+        Source: kubernetes pkg/kubelet/kubelet_network.go (updatePodCIDR).
+        """
+        spec = (self._own_node() or {}).get("spec") or {}
+        cidrs = ",".join(spec.get("podCIDRs") or ())
+        if not cidrs or cidrs == self._sent_cidrs:
+            return
+        try:
+            await self._runtime.update_pod_cidr(cidrs)
+        except client.RuntimeCallError as error:
+            if str(error) != self._cidr_error:
+                log.warning("cannot send the pod CIDRs %s to the container runtime: %s", cidrs, error)
+            self._cidr_error = str(error)
+        else:
+            self._sent_cidrs, self._cidr_error = cidrs, ""
 
     async def run(self) -> None:
         while True:

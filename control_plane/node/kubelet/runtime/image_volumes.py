@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import images, translate
 from control_plane.node.kubelet.volumes.manager import Mounted
@@ -19,8 +19,8 @@ _SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2)
 
 async def pull(
     manager: images.ImageManager,
-    pod: meta.Object,
-    container: meta.Object,
+    pod: v1.Pod,
+    container: v1.Container,
     volumes: Mapping[str, Mounted],
     secrets: Iterable[meta.Object],
     sandbox: cri.PodSandboxConfig,
@@ -34,7 +34,7 @@ async def pull(
         if source is None:
             continue
         reference = source.get("reference") or ""
-        wanted = {"image": reference, "imagePullPolicy": source.get("pullPolicy")}
+        wanted: v1.Container = {"image": reference, "imagePullPolicy": source.get("pullPolicy", "")}
         image = await manager.ensure(pod, wanted, secrets, sandbox, record)
         found[name] = cri.ImageSpec(
             image=image.id,
@@ -45,7 +45,7 @@ async def pull(
     return found
 
 
-def mount(volume_mount: meta.Object, image: cri.ImageSpec, sub_path: str, runtime: str) -> cri.Mount:
+def mount(volume_mount: v1.VolumeMount, image: cri.ImageSpec, sub_path: str, runtime: str) -> cri.Mount:
     """``runtime``: name and version as the node shows them. Raises ConfigFault: it cannot mount this."""
     what = "subPath of image volumes is" if sub_path else "image volumes are"
     translate.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import limits
 from control_plane.node.kubelet.backoff import Backoff
@@ -50,7 +50,7 @@ def with_default_tag(image: str) -> str:
     return image if ":" in last or "@" in last else f"{image}:latest"
 
 
-def default_policy(container: meta.Object) -> str:
+def default_policy(container: v1.Container) -> str:
     policy = container.get("imagePullPolicy")
     if policy:
         return str(policy)
@@ -81,8 +81,8 @@ class ImageManager:
 
     async def ensure(
         self,
-        pod: meta.Object,
-        container: meta.Object,
+        pod: v1.Pod,
+        container: v1.Container,
         secrets: Iterable[meta.Object],
         sandbox: cri.PodSandboxConfig | None,
         record: Record,

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 
 log = logging.getLogger(__name__)
 
@@ -213,12 +213,12 @@ class Keyring:
     def __init__(
         self,
         node: Callable[[], Sequence[Login]],
-        provided: Callable[[meta.Object, str], Awaitable[Sequence[Login]]],
+        provided: Callable[[v1.Pod, str], Awaitable[Sequence[Login]]],
     ) -> None:
         self._node = node
         self._provided = provided
 
-    async def logins(self, pod: meta.Object, image: str, secrets: Iterable[meta.Object]) -> Sequence[Login]:
+    async def logins(self, pod: v1.Pod, image: str, secrets: Iterable[meta.Object]) -> Sequence[Login]:
         """In the order in which to try them; ``secrets`` are the pod's pull secrets."""
         name = repository(image)
         found = find(of_secrets(secrets), name) + find(self._node(), name)

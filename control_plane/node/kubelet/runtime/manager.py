@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
@@ -72,7 +72,7 @@ class RuntimeManager:
 
     # ---- bringing a pod up
     async def apply(
-        self, pod: meta.Object, plan: pod_actions.PodActions, context: containers.PodContext | None
+        self, pod: v1.Pod, plan: pod_actions.PodActions, context: containers.PodContext | None
     ) -> Outcome:
         """One step towards the wanted state; without a ``context`` nothing is started.
 
@@ -112,7 +112,7 @@ class RuntimeManager:
                 outcome.fail(name, fault)
         return outcome
 
-    async def _end_lost(self, pod: meta.Object) -> None:
+    async def _end_lost(self, pod: v1.Pod) -> None:
         """A runtime that is killed while it starts a container may know nothing of it afterwards, though it
         runs: the next one would write to the same files. Raises: SandboxFault until it has ended."""
         uid, name = meta.uid_of(pod), cgroups.pod_name(pod)
@@ -125,7 +125,7 @@ class RuntimeManager:
             raise SandboxFault(f"first stopping what the runtime has lost track of: {', '.join(lost)}")
 
     def _sandbox_config(
-        self, pod: meta.Object, attempt: int, context: containers.PodContext
+        self, pod: v1.Pod, attempt: int, context: containers.PodContext
     ) -> cri.PodSandboxConfig:
         try:
             return translate.sandbox(
@@ -135,12 +135,12 @@ class RuntimeManager:
             self._tell_failure(pod, error)
             raise SandboxFault(str(error)) from error
 
-    def _tell_failure(self, pod: meta.Object, error: Exception) -> None:
+    def _tell_failure(self, pod: v1.Pod, error: Exception) -> None:
         text = f"Failed to create pod sandbox: {error}"
         self._record(pod, "Warning", "FailedCreatePodSandBox", text, "")
 
     async def _create_sandbox(
-        self, pod: meta.Object, config: cri.PodSandboxConfig, context: containers.PodContext
+        self, pod: v1.Pod, config: cri.PodSandboxConfig, context: containers.PodContext
     ) -> str:
         os.makedirs(config.log_directory, mode=0o755, exist_ok=True)
         work = self._runtime.run_pod_sandbox(config, context.runtime_handler)
@@ -154,7 +154,7 @@ class RuntimeManager:
             raise SandboxFault("the runtime gave the sandbox no address")
         return sandbox_id
 
-    def _write_hosts(self, pod: meta.Object, context: containers.PodContext) -> None:
+    def _write_hosts(self, pod: v1.Pod, context: containers.PodContext) -> None:
         hostname, domain = dns.hostname_and_domain(pod, self._node.name, self._node.cluster_domain)
         node_hosts = ""
         if pod_util.is_host_network(pod):
@@ -168,7 +168,7 @@ class RuntimeManager:
         except OSError as error:
             raise SandboxFault(f"cannot write the pod's /etc/hosts: {error}") from error
 
-    async def resize(self, pod: meta.Object, container: meta.Object, container_id: str) -> None:
+    async def resize(self, pod: v1.Pod, container: v1.Container, container_id: str) -> None:
         """Gives a running container its resources anew. Raises ResizeRefused, RuntimeCallError."""
         wanted = translate.linux_resources(pod, container, self._node)
         if wanted.memory_limit_in_bytes:
@@ -181,7 +181,7 @@ class RuntimeManager:
                     raise ResizeRefused(text)
         await self._runtime.update_container_resources(container_id, wanted)
 
-    async def _reset(self, pod: meta.Object) -> None:
+    async def _reset(self, pod: v1.Pod) -> None:
         """Ends and removes all containers, without hooks and grace, for a new start in the same sandbox.
 
         Those that asked for it go last: until then the next sync finds what is left to do.
@@ -200,7 +200,7 @@ class RuntimeManager:
 
     # ---- taking it down
     async def kill_pod(
-        self, pod: meta.Object, status: state.PodRuntimeStatus, grace_override: int | None = None
+        self, pod: v1.Pod, status: state.PodRuntimeStatus, grace_override: int | None = None
     ) -> None:
         """Stops main containers at once, then sidecars in reverse order, then the sandboxes.
 
@@ -247,7 +247,7 @@ class RuntimeManager:
             await _tear_down(self._runtime.remove_pod_sandbox, sandbox.id)
         self._cache.forget(uid)
 
-    async def prune(self, pod: meta.Object, keep: int = 1) -> None:
+    async def prune(self, pod: v1.Pod, keep: int = 1) -> None:
         """Removes dead containers of earlier attempts, but for the newest ``keep`` of each name."""
         uid = meta.uid_of(pod)
         status = self._cache.get(uid)

@@ -11,11 +11,11 @@ import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from fractions import Fraction
-from typing import Any, Final
+from typing import Final, cast
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util, resources, swap
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -95,12 +95,12 @@ def check_runtime(runtime: str, since: Mapping[str, tuple[int, int]], what: str)
         )
 
 
-def log_directory(pod: meta.Object, root: str) -> str:
+def log_directory(pod: v1.Pod, root: str) -> str:
     return os.path.join(root, f"{meta.namespace_of(pod)}_{meta.name_of(pod)}_{meta.uid_of(pod)}")
 
 
 def sandbox(
-    pod: meta.Object,
+    pod: v1.Pod,
     attempt: int,
     resolver: dns.Resolver,
     cgroup_parent: str,
@@ -144,16 +144,16 @@ def sandbox(
     if context.get("seLinuxOptions"):
         security.selinux_options.CopyFrom(_selinux(context["seLinuxOptions"]))
     security.supplemental_groups_policy = _groups_policy(context)
-    linux.resources.CopyFrom(_shares({"spec": {**spec, "overhead": None}}, node))
+    linux.resources.CopyFrom(_shares({"spec": {**spec, "overhead": {}}}, node))
     if spec.get("overhead"):
-        both = dict.fromkeys(("requests", "limits"), spec["overhead"])
+        both: v1.ResourceRequirements = {"requests": spec["overhead"], "limits": spec["overhead"]}
         linux.overhead.CopyFrom(_shares({"spec": {"resources": both}}, node))
     # The pause process needs nothing that the default profile forbids.
     security.seccomp.profile_type = cri.SecurityProfile.RuntimeDefault
     return config
 
 
-def _shares(pod: meta.Object, node: Node) -> cri.LinuxContainerResources:
+def _shares(pod: v1.Pod, node: Node) -> cri.LinuxContainerResources:
     """Of all of a pod together: runtimes with virtual machines make them as large."""
     requests, limits, zero = resources.pod_requests(pod), resources.pod_limits(pod), Fraction(0)
     made = cri.LinuxContainerResources(
@@ -166,7 +166,7 @@ def _shares(pod: meta.Object, node: Node) -> cri.LinuxContainerResources:
     return made
 
 
-def _port_mappings(pod: meta.Object) -> list[cri.PortMapping]:
+def _port_mappings(pod: v1.Pod) -> list[cri.PortMapping]:
     if pod_util.is_host_network(pod):
         return []
     return [
@@ -181,7 +181,7 @@ def _port_mappings(pod: meta.Object) -> list[cri.PortMapping]:
     ]
 
 
-def _namespaces(pod: meta.Object, target_id: str, users: cri.UserNamespace | None) -> cri.NamespaceOption:
+def _namespaces(pod: v1.Pod, target_id: str, users: cri.UserNamespace | None) -> cri.NamespaceOption:
     spec = pod_util.spec_of(pod)
     pid = cri.CONTAINER
     if spec.get("hostPID"):
@@ -199,18 +199,18 @@ def _namespaces(pod: meta.Object, target_id: str, users: cri.UserNamespace | Non
     )
 
 
-def _groups(pod_context: Mapping[str, Any]) -> list[int]:
+def _groups(pod_context: v1.PodSecurityContext) -> list[int]:
     groups = [int(group) for group in pod_context.get("supplementalGroups") or ()]
     if pod_context.get("fsGroup") is not None:
         groups.append(int(pod_context["fsGroup"]))
     return groups
 
 
-def _groups_policy(pod_context: Mapping[str, Any]) -> cri.SupplementalGroupsPolicy:
+def _groups_policy(pod_context: v1.PodSecurityContext) -> cri.SupplementalGroupsPolicy:
     return cri.Strict if pod_context.get("supplementalGroupsPolicy") == "Strict" else cri.Merge
 
 
-def _selinux(options: Mapping[str, str]) -> cri.SELinuxOption:
+def _selinux(options: v1.SELinuxOptions) -> cri.SELinuxOption:
     return cri.SELinuxOption(
         user=options.get("user", ""),
         role=options.get("role", ""),
@@ -219,7 +219,7 @@ def _selinux(options: Mapping[str, str]) -> cri.SELinuxOption:
     )
 
 
-def effective_context(pod: meta.Object, container: meta.Object) -> dict[str, Any]:
+def effective_context(pod: v1.Pod, container: v1.Container) -> v1.SecurityContext:
     """The container's security context over the pod's."""
     base = pod_util.spec_of(pod).get("securityContext") or {}
     shared = (
@@ -230,13 +230,13 @@ def effective_context(pod: meta.Object, container: meta.Object) -> dict[str, Any
         "seccompProfile",
         "appArmorProfile",
     )
-    merged: dict[str, Any] = {key: base[key] for key in shared if base.get(key) is not None}
+    merged = {key: value for key, value in base.items() if key in shared and value is not None}
     own = container.get("securityContext") or {}
     merged.update({key: value for key, value in own.items() if value is not None})
-    return merged
+    return cast("v1.SecurityContext", merged)
 
 
-def check_non_root(context: Mapping[str, Any], image: cri.Image) -> None:
+def check_non_root(context: v1.SecurityContext, image: cri.Image) -> None:
     """Raises ConfigFault where runAsNonRoot is asked for and the container would be root or nobody can tell.
 
     Source: pkg/kubelet/kuberuntime/security_context_others.go (verifyRunAsNonRoot).
@@ -272,7 +272,7 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
     users: cri.UserNamespace | None = None
 
 
-def container(pod: meta.Object, spec: meta.Object, given: Inputs, node: Node) -> cri.ContainerConfig:
+def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri.ContainerConfig:
     """Raises ConfigFault."""
     values = dict(given.environment)
     name = spec["name"]
@@ -319,8 +319,8 @@ def _expand(texts: Sequence[str], values: dict[str, str]) -> list[str]:
     return [os.fsencode(text).decode("utf-8", "replace") for text in pod_util.expand_all(texts, values)]
 
 
-def linux_resources(pod: meta.Object, spec: meta.Object, node: Node) -> cri.LinuxContainerResources:
-    limited = {**spec, "resources": resources.effective(pod, spec.get("resources") or {})}
+def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxContainerResources:
+    limited: v1.Container = {**spec, "resources": resources.effective(pod, spec.get("resources") or {})}
     zero = Fraction(0)
     requests, limits = resources.container_requests(limited), resources.container_limits(limited)
     made = cri.LinuxContainerResources(
@@ -360,7 +360,7 @@ def linux_resources(pod: meta.Object, spec: meta.Object, node: Node) -> cri.Linu
 
 
 def _security(
-    pod: meta.Object, spec: meta.Object, given: Inputs, node: Node
+    pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node
 ) -> cri.LinuxContainerSecurityContext:
     context = effective_context(pod, spec)
     check_non_root(context, given.image)
@@ -399,7 +399,7 @@ def _security(
     return made
 
 
-def _seccomp(profile: Mapping[str, Any] | None, node: Node, privileged: bool) -> cri.SecurityProfile:
+def _seccomp(profile: v1.SeccompProfile | None, node: Node, privileged: bool) -> cri.SecurityProfile:
     kind = (profile or {}).get("type") or ("RuntimeDefault" if node.seccomp_default else "Unconfined")
     if privileged:
         kind = "Unconfined"
@@ -411,7 +411,7 @@ def _seccomp(profile: Mapping[str, Any] | None, node: Node, privileged: bool) ->
     return cri.SecurityProfile(profile_type=cri.SecurityProfile.Unconfined)
 
 
-def _apparmor(profile: Mapping[str, Any] | None) -> cri.SecurityProfile | None:
+def _apparmor(profile: v1.AppArmorProfile | None) -> cri.SecurityProfile | None:
     if not profile:
         return None
     if profile.get("type") == "Localhost":
@@ -425,7 +425,7 @@ def _apparmor(profile: Mapping[str, Any] | None) -> cri.SecurityProfile | None:
 
 
 def volume_mount(
-    mount: meta.Object, host_path: str, *, recursive: bool, read_only: bool = False, relabel: bool = False
+    mount: v1.VolumeMount, host_path: str, *, recursive: bool, read_only: bool = False, relabel: bool = False
 ) -> cri.Mount:
     """``read_only``: the volume itself is. ``recursive``: the runtime can make what lies below so too.
     ``relabel``: it gives all files the container's label.

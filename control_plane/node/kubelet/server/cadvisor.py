@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine, pod_util
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.runtime import cache, cgroups
@@ -37,7 +37,7 @@ class Cadvisor:
         self._cache = status
         self._facts = facts
 
-    def metrics(self, pods: Sequence[meta.Object], usages: Sequence[Usage], node_cpu: int) -> str:
+    def metrics(self, pods: Sequence[v1.Pod], usages: Sequence[Usage], node_cpu: int) -> str:
         """Reads a few files for each container: for a thread. ``node_cpu``: nanoseconds since boot."""
         families: Families = defaultdict(list)
         by_pod: dict[str, list[Usage]] = defaultdict(list)
@@ -52,7 +52,7 @@ class Cadvisor:
             text += lines
         return "\n".join(text) + "\n"
 
-    def _pod(self, pod: meta.Object, usages: Sequence[Usage], families: Families) -> None:
+    def _pod(self, pod: v1.Pod, usages: Sequence[Usage], families: Families) -> None:
         status = self._cache.get(meta.uid_of(pod))
         name = cgroups.pod_name(pod)
         whose = {"namespace": meta.namespace_of(pod), "pod": meta.name_of(pod)}

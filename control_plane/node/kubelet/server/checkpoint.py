@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 from datetime import datetime
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.api.errors import StatusError
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import client
@@ -28,7 +28,7 @@ def seconds(given: list[str]) -> int:
 async def make(
     runtime: client.RuntimeClient,
     root_dir: str,
-    pod: meta.Object,
+    pod: v1.Pod,
     name: str,
     container_id: str,
     now: datetime,

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.api.errors import StatusError, bad_request, internal, not_found
 from control_plane.component_base import delegated_auth, metrics, slis, zpages
 from control_plane.component_base.flags import UsageError
@@ -47,9 +47,9 @@ PATHS: Final = ("/configz", "/healthz", "/metrics")
 class Deps(msgspec.Struct, frozen=True, kw_only=True):
     """What the handlers read of the kubelet."""
 
-    pods: Callable[[], Sequence[meta.Object]]
-    find: Callable[[str, str], meta.Object | None]
-    with_status: Callable[[meta.Object], meta.Object]
+    pods: Callable[[], Sequence[v1.Pod]]
+    find: Callable[[str, str], v1.Pod | None]
+    with_status: Callable[[v1.Pod], v1.Pod]
     cache: cache.RuntimeCache
     runtime: client.RuntimeClient
     stats: stats.StatsProvider
@@ -317,9 +317,7 @@ class Listener:
         return http.Response(body.encode(), content_type=metrics.CONTENT_TYPE)
 
     # ---- containers
-    def _locate(
-        self, namespace: str, name: str, container: str = "", uid: str = ""
-    ) -> tuple[meta.Object, str]:
+    def _locate(self, namespace: str, name: str, container: str = "", uid: str = "") -> tuple[v1.Pod, str]:
         """The pod, and the name of its container. Raises StatusError 404 or 400."""
         pod = self._deps.find(namespace, name)
         if pod is None or (uid and meta.uid_of(pod) != uid):
@@ -328,7 +326,7 @@ class Listener:
             raise not_found("container", container)
         return pod, container
 
-    def _running(self, pod: meta.Object, container: str, kind: str = "exec") -> state.ContainerStatus:
+    def _running(self, pod: v1.Pod, container: str, kind: str = "exec") -> state.ContainerStatus:
         status = self._deps.cache.get(meta.uid_of(pod)).find(container)
         if status is None or status.state is not state.State.RUNNING:
             if kind == "attach":
@@ -373,7 +371,7 @@ class Listener:
 
         return http.Response(lines(), content_type="text/plain")
 
-    def _log_source(self, pod: meta.Object, name: str, previous: bool) -> state.ContainerStatus:
+    def _log_source(self, pod: v1.Pod, name: str, previous: bool) -> state.ContainerStatus:
         found = self._deps.cache.get(meta.uid_of(pod)).all_of(name)
         chosen = logs.source(name, self._deps.with_status(pod), found, previous=previous)
         if isinstance(chosen, str):

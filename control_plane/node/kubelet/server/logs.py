@@ -16,7 +16,8 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
+from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import state
 
 _BLOCK: Final = 65536
@@ -72,7 +73,7 @@ _PULLING: Final = {
 
 
 def source(
-    name: str, pod: meta.Object, found: Sequence[state.ContainerStatus], *, previous: bool
+    name: str, pod: v1.Pod, found: Sequence[state.ContainerStatus], *, previous: bool
 ) -> state.ContainerStatus | str:
     """Whose log is meant by a container's name, or why there is none.
 
@@ -81,9 +82,8 @@ def source(
     """
     if found and found[0].state is state.State.RUNNING and not previous:
         return found[0]
-    who, status = f'container "{name}" in pod "{meta.name_of(pod)}"', pod.get("status") or {}
-    fields = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
-    told = next((one for field in fields for one in status.get(field) or () if one["name"] == name), None)
+    who = f'container "{name}" in pod "{meta.name_of(pod)}"'
+    told = pod_util.find_container_status(pod.get("status") or {}, name)
     if told is None:
         return f"{who} is not available"
     last = (told.get("lastState") or {}).get("terminated")

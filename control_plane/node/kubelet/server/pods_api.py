@@ -14,7 +14,7 @@ import os
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.lib.grpc.server import Server
 from control_plane.lib.grpc.status import Code, RpcError
@@ -59,18 +59,22 @@ class PodsApi:
             await server.stop()
 
     # ---- what the status manager tells
-    def changed(self, pod: meta.Object) -> None:
+    def changed(self, pod: v1.Pod) -> None:
         uid = meta.uid_of(pod)
         kind = _MODIFIED if uid in self._known else _ADDED
         self._known.add(uid)
         self._tell(kind, pod)
 
-    def ended(self, pod: meta.Object) -> None:
+    def ended(self, pod: v1.Pod) -> None:
         self._known.discard(meta.uid_of(pod))
-        names = {name: meta.metadata(pod).get(name) for name in ("name", "namespace", "uid")}
+        names: v1.ObjectMeta = {
+            "name": meta.name_of(pod),
+            "namespace": meta.namespace_of(pod),
+            "uid": meta.uid_of(pod),
+        }
         self._tell(_DELETED, {"metadata": names})
 
-    def _tell(self, kind: int, pod: meta.Object) -> None:
+    def _tell(self, kind: int, pod: v1.Pod) -> None:
         if not self._watching:
             return
         event = _event(kind, pod)
@@ -98,7 +102,7 @@ class PodsApi:
 
         return answer
 
-    def _pods(self) -> list[meta.Object]:
+    def _pods(self) -> list[v1.Pod]:
         """Raises: RpcError while it is not known yet which there are."""
         if not self._workers.sources_ready():
             raise RpcError(Code.FAILED_PRECONDITION, "Kubelet is initializing")
@@ -140,24 +144,24 @@ class PodsApi:
             self._watching.discard(events)
 
 
-def _unverified(told: meta.Object) -> meta.Object:
+def _unverified(told: v1.PodStatus) -> v1.PodStatus:
     """The status that the API has, of a pod that this kubelet has not looked at yet: it may not be ready."""
-    unready = {
+    unready: v1.PodCondition = {
         "status": "False",
         "reason": "ContainersNotReady",
         "message": "Kubelet is initializing pod containers",
     }
-    conditions = [
+    conditions: list[v1.PodCondition] = [
         {**one, **unready} if (one["type"], one["status"]) == ("Ready", "True") else one
         for one in told.get("conditions") or ()
     ]
     return {"phase": "Pending", **told, "conditions": conditions}
 
 
-def _encoded(pod: meta.Object) -> bytes:
+def _encoded(pod: v1.Pod) -> bytes:
     from control_plane.api import protobuf
 
-    return protobuf.message(pod, _POD)
+    return protobuf.message(dict(pod), _POD)
 
 
 def _field(number: int, data: bytes) -> bytes:
@@ -166,6 +170,6 @@ def _field(number: int, data: bytes) -> bytes:
     return protobuf_encoder.tag(number) + protobuf_encoder.sized(data)
 
 
-def _event(kind: int, pod: meta.Object | None = None) -> bytes:
+def _event(kind: int, pod: v1.Pod | None = None) -> bytes:
     """A WatchPodsEvent: the type's number is field 1, the pod field 2."""
     return bytes((1 << 3, kind)) + (b"" if pod is None else _field(2, _encoded(pod)))

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import local_storage, machine, pod_util, swap
 from control_plane.node.kubelet.cri import client, labels, state
@@ -57,7 +57,7 @@ class StatsProvider:
         *,
         node_name: str,
         root_dir: str,
-        pods: Callable[[], Sequence[meta.Object]],
+        pods: Callable[[], Sequence[v1.Pod]],
         storage: local_storage.LocalStorage,
         status: cache.RuntimeCache,
         image_fs: str,
@@ -143,9 +143,6 @@ class StatsProvider:
             self._previous[name] = (total, now)
         return max(0, rate)
 
-    def pod_memory(self, pod: meta.Object, containers: Sequence[Usage]) -> int:
-        return sum(usage.working_set for usage in containers if usage.pod_uid == meta.uid_of(pod))
-
     # ---- /stats/summary
     async def summary(self) -> dict[str, Any]:
         await self._storage.refresh()
@@ -202,7 +199,7 @@ class StatsProvider:
         return {"node": node, "pods": found}
 
     def _pod(
-        self, pod: meta.Object, usages: Sequence[Usage], node_fs: Mapping[str, Any], now: str
+        self, pod: v1.Pod, usages: Sequence[Usage], node_fs: Mapping[str, Any], now: str
     ) -> dict[str, Any]:
         uid = meta.uid_of(pod)
         own = [usage for usage in usages if usage.pod_uid == uid]
@@ -244,7 +241,7 @@ class StatsProvider:
                 result["network"] = _network(seen, "eth0", now)
         return result
 
-    def _reader(self, pod: meta.Object, container_id: str) -> kernel_stats.Read:
+    def _reader(self, pod: v1.Pod, container_id: str) -> kernel_stats.Read:
         if self._cgroups is None:
             return lambda _controller, _file: ""
         return self._cgroups.reader(cgroups.pod_name(pod), container_id)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from prometheus_client import Gauge
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.volumes import manager
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
@@ -54,7 +54,7 @@ def entry(
 
 class VolumeStats:
     def __init__(
-        self, volumes: manager.VolumeManager, pods: Callable[[], Sequence[meta.Object]], clock: Clock
+        self, volumes: manager.VolumeManager, pods: Callable[[], Sequence[v1.Pod]], clock: Clock
     ) -> None:
         self._volumes = volumes
         self._pods = pods

@@ -6,8 +6,9 @@ Source: kubernetes pkg/kubelet/status/generate.go, pkg/kubelet/types/pod_status.
 from __future__ import annotations
 
 from datetime import datetime
+from typing import cast
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.status.facts import Input, restarting
 
@@ -24,8 +25,8 @@ OWNED = (
 
 
 def make(
-    given: Input, phase: str, containers: list[meta.Object], inits: list[meta.Object]
-) -> list[meta.Object]:
+    given: Input, phase: str, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
+) -> list[v1.PodCondition]:
     """All conditions of the pod, those of others included, for its statuses of containers and its phase."""
     pod = given.pod
     unready = [status["name"] for status in containers if not status["ready"]]
@@ -38,9 +39,9 @@ def make(
         pod_util.is_host_network(pod) or bool(given.runtime.ips)
     )
     if phase == "Succeeded":
-        over: meta.Object = {"status": "False", "reason": "PodCompleted"}
+        over: v1.PodCondition = {"status": "False", "reason": "PodCompleted"}
         ready = containers_ready = over
-        initialized: meta.Object = {"status": "True", "reason": "PodCompleted"}
+        initialized: v1.PodCondition = {"status": "True", "reason": "PodCompleted"}
     elif phase == "Failed":
         ready = containers_ready = {"status": "False", "reason": "PodFailed"}
         initialized = _initialized(given, inits)
@@ -53,7 +54,7 @@ def make(
         )
         ready = containers_ready if unready else _gates(pod)
         initialized = _initialized(given, inits)
-    wanted = [
+    wanted: list[v1.PodCondition] = [
         {"type": "PodReadyToStartContainers", "status": "True" if made else "False"},
         {"type": "Initialized", **initialized},
         {"type": "Ready", **ready},
@@ -64,25 +65,28 @@ def make(
         wanted.append({"type": "AllContainersRestarting", **_all_restarting(given, phase)})
     wanted += given.resize
     if given.disruption:
-        why = {"reason": "TerminationByKubelet", "message": given.disruption}
+        why: v1.PodCondition = {"reason": "TerminationByKubelet", "message": given.disruption}
         wanted.append({"type": "DisruptionTarget", "status": "True", **why})
     return merge_conditions(
         given.old.get("conditions") or [], wanted, given.now, meta.metadata(pod).get("generation")
     )
 
 
-def _all_restarting(given: Input, phase: str) -> meta.Object:
+def _all_restarting(given: Input, phase: str) -> v1.PodCondition:
     over = {"Succeeded": "PodCompleted", "Failed": "PodFailed"}.get(phase)
     if over is not None:
         return {"status": "False", "reason": over}
     names = {container["name"] for container in pod_util.all_containers(given.pod)}
     if not restarting(given) or not any(status.name in names for status in given.runtime.containers):
         return {"status": "False"}
-    why = {"reason": "RestartAllContainersStarted", "message": "container exited with restart policy rule"}
+    why: v1.PodCondition = {
+        "reason": "RestartAllContainersStarted",
+        "message": "container exited with restart policy rule",
+    }
     return {"status": "True", **why}
 
 
-def _initialized(given: Input, inits: list[meta.Object]) -> meta.Object:
+def _initialized(given: Input, inits: list[v1.ContainerStatus]) -> v1.PodCondition:
     containers = pod_util.init_containers(given.pod)
     incomplete = []
     for container, status in zip(containers, inits, strict=True):
@@ -96,7 +100,7 @@ def _initialized(given: Input, inits: list[meta.Object]) -> meta.Object:
     return {"status": "False", "reason": "ContainersNotInitialized", "message": message}
 
 
-def _gates(pod: meta.Object) -> meta.Object:
+def _gates(pod: v1.Pod) -> v1.PodCondition:
     conditions = {entry["type"]: entry for entry in (pod.get("status") or {}).get("conditions") or ()}
     for gate in pod_util.spec_of(pod).get("readinessGates") or ():
         kind = gate["conditionType"]
@@ -111,8 +115,8 @@ def _gates(pod: meta.Object) -> meta.Object:
 
 
 def merge_conditions(
-    old: list[meta.Object], wanted: list[meta.Object], now: datetime, generation: int | None = None
-) -> list[meta.Object]:
+    old: list[v1.PodCondition], wanted: list[v1.PodCondition], now: datetime, generation: int | None = None
+) -> list[v1.PodCondition]:
     """``wanted`` with the transition times of ``old`` where the status is the same, and what others wrote."""
     known = {condition["type"]: condition for condition in old}
     result = []
@@ -120,9 +124,14 @@ def merge_conditions(
         before = known.pop(condition["type"], None)
         same = before is not None and before.get("status") == condition["status"]
         moment = before.get("lastTransitionTime") if same and before is not None else None
-        made = {"type": condition["type"], "status": condition["status"], "lastProbeTime": None}
+        made = cast(
+            "v1.PodCondition",
+            {"type": condition["type"], "status": condition["status"], "lastProbeTime": None},
+        )
         made["lastTransitionTime"] = moment or meta.format_time(now)
-        made.update({key: condition[key] for key in ("reason", "message") if condition.get(key)})
+        for key in ("reason", "message"):
+            if condition.get(key):
+                made[key] = condition[key]
         if generation:
             made["observedGeneration"] = generation
         result.append(made)

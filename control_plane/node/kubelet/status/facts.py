@@ -7,7 +7,7 @@ from datetime import datetime
 
 import msgspec
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.cri.state import PodRuntimeStatus
 
@@ -29,9 +29,9 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     ``devices``: the health of those that a container has.
     """
 
-    pod: meta.Object
+    pod: v1.Pod
     runtime: PodRuntimeStatus
-    old: meta.Object
+    old: v1.PodStatus
     probes: Probes
     waiting: Mapping[str, tuple[str, str]]
     host_ips: tuple[str, ...]
@@ -40,13 +40,13 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     ending: bool = False
     failure: tuple[str, str] | None = None
     disruption: str = ""
-    actuated: Mapping[str, meta.Object] = msgspec.field(default_factory=dict)
-    resize: Sequence[meta.Object] = ()
+    actuated: Mapping[str, v1.ResourceRequirements] = msgspec.field(default_factory=dict)
+    resize: Sequence[v1.PodCondition] = ()
     #: The pod with the resources that it still has, while a resize is in progress.
-    before_resize: meta.Object | None = None
+    before_resize: v1.Pod | None = None
     #: Whether the pod's runtime handler supports recursive read-only mounts.
     recursive_read_only: bool = False
-    devices: Mapping[str, list[meta.Object]] = msgspec.field(default_factory=dict)
+    devices: Mapping[str, list[v1.ResourceStatus]] = msgspec.field(default_factory=dict)
 
 
 def restarting(given: Input) -> bool:

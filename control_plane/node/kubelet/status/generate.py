@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from typing import cast
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri.state import ContainerStatus, State
 from control_plane.node.kubelet.status import conditions, pod_resources
@@ -19,15 +20,16 @@ RESTARTING = "RestartingAllContainers"
 _REMOVED = "The container is removed because RestartAllContainers in place"
 _LOST = "The container could not be located when the pod was deleted.  The container used to be Running"
 _LOST_AT_END = "The container could not be located when the pod was terminated"
-_UNKNOWN_END = {"exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": None, "finishedAt": None}
+_NO_TIMES = cast("v1.ContainerStateTerminated", {"startedAt": None, "finishedAt": None})
+_UNKNOWN_END: v1.ContainerStateTerminated = {"exitCode": 137, "reason": "ContainerStatusUnknown", **_NO_TIMES}
 
 
-def rejected(pod: meta.Object, reason: str, message: str, old: meta.Object, now: datetime) -> meta.Object:
+def rejected(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, now: datetime) -> v1.PodStatus:
     """The status of a pod that this node never took: no condition of a kubelet's holds for it.
 
     Source: kubernetes pkg/kubelet/kubelet.go (rejectPod), status/status_manager.go (mergePodStatus).
     """
-    status: meta.Object = {
+    status: v1.PodStatus = {
         "phase": "Failed",
         "reason": reason,
         "message": message,
@@ -41,7 +43,7 @@ def rejected(pod: meta.Object, reason: str, message: str, old: meta.Object, now:
     return {**status, "conditions": others} if others else status
 
 
-def pod_status(given: Input) -> meta.Object:
+def pod_status(given: Input) -> v1.PodStatus:
     """The whole status; ``old`` is the one last known to the API."""
     pod, old = given.pod, given.old
     containers = [_container_status(given, one, main=True) for one in pod_util.containers(pod)]
@@ -50,11 +52,13 @@ def pod_status(given: Input) -> meta.Object:
     if given.terminal:
         _settle(given, containers, inits)
     phase = _phase(given, containers, inits)
-    status: meta.Object = {"phase": phase}
+    status: v1.PodStatus = {"phase": phase}
     if given.failure is not None:
         status["phase"], (status["reason"], status["message"]) = "Failed", given.failure
     elif phase == old.get("phase") and old.get("reason"):
-        status.update({key: old[key] for key in ("reason", "message") if key in old})
+        for key in ("reason", "message"):
+            if key in old:
+                status[key] = old[key]
     status["startTime"] = old.get("startTime") or meta.format_time(given.now)
     status["qosClass"] = pod_util.qos_class(pod)
     if given.host_ips:
@@ -90,7 +94,7 @@ def _pod_ips(given: Input, *, over: bool) -> tuple[str, ...]:
     return known if over or given.terminal or given.ending or not given.runtime.sandboxes else ()
 
 
-def _settle(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> None:
+def _settle(given: Input, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]) -> None:
     """Nothing runs any more: what has begun and shows no end has failed, what never began stays waiting.
 
     Source: kubernetes pkg/kubelet/status/status_manager.go (TerminatePod).
@@ -104,11 +108,13 @@ def _settle(given: Input, containers: list[meta.Object], inits: list[meta.Object
             status["state"] = {"terminated": {**_UNKNOWN_END, "message": _LOST_AT_END}}
 
 
-def _has_begun(status: meta.Object) -> bool:
+def _has_begun(status: v1.ContainerStatus) -> bool:
     return "waiting" not in status["state"] or "terminated" in (status.get("lastState") or {})
 
 
-def _was_initialized(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> bool:
+def _was_initialized(
+    given: Input, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
+) -> bool:
     """Whether main containers could ever start."""
     if not inits or any(map(_has_begun, containers)):
         return True
@@ -119,13 +125,13 @@ def _was_initialized(given: Input, containers: list[meta.Object], inits: list[me
     return any(end is not None and end["exitCode"] == 0 for end in ends)
 
 
-def _started(given: Input, container: meta.Object, status: ContainerStatus) -> bool:
+def _started(given: Input, container: v1.Container, status: ContainerStatus) -> bool:
     if status.state is not State.RUNNING:
         return False
     return not container.get("startupProbe") or given.probes.startup.get(status.id) is True
 
 
-def _ready(given: Input, container: meta.Object, status: ContainerStatus, main: bool) -> bool:
+def _ready(given: Input, container: v1.Container, status: ContainerStatus, main: bool) -> bool:
     if not main and not pod_util.is_sidecar(container):
         return status.state is State.EXITED and status.exit_code == 0
     if not _started(given, container, status):
@@ -133,11 +139,11 @@ def _ready(given: Input, container: meta.Object, status: ContainerStatus, main: 
     return not container.get("readinessProbe") or given.probes.readiness.get(status.id) is True
 
 
-def _container_status(given: Input, container: meta.Object, *, main: bool) -> meta.Object:
+def _container_status(given: Input, container: v1.Container, *, main: bool) -> v1.ContainerStatus:
     name = container["name"]
     found = given.runtime.all_of(name)
     current = found[0] if found else None
-    result: meta.Object = {
+    result: v1.ContainerStatus = {
         "name": name,
         "state": {},
         "lastState": {},
@@ -152,15 +158,15 @@ def _container_status(given: Input, container: meta.Object, *, main: bool) -> me
         result["volumeMounts"] = mounts
     if current is None:
         return _without_container(given, container, main, result)
-    result.update(
-        containerID=current.container_id,
-        image=current.image or container.get("image", ""),
-        imageID=current.image_ref,
-        restartCount=current.restart_count,
-        state=_state(current),
-        started=_started(given, container, current),
-        ready=_ready(given, container, current, main),
-    )
+    result |= {
+        "containerID": current.container_id,
+        "image": current.image or container.get("image", ""),
+        "imageID": current.image_ref,
+        "restartCount": current.restart_count,
+        "state": _state(current),
+        "started": _started(given, container, current),
+        "ready": _ready(given, container, current, main),
+    }
     if len(found) > 1 and found[1].state is State.EXITED:
         result["lastState"] = _state(found[1])
     elif current.restart_count > 0:
@@ -182,27 +188,28 @@ def _container_status(given: Input, container: meta.Object, *, main: bool) -> me
     return result
 
 
-def _without_container(given: Input, container: meta.Object, main: bool, result: meta.Object) -> meta.Object:
+def _without_container(
+    given: Input, container: v1.Container, main: bool, result: v1.ContainerStatus
+) -> v1.ContainerStatus:
     name = container["name"]
     old = _old_status(given, name)
     if old is not None and "waiting" not in (old.get("state") or {}) and restarting(given):
-        why = {"reason": RESTARTING, "message": _REMOVED}
-        ended = {"exitCode": 137, **why, "startedAt": None, "finishedAt": None}
-        result.update(state={"waiting": why}, lastState={"terminated": ended})
+        result["state"] = {"waiting": _waiting(RESTARTING, _REMOVED)}
+        result["lastState"] = {"terminated": {**_UNKNOWN_END, "reason": RESTARTING, "message": _REMOVED}}
         result["restartCount"] = old.get("restartCount", 0) + 1
         return result
     if old is not None and "running" in (old.get("state") or {}):
         # It ran and the runtime has forgotten it: nobody can tell how it ended.
-        result.update(restartCount=old.get("restartCount", 0), imageID=old.get("imageID", ""))
+        result |= {"restartCount": old.get("restartCount", 0), "imageID": old.get("imageID", "")}
         result["restartCount"] += not meta.is_deleting(given.pod)
         result["lastState"] = {"terminated": {**_UNKNOWN_END, "message": _LOST}}
     elif old is not None and "terminated" in (old.get("state") or {}):
-        result.update({key: value for key, value in old.items() if key != "ready"})
+        result |= {**old, "ready": result["ready"]}
         if main or not pod_util.is_sidecar(container):
             result["ready"] = bool(old.get("ready"))
         return result
     elif old is not None:
-        result.update(restartCount=old.get("restartCount", 0), lastState=old.get("lastState") or {})
+        result |= {"restartCount": old.get("restartCount", 0), "lastState": old.get("lastState") or {}}
     reason = given.waiting.get(name)
     if reason is not None:
         result["state"] = {"waiting": _waiting(*reason)}
@@ -212,20 +219,15 @@ def _without_container(given: Input, container: meta.Object, main: bool, result:
     return result
 
 
-def _waiting(reason: str, message: str) -> meta.Object:
+def _waiting(reason: str, message: str) -> v1.ContainerStateWaiting:
     return {"reason": reason, "message": message} if message else {"reason": reason}
 
 
-def _old_status(given: Input, name: str) -> meta.Object | None:
-    for field in ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"):
-        for status in given.old.get(field) or ():
-            if status.get("name") == name:
-                found: meta.Object = status
-                return found
-    return None
+def _old_status(given: Input, name: str) -> v1.ContainerStatus | None:
+    return pod_util.find_container_status(given.old, name)
 
 
-def _old_last_state(given: Input, name: str, current: ContainerStatus) -> meta.Object:
+def _old_last_state(given: Input, name: str, current: ContainerStatus) -> v1.ContainerState:
     old = _old_status(given, name)
     if old is None:
         return {}
@@ -234,11 +236,11 @@ def _old_last_state(given: Input, name: str, current: ContainerStatus) -> meta.O
     return old.get("lastState") or {}
 
 
-def _state(status: ContainerStatus) -> meta.Object:
+def _state(status: ContainerStatus) -> v1.ContainerState:
     if status.state is State.RUNNING:
         return {"running": {"startedAt": nano_time(status.started_at)}}
     if status.state is State.EXITED:
-        ended: meta.Object = {
+        ended: v1.ContainerStateTerminated = {
             "exitCode": status.exit_code,
             "reason": status.reason or ("Completed" if status.exit_code == 0 else "Error"),
             "startedAt": nano_time(status.started_at),
@@ -257,17 +259,23 @@ def nano_time(nanoseconds: int) -> str:
 
 
 def _resources(
-    container: meta.Object, current: ContainerStatus, actuated: Mapping[str, meta.Object], result: meta.Object
+    container: v1.Container,
+    current: ContainerStatus,
+    actuated: Mapping[str, v1.ResourceRequirements],
+    result: v1.ContainerStatus,
 ) -> None:
     allocated = container.get("resources") or {}
     if allocated.get("requests"):
         result["allocatedResources"] = allocated["requests"]
     present = actuated.get(container["name"], allocated) if current.state is State.RUNNING else allocated
-    result["resources"] = {key: present[key] for key in ("limits", "requests") if present.get(key)}
+    result["resources"] = {}
+    for side in ("limits", "requests"):
+        if present.get(side):
+            result["resources"][side] = present[side]
 
 
-def _mount_status(given: Input, mount: meta.Object) -> meta.Object:
-    status = {"name": mount["name"], "mountPath": mount["mountPath"]}
+def _mount_status(given: Input, mount: v1.VolumeMount) -> v1.VolumeMountStatus:
+    status: v1.VolumeMountStatus = {"name": mount["name"], "mountPath": mount["mountPath"]}
     if mount.get("readOnly"):
         status["readOnly"] = True
         # The status says what became of IfPossible.
@@ -276,7 +284,7 @@ def _mount_status(given: Input, mount: meta.Object) -> meta.Object:
     return status
 
 
-def _phase(given: Input, containers: list[meta.Object], inits: list[meta.Object]) -> str:
+def _phase(given: Input, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]) -> str:
     pod, old_phase = given.pod, given.old.get("phase")
     if old_phase in ("Succeeded", "Failed"):
         return str(old_phase)
@@ -298,11 +306,11 @@ def _phase(given: Input, containers: list[meta.Object], inits: list[meta.Object]
     return _main_phase(given, containers, policies)
 
 
-def _any_started(containers: list[meta.Object]) -> bool:
+def _any_started(containers: list[v1.ContainerStatus]) -> bool:
     return any(status.get("containerID") for status in containers)
 
 
-def _main_phase(given: Input, containers: list[meta.Object], specs: Mapping[str, meta.Object]) -> str:
+def _main_phase(given: Input, containers: list[v1.ContainerStatus], specs: Mapping[str, v1.Container]) -> str:
     running = waiting = failed = succeeded = again = 0
     for status in containers:
         state, last = status["state"], status["lastState"]

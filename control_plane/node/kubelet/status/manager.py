@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal, Protocol
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util
@@ -22,7 +22,9 @@ from control_plane.node.kubelet.status import conditions
 log = logging.getLogger(__name__)
 
 _RETRY_SECONDS: Final = 1.0
-_CONTAINERS: Final = {
+_CONTAINERS: Final[
+    dict[str, Literal["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"]]
+] = {
     "container": "containerStatuses",
     "init_container": "initContainerStatuses",
     "ephemeral_container": "ephemeralContainerStatuses",
@@ -48,14 +50,15 @@ _OWN_FIELDS: Final = (
 )
 
 
-def difference(old: meta.Object, new: meta.Object) -> dict[str, Any]:
+def difference(old: v1.PodStatus, new: v1.PodStatus) -> dict[str, Any]:
     """A strategic merge patch of the status: changed fields, null for those that went.
 
     Conditions that others have written are theirs: what this node remembers of them may be old.
     """
     patch: dict[str, Any] = {}
     for field in _OWN_FIELDS:
-        before, after = old.get(field), new.get(field)
+        before: Any = old.get(field)
+        after: Any = new.get(field)
         if meta.equivalent(before, after) or (not before and not after):
             continue
         if after is None:
@@ -91,7 +94,7 @@ def _replacing(before: Any, after: Any) -> Any:
     return dict.fromkeys(before) | {key: _replacing(before.get(key), value) for key, value in after.items()}
 
 
-def _count_ends(old: meta.Object, new: meta.Object) -> None:
+def _count_ends(old: v1.PodStatus, new: v1.PodStatus) -> None:
     """Containers that have ended since, for the metric."""
     for kind, field in _CONTAINERS.items():
         before = {one["name"]: one.get("state") or {} for one in old.get(field) or ()}
@@ -105,7 +108,7 @@ def _count_ends(old: meta.Object, new: meta.Object) -> None:
 class _Entry:
     """``told``: the status that the API has."""
 
-    def __init__(self, pod: meta.Object, told: meta.Object) -> None:
+    def __init__(self, pod: v1.Pod, told: v1.PodStatus) -> None:
         self.pod = pod
         self.status = told
         self.known = told
@@ -115,15 +118,15 @@ class _Entry:
         self.written = False
         self.version = _version(pod)
         """Of the newest object that the API has shown."""
-        self.news: meta.Object | None = None
+        self.news: v1.PodStatus | None = None
         """That object's status, until it has been compared with ours."""
 
-    def hear(self, shown: meta.Object) -> None:
+    def hear(self, shown: v1.Pod) -> None:
         if _version(shown) > self.version:
             self.version, self.news = _version(shown), shown.get("status") or {}
 
 
-def _version(shown: meta.Object) -> int:
+def _version(shown: v1.Pod) -> int:
     version = meta.resource_version_of(shown)
     return int(version) if version.isdigit() else 0
 
@@ -131,10 +134,10 @@ def _version(shown: meta.Object) -> int:
 class Watcher(Protocol):
     """Who is told of pods on this node, whatever the API server knows of them."""
 
-    def changed(self, pod: meta.Object) -> None:
+    def changed(self, pod: v1.Pod) -> None:
         """``pod`` has its new status."""
 
-    def ended(self, pod: meta.Object) -> None:
+    def ended(self, pod: v1.Pod) -> None:
         """Nothing of it runs any more, and it has no volumes."""
 
 
@@ -148,7 +151,7 @@ class StatusManager:
         client: rest.Client | None,
         group: asyncio.TaskGroup,
         clock: Clock,
-        target: Callable[[meta.Object], meta.Object | None],
+        target: Callable[[v1.Pod], v1.Pod | None],
     ) -> None:
         self._client = client
         self._group = group
@@ -156,28 +159,32 @@ class StatusManager:
         self._target = target
         self._entries: dict[str, _Entry] = {}
 
-    def get(self, pod: meta.Object) -> meta.Object:
+    def get(self, pod: v1.Pod) -> v1.PodStatus:
         """The newest status of the pod: ours, or the one the API has."""
         entry = self._entries.get(meta.uid_of(pod))
         return entry.status if entry is not None else self._told(pod)
 
-    def own(self, pod: meta.Object) -> meta.Object | None:
+    def own(self, pod: v1.Pod) -> v1.PodStatus | None:
         """The status that this kubelet has found; None for a pod that it has not looked at yet."""
         entry = self._entries.get(meta.uid_of(pod))
         return entry.status if entry is not None else None
 
-    def with_status(self, pod: meta.Object) -> meta.Object:
+    def with_status(self, pod: v1.Pod) -> v1.Pod:
         return {**pod, "status": self.get(pod)}
 
-    def _told(self, pod: meta.Object) -> meta.Object:
+    def _told(self, pod: v1.Pod) -> v1.PodStatus:
         """A static pod goes on from what an earlier kubelet has told of it; but it may run again."""
         shown = self._target(pod) or pod
-        status: meta.Object = shown.get("status") or {}
+        status: v1.PodStatus = shown.get("status") or {}
         if shown is pod:
             return status
-        return {key: value for key, value in status.items() if key not in ("phase", "reason", "message")}
+        status = status.copy()
+        status.pop("phase", None)
+        status.pop("reason", None)
+        status.pop("message", None)
+        return status
 
-    def set(self, pod: meta.Object, status: meta.Object) -> None:
+    def set(self, pod: v1.Pod, status: v1.PodStatus) -> None:
         uid = meta.uid_of(pod)
         entry = self._entries.get(uid)
         if self.watcher is not None and (entry is None or entry.status != status):
@@ -191,19 +198,19 @@ class StatusManager:
         entry.status = status
         self._kick(entry)
 
-    def ended(self, pod: meta.Object) -> None:
+    def ended(self, pod: v1.Pod) -> None:
         """Nothing of the pod runs any more, and it has no volumes."""
         if self.watcher is not None:
             self.watcher.ended(pod)
 
-    def delete_when_sent(self, pod: meta.Object) -> None:
+    def delete_when_sent(self, pod: v1.Pod) -> None:
         """The pod holds no resources any more: its API object may go once its last status is there."""
         entry = self._entries.setdefault(meta.uid_of(pod), _Entry(pod, self._told(pod)))
         entry.pod = pod
         entry.deletable = True
         self._kick(entry)
 
-    def observe(self, pod: meta.Object) -> None:
+    def observe(self, pod: v1.Pod) -> None:
         """Called with every new version of the pod from the API.
 
         Puts right what others changed of our status.
@@ -223,7 +230,7 @@ class StatusManager:
             entry.known = news
             self._kick(entry)
 
-    def target_appeared(self, pod: meta.Object) -> None:
+    def target_appeared(self, pod: v1.Pod) -> None:
         """A mirror has been seen: if it never got the status of its static pod, it needs it."""
         entry = self._entries.get(meta.uid_of(pod))
         if entry is not None and not (entry.written and self._told(pod).get("containerStatuses")):
@@ -262,7 +269,7 @@ class StatusManager:
         patch = difference(entry.known, status)
         try:
             if patch:
-                answer = await self._client.patch(
+                answer: v1.Pod = await self._client.patch(
                     resources.PODS,
                     name,
                     {"metadata": {"uid": meta.uid_of(shown)}, "status": patch},

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from control_plane.api import meta, quantity
+from control_plane.api import quantity, v1
 from control_plane.node.kubelet import pod_util, resources
 
 
-def of(pod: meta.Object, before: meta.Object | None, *, running: bool) -> meta.Object:
+def of(pod: v1.Pod, before: v1.Pod | None, *, running: bool) -> v1.PodStatus:
     """``pod`` has the resources allocated to it; ``before`` those it still has while a resize is applied."""
     allocated = _rendered(pod, resources.pod_requests(pod))
     present = before if running and before is not None else pod
@@ -22,26 +22,32 @@ def of(pod: meta.Object, before: meta.Object | None, *, running: bool) -> meta.O
         own = (pod_util.spec_of(present).get("resources") or {}).get("requests") or {}
         requests = {name: text for name, text in requests.items() if name in ("cpu", "memory", *own)}
         limits = {name: text for name, text in limits.items() if _is_enforced(present, name)}
-    enacted = {side: amounts for side, amounts in (("limits", limits), ("requests", requests)) if amounts}
-    return {key: value for key, value in (("allocatedResources", allocated), ("resources", enacted)) if value}
+    status: v1.PodStatus = {"allocatedResources": allocated} if allocated else {}
+    if limits:
+        status["resources"] = {"limits": limits}
+    if requests:
+        status.setdefault("resources", {})["requests"] = requests
+    return status
 
 
-def _is_enforced(pod: meta.Object, name: str) -> bool:
+def _is_enforced(pod: v1.Pod, name: str) -> bool:
     if name in resources.shared_limits(pod):
         return True
     everyone = (*pod_util.containers(pod), *pod_util.init_containers(pod))
     return name in ("cpu", "memory") and all(name in resources.container_limits(one) for one in everyone)
 
 
-def _rendered(pod: meta.Object, amounts: resources.Amounts) -> dict[str, str]:
+def _rendered(pod: v1.Pod, amounts: resources.Amounts) -> dict[str, str]:
     """Each sum is written in the format of the first quantity that the pod gives for that resource."""
     if not amounts:
         return {}
     spec = pod_util.spec_of(pod)
+    containers = (*pod_util.containers(pod), *pod_util.init_containers(pod))
     given: list[Mapping[str, str]] = [
-        (holder.get("resources") or {}).get(side) or {}
-        for holder in (spec, *pod_util.containers(pod), *pod_util.init_containers(pod))
-        for side in ("requests", "limits")
+        side or {}
+        for own in (spec.get("resources"), *(one.get("resources") for one in containers))
+        if own
+        for side in (own.get("requests"), own.get("limits"))
     ]
     given.append(spec.get("overhead") or {})
     return {

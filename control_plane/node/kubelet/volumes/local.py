@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import subprocesses
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes import file_systems, host_path, mounts, ownership
@@ -30,7 +30,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 PLUGIN: Final = "kubernetes.io/local-volume"
 _ESCAPED: Final = "kubernetes.io~local-volume"
 
-Record = Callable[[meta.Object, str, str, str, str], None]
+Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
 
 
@@ -52,7 +52,7 @@ class LocalVolumes:
     def _staged(self, name: str) -> str:
         return os.path.join(self._root, "plugins", PLUGIN, "mounts", name)
 
-    async def mount(self, pod: meta.Object, volume: meta.Object, *, read_only: bool) -> str:
+    async def mount(self, pod: v1.Pod, volume: meta.Object, *, read_only: bool) -> str:
         """The folder that containers get. Raises VolumeError, OSError."""
         name, uid = meta.name_of(volume), meta.uid_of(pod)
         target = self._target(uid, name)
@@ -67,7 +67,7 @@ class LocalVolumes:
                 self._ready.add(target)
         return target
 
-    async def _mount(self, pod: meta.Object, volume: meta.Object, target: str, *, read_only: bool) -> None:
+    async def _mount(self, pod: v1.Pod, volume: meta.Object, target: str, *, read_only: bool) -> None:
         name, spec = meta.name_of(volume), volume["spec"]
         path, options = spec["local"]["path"], spec.get("mountOptions") or ()
         source = os.path.realpath(path)
@@ -81,7 +81,7 @@ class LocalVolumes:
             await self._give_to_group(pod, name, source)
         await file_systems.bind(source, target, options, self._run, read_only=read_only)
 
-    async def _give_to_group(self, pod: meta.Object, name: str, source: str) -> None:
+    async def _give_to_group(self, pod: v1.Pod, name: str, source: str) -> None:
         context = pod_util.spec_of(pod).get("securityContext") or {}
         group = context.get("fsGroup")
         if group is None:
@@ -104,7 +104,7 @@ class LocalVolumes:
             return {uid for uid in uids if os.path.isdir(self._target(uid, name))}
         return set()
 
-    def target(self, pod: meta.Object, volume: meta.Object) -> expansion.Target:
+    def target(self, pod: v1.Pod, volume: meta.Object) -> expansion.Target:
         """For the volume's expansion."""
         name = meta.name_of(volume)
         path = self._target(meta.uid_of(pod), name)

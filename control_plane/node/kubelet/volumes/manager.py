@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import meta, quantity, v1
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import environment, metrics, pod_util, resources
 from control_plane.node.kubelet.volumes import atomic_writer, host_path, local, mounts, payload
@@ -75,20 +75,20 @@ class Mounted(msgspec.Struct, frozen=True, kw_only=True):
     plugin: str = ""
     claim: str = ""
     csi: CsiMount | None = None
-    image: Mapping[str, Any] | None = None
+    image: v1.ImageVolumeSource | None = None
     relabel: bool = False
 
 
 class Sources(Protocol):
     """Where volume contents come from: ``pods.references``."""
 
-    async def lookup(self, pod: meta.Object, kind: str, name: str) -> meta.Object | None: ...
+    async def lookup(self, pod: v1.Pod, kind: str, name: str) -> meta.Object | None: ...
 
     async def projected(
-        self, pod: meta.Object, volume: str, index: int, part: Mapping[str, Any]
+        self, pod: v1.Pod, volume: str, index: int, part: v1.VolumeProjection
     ) -> Mapping[str, str] | None: ...
 
-    async def claim(self, pod: meta.Object, name: str) -> tuple[meta.Object, meta.Object]: ...
+    async def claim(self, pod: v1.Pod, name: str) -> tuple[meta.Object, meta.Object]: ...
 
 
 class VolumeManager:
@@ -141,7 +141,7 @@ class VolumeManager:
         """Unique names of attached volumes, for the node's status."""
         return self._csi.volumes.in_use() if self._csi is not None else []
 
-    async def mount(self, pod: meta.Object, facts: environment.Facts) -> Mapping[str, Mounted]:
+    async def mount(self, pod: v1.Pod, facts: environment.Facts) -> Mapping[str, Mounted]:
         """Every volume by name, all set up at once.
 
         Raises:
@@ -180,7 +180,7 @@ class VolumeManager:
         """Volumes that the last ``mount`` could not bring up to date: they have what they had."""
         return self._failures.get(uid, ())
 
-    def _left_on_disk(self, uid: str, volume: meta.Object) -> Mounted | None:
+    def _left_on_disk(self, uid: str, volume: v1.Volume) -> Mounted | None:
         """A volume of files that was filled before this kubelet started."""
         kind = next((key for key in volume if key != "name"), "emptyDir")
         folder = os.path.join(
@@ -195,7 +195,7 @@ class VolumeManager:
         return Counter(one.plugin for volumes in self._mounted.values() for one in volumes.values())
 
     async def _mount_one(
-        self, pod: meta.Object, volume: meta.Object, facts: environment.Facts, *, device: bool
+        self, pod: v1.Pod, volume: v1.Volume, facts: environment.Facts, *, device: bool
     ) -> Mounted:
         kind = next((key for key in volume if key != "name"), "emptyDir")
         plugin = f"kubernetes.io/{_PLUGINS.get(kind) or _OTHERS.get(kind, kind)}"
@@ -208,7 +208,7 @@ class VolumeManager:
             mounted = msgspec.structs.replace(mounted, relabel=relabel)
         return mounted if mounted.plugin else msgspec.structs.replace(mounted, plugin=plugin)
 
-    def _labels(self, pod: meta.Object, volume: str) -> tuple[str, ...] | None:
+    def _labels(self, pod: v1.Pod, volume: str) -> tuple[str, ...] | None:
         """What containers ask SELinux for; None where there is none."""
         if self._context is None:
             return None
@@ -217,48 +217,49 @@ class VolumeManager:
         return selinux.labels(self._context, pod, volume)
 
     async def _mount_kind(
-        self, pod: meta.Object, volume: meta.Object, kind: str, facts: environment.Facts, *, device: bool
+        self, pod: v1.Pod, volume: v1.Volume, kind: str, facts: environment.Facts, *, device: bool
     ) -> Mounted:
         name = volume["name"]
         try:
             if kind in ("persistentVolumeClaim", "ephemeral"):
                 return await self._claimed(pod, volume, device=device)
+            by_kind: Mapping[str, Any] = volume
             if kind in remote.KINDS:
                 path = await self._remote.mount(pod, name, volume, device=device)
-                return Mounted(path=path, read_only=bool(volume[kind].get("readOnly")))
+                return Mounted(path=path, read_only=bool(by_kind[kind].get("readOnly")))
             if device:
                 raise payload.VolumeError(
                     f"volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
                 )
             if kind == "csi":
-                return await self._inline(pod, name, volume[kind])
+                return await self._inline(pod, name, volume["csi"])
             if kind == "hostPath":
-                source = volume[kind]
+                source = volume["hostPath"]
                 host_path.prepare(source["path"], source.get("type") or "")
                 return Mounted(path=str(source["path"]))
             if kind == "image":
-                return Mounted(path="", read_only=True, image=volume[kind])
+                return Mounted(path="", read_only=True, image=volume["image"])
             if kind not in _PLUGINS:
                 raise MountFailed(name, f"volume plugin {kind!r} is not supported by this kubelet")
             folder = os.path.join(
                 self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[kind]}", name
             )
             if kind == "emptyDir":
-                self._empty_dir(pod, folder, volume.get(kind) or {})
+                self._empty_dir(pod, folder, volume.get("emptyDir") or {})
                 return Mounted(path=folder)
-            files = await self._files(pod, name, kind, volume[kind], facts)
+            files = await self._files(pod, name, kind, by_kind[kind], facts)
             self._publish(pod, folder, files, in_memory=kind != "configMap")
             return Mounted(path=folder, read_only=True)
         except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
             raise MountFailed(name, error) from error
 
-    async def _inline(self, pod: meta.Object, name: str, source: Mapping[str, Any]) -> Mounted:
+    async def _inline(self, pod: v1.Pod, name: str, source: v1.CSIVolumeSource) -> Mounted:
         if self._csi is None:
             raise payload.VolumeError("no API server is configured")
         mount = await self._csi.mount_inline(pod, name, source)
         return Mounted(path=mount.path, read_only=bool(source.get("readOnly")), csi=mount)
 
-    async def _claimed(self, pod: meta.Object, volume: meta.Object, *, device: bool) -> Mounted:
+    async def _claimed(self, pod: v1.Pod, volume: v1.Volume, *, device: bool) -> Mounted:
         given = volume.get("persistentVolumeClaim") or {}
         name = given.get("claimName") or f"{meta.name_of(pod)}-{volume['name']}"
         claim, found = await self._sources.claim(pod, name)
@@ -300,9 +301,7 @@ class VolumeManager:
             return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=plugin)
         return Mounted(path=_on_host(found["spec"]), read_only=read_only, device=device, claim=name)
 
-    async def _on_disk(
-        self, pod: meta.Object, claim: meta.Object, volume: meta.Object, *, read_only: bool
-    ) -> str:
+    async def _on_disk(self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, *, read_only: bool) -> str:
         """Where containers get a local volume from."""
         path = str(volume["spec"]["local"]["path"])
         if volume["spec"].get("volumeMode") != "Block":
@@ -315,11 +314,11 @@ class VolumeManager:
         return path
 
     async def _files(
-        self, pod: meta.Object, volume: str, kind: str, source: Mapping[str, Any], facts: environment.Facts
+        self, pod: v1.Pod, volume: str, kind: str, source: Any, facts: environment.Facts
     ) -> payload.Payload:
         objects: dict[tuple[str, str], meta.Object | None] = {}
         own: dict[int, Mapping[str, str]] = {}
-        parts = source.get("sources") or () if kind == "projected" else ({kind: source},)
+        parts: Sequence[Any] = source.get("sources") or () if kind == "projected" else ({kind: source},)
         for index, part in enumerate(parts):
             for key, object_kind in (("configMap", "ConfigMap"), ("secret", "Secret")):
                 if part.get(key):
@@ -341,7 +340,7 @@ class VolumeManager:
             return payload.downward_api(source, pod, facts, mode)
         return payload.projected(source, pod, facts, lookup, own)
 
-    def _publish(self, pod: meta.Object, folder: str, files: payload.Payload, *, in_memory: bool) -> None:
+    def _publish(self, pod: v1.Pod, folder: str, files: payload.Payload, *, in_memory: bool) -> None:
         os.makedirs(folder, mode=0o755, exist_ok=True)
         if in_memory and not mounts.is_mount_point(folder):
             # Secrets and tokens must never reach a disk.
@@ -350,7 +349,7 @@ class VolumeManager:
         _open_to_pod(folder, group, in_memory=in_memory)
         atomic_writer.write(folder, files, None if group is None else int(group))
 
-    def _tmpfs_size(self, pod: meta.Object) -> int:
+    def _tmpfs_size(self, pod: v1.Pod) -> int:
         if shared := resources.shared_limits(pod).get("memory"):
             return min(quantity.value(shared), self._memory)
         limits = []
@@ -361,7 +360,7 @@ class VolumeManager:
             limits.append(quantity.value(limit))
         return min(sum(limits), self._memory) or self._memory
 
-    def _empty_dir(self, pod: meta.Object, folder: str, source: Mapping[str, Any]) -> None:
+    def _empty_dir(self, pod: v1.Pod, folder: str, source: v1.EmptyDirVolumeSource) -> None:
         medium = source.get("medium") or ""
         if medium not in ("", "Memory") and not medium.startswith("HugePages"):
             raise payload.VolumeError(f'unknown storage medium "{medium}"')

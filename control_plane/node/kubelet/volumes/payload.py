@@ -10,7 +10,7 @@ import base64
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.node.kubelet import environment, pod_util
 from control_plane.node.kubelet.volumes.atomic_writer import File
 
@@ -25,7 +25,12 @@ Lookup = Callable[[str, str], meta.Object | None]
 Payload = dict[str, File]
 
 
-def config_map(source: Mapping[str, Any], lookup: Lookup, namespace: str, default_mode: int) -> Payload:
+def config_map(
+    source: v1.ConfigMapVolumeSource | v1.ConfigMapProjection,
+    lookup: Lookup,
+    namespace: str,
+    default_mode: int,
+) -> Payload:
     name = source.get("name") or ""
     obj = lookup("ConfigMap", name)
     if obj is None:
@@ -37,8 +42,11 @@ def config_map(source: Mapping[str, Any], lookup: Lookup, namespace: str, defaul
     return _choose(source, data, "configmap references non-existent config key: {key}", default_mode)
 
 
-def secret(source: Mapping[str, Any], lookup: Lookup, namespace: str, default_mode: int) -> Payload:
-    name = source.get("secretName") or source.get("name") or ""
+def secret(
+    source: v1.SecretVolumeSource | v1.SecretProjection, lookup: Lookup, namespace: str, default_mode: int
+) -> Payload:
+    either: Mapping[str, Any] = source
+    name = either.get("secretName") or either.get("name") or ""
     obj = lookup("Secret", name)
     if obj is None:
         if source.get("optional"):
@@ -48,7 +56,12 @@ def secret(source: Mapping[str, Any], lookup: Lookup, namespace: str, default_mo
     return _choose(source, data, "references non-existent secret key: {key}", default_mode)
 
 
-def _choose(source: Mapping[str, Any], data: Mapping[str, bytes], missing: str, default_mode: int) -> Payload:
+def _choose(
+    source: v1.ConfigMapProjection | v1.SecretProjection | v1.SecretVolumeSource,
+    data: Mapping[str, bytes],
+    missing: str,
+    default_mode: int,
+) -> Payload:
     items = source.get("items")
     if not items:
         return {key: File(content, default_mode) for key, content in data.items()}
@@ -62,13 +75,16 @@ def _choose(source: Mapping[str, Any], data: Mapping[str, bytes], missing: str, 
     return chosen
 
 
-def _mode(item: Mapping[str, Any], default: int) -> int:
+def _mode(item: v1.KeyToPath | v1.DownwardAPIVolumeFile, default: int) -> int:
     mode = item.get("mode")
     return default if mode is None else int(mode)
 
 
 def downward_api(
-    source: Mapping[str, Any], pod: meta.Object, facts: environment.Facts, default_mode: int
+    source: v1.DownwardAPIVolumeSource | v1.DownwardAPIProjection,
+    pod: v1.Pod,
+    facts: environment.Facts,
+    default_mode: int,
 ) -> Payload:
     files: Payload = {}
     for item in source.get("items") or ():
@@ -88,8 +104,8 @@ def downward_api(
 
 
 def projected(
-    source: Mapping[str, Any],
-    pod: meta.Object,
+    source: v1.ProjectedVolumeSource,
+    pod: v1.Pod,
     facts: environment.Facts,
     lookup: Lookup,
     own: Mapping[int, Mapping[str, str]],
@@ -119,7 +135,7 @@ def credential_texts(source: Mapping[str, Any], key: str, chain: str) -> dict[st
     return {source[field]: text for field, text in texts.items() if source.get(field)}
 
 
-def own_file(pod: meta.Object, default_mode: int) -> tuple[int, int | None]:
+def own_file(pod: v1.Pod, default_mode: int) -> tuple[int, int | None]:
     """Mode and owner of a file that only this pod gets: a token, a certificate, trust anchors.
 
     Readable by the one user all containers run as, else by the default mode.
@@ -135,7 +151,7 @@ def own_file(pod: meta.Object, default_mode: int) -> tuple[int, int | None]:
     return (0o600, None) if pod_context.get("fsGroup") is not None else (default_mode, None)
 
 
-def references(pod: meta.Object) -> set[tuple[str, str]]:
+def references(pod: v1.Pod) -> set[tuple[str, str]]:
     """(kind, name) of every ConfigMap and Secret a pod's spec mentions."""
     found: set[tuple[str, str]] = set()
     spec = pod_util.spec_of(pod)

@@ -10,12 +10,12 @@ github.com/opencontainers/selinux/go-selinux (GetEnabled, ContainerLabels, InitL
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from prometheus_client import Gauge
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -84,7 +84,7 @@ def _settings(path: str) -> dict[str, str]:
     }
 
 
-def label(context: str, options: Mapping[str, str]) -> str:
+def label(context: str, options: v1.SELinuxOptions) -> str:
     """Of files, for a process with these options; ``context`` is the policy's.
 
     Empty without a level: the runtime chooses one that nobody knows before.
@@ -95,7 +95,7 @@ def label(context: str, options: Mapping[str, str]) -> str:
     return ":".join([options.get("user") or parts[0], parts[1], parts[2], options["level"]])
 
 
-def labels(context: str, pod: meta.Object, volume: str) -> tuple[str, ...]:
+def labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
     """What the containers that mount a pod's volume ask for: several are a fault where only one can be."""
     own = pod_util.spec_of(pod).get("securityContext") or {}
     if own.get("seLinuxChangePolicy") == "Recursive":

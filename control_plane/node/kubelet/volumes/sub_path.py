@@ -12,7 +12,7 @@ import logging
 import os
 import stat
 
-from control_plane.api import meta
+from control_plane.api import v1
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes import host_path, mounts, untrusted
@@ -21,7 +21,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 log = logging.getLogger(__name__)
 
 
-def requested(mount: meta.Object, values: dict[str, str]) -> str:
+def requested(mount: v1.VolumeMount, values: dict[str, str]) -> str:
     """The path inside its volume that a container's mount names, empty for all of the volume.
 
     ``values``: the container's environment. Raises VolumeError: a variable is missing or empty, or the path

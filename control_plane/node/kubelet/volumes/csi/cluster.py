@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
-from control_plane.api import errors, meta, resources, volume_names
+from control_plane.api import errors, meta, resources, v1, volume_names
 from control_plane.client import informer, rest
 from control_plane.lib.grpc.status import Code
 from control_plane.node.kubelet import tokens
@@ -30,7 +30,7 @@ class Cluster:
         self,
         client: rest.Client,
         node_name: str,
-        node: informer.Informer,
+        node: informer.Informer[v1.Node],
         drivers: informer.Informer,
         token_manager: tokens.TokenManager,
     ) -> None:
@@ -110,7 +110,9 @@ class Cluster:
         except UnicodeDecodeError as error:
             raise VolumeError(f"secret {reference.name} contains data that is not UTF-8 text") from error
 
-    async def pod_tokens(self, pod: meta.Object, requests: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    async def pod_tokens(
+        self, pod: v1.Pod, requests: Sequence[v1.ServiceAccountTokenProjection]
+    ) -> dict[str, str]:
         """Tokens of the pod's service account by audience, as drivers expect them. Raises VolumeError."""
         if not requests:
             return {}

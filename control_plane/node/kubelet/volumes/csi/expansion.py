@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import errors, meta, quantity, resources
+from control_plane.api import errors, meta, quantity, resources, v1
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 from control_plane.lib.grpc.status import Code
@@ -102,7 +102,7 @@ class Expander:
             self._failed.discard(path)
             self._not_in_use.discard(path)
 
-    async def expand(self, pod: meta.Object, claim: meta.Object, volume: meta.Object, target: Target) -> None:
+    async def expand(self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, target: Target) -> None:
         size = _storage(volume["spec"].get("capacity"))
         present = _storage((claim.get("status") or {}).get("capacity"))
         due = is_due(claim, volume, self._sizes.setdefault(target.path, present))
@@ -120,7 +120,7 @@ class Expander:
                 # The volume can be used as it is; the next sync tries again.
                 log.warning("cannot expand %s: %s", target.path, error)
 
-    async def _expand(self, pod: meta.Object, claim: meta.Object, target: Target, size: str) -> None:
+    async def _expand(self, pod: v1.Pod, claim: meta.Object, target: Target, size: str) -> None:
         marked = bool(resize_status(claim))
         if marked:
             claim = await self._write(claim, status_of(claim, "NodeResizeInProgress"))

@@ -9,7 +9,7 @@ import asyncio
 import json
 from typing import Final
 
-from control_plane.api import errors, meta, resources
+from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
@@ -19,7 +19,7 @@ _TRIES: Final = 4
 _INT32_MAX: Final = 2**31 - 1
 
 
-def node_patch(node: meta.Object, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
+def node_patch(node: v1.Node, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
     """The merge patch that notes a driver at a Node (``info`` None: takes its id away); empty: nothing to do.
 
     Raises RegistrationFailed: a label of the driver's topology has another value already.
@@ -81,7 +81,7 @@ class NodeInfo:
 
     async def _write(self, driver: str, info: csi.NodeGetInfoResponse | None) -> None:
         async with self._lock:
-            node = await self._client.get(resources.NODES, self._name)
+            node: v1.Node = await self._client.get(resources.NODES, self._name)
             patch = node_patch(node, driver, info)
             if patch:
                 await self._client.patch(resources.NODES, self._name, patch)
@@ -97,12 +97,12 @@ class NodeInfo:
                     if not errors.is_conflict(error) or attempt == _TRIES - 1:
                         raise
 
-    async def ensure(self, node: meta.Object) -> None:
+    async def ensure(self, node: v1.Node) -> None:
         """Every node has a CSINode, with drivers or without."""
         async with self._lock:
             await self._csi_node(node)
 
-    async def _csi_node(self, node: meta.Object) -> meta.Object:
+    async def _csi_node(self, node: v1.Node) -> meta.Object:
         """The node's CSINode; one that belonged to an earlier node of this name is made anew."""
         try:
             found = await self._client.get(resources.CSI_NODES, self._name)

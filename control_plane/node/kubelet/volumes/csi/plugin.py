@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
-from control_plane.api import errors, meta
+from control_plane.api import errors, meta, v1
 from control_plane.client import informer, rest
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import tokens
@@ -42,7 +42,7 @@ class CsiPlugin:
         *,
         root_dir: str,
         node_name: str,
-        node: informer.Informer,
+        node: informer.Informer[v1.Node],
         drivers: informer.Informer,
         token_manager: tokens.TokenManager,
         on_in_use_change: Callable[[], None],
@@ -62,14 +62,14 @@ class CsiPlugin:
         self.volumes = volumes.CsiVolumes(places, self.drivers, self._cluster, clock, on_in_use_change)
         self._expander = expander
         self._clock = clock
-        self._nodes: asyncio.Queue[meta.Object] = asyncio.Queue()
+        self._nodes: asyncio.Queue[v1.Node] = asyncio.Queue()
 
     async def secret(self, namespace: str, name: str) -> Mapping[str, str]:
         """The data of a Secret. Raises VolumeError."""
         return await self._cluster.secret(source.SecretRef(namespace, name))
 
     # ---- the node
-    def node_registered(self, node: meta.Object) -> None:
+    def node_registered(self, node: v1.Node) -> None:
         """There is a Node object, at start or after somebody deleted it."""
         self._nodes.put_nowait(node)
 
@@ -92,13 +92,13 @@ class CsiPlugin:
             self.drivers.tell_again()
 
     # ---- volumes
-    async def mount_inline(self, pod: meta.Object, name: str, given: Mapping[str, Any]) -> volumes.Mount:
+    async def mount_inline(self, pod: v1.Pod, name: str, given: v1.CSIVolumeSource) -> volumes.Mount:
         with _told():
             return await self.volumes.mount(pod, source.of_pod(pod, name, given))
 
     async def mount_claimed(
         self,
-        pod: meta.Object,
+        pod: v1.Pod,
         claim: meta.Object,
         volume: meta.Object,
         *,

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from control_plane.api import meta, volume_names
+from control_plane.api import meta, v1, volume_names
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -88,7 +88,7 @@ def of_volume(volume: meta.Object, *, read_only: bool) -> Source:
     )
 
 
-def of_pod(pod: meta.Object, name: str, given: Mapping[str, Any]) -> Source:
+def of_pod(pod: v1.Pod, name: str, given: v1.CSIVolumeSource) -> Source:
     """Of an inline volume, which lives as long as its pod."""
     digest = hashlib.sha256(f"{meta.uid_of(pod)}{name}".encode()).hexdigest()
     return Source(
@@ -110,7 +110,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     pod_info: bool = False
     fs_group: str = "ReadWriteOnceWithFSType"
     modes: tuple[str, ...] = (PERSISTENT,)
-    tokens: tuple[Mapping[str, Any], ...] = ()
+    tokens: tuple[v1.ServiceAccountTokenProjection, ...] = ()
     tokens_in_secrets: bool = False
     republish: bool = False
     refresh_seconds: float = 0.0
@@ -164,7 +164,7 @@ def capability(
     return made
 
 
-def pod_attributes(pod: meta.Object, lifecycle: str) -> dict[str, str]:
+def pod_attributes(pod: v1.Pod, lifecycle: str) -> dict[str, str]:
     """What a driver with ``podInfoOnMount`` is told."""
     prefix = "csi.storage.k8s.io/"
     return {

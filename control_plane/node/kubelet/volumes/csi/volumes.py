@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from control_plane.api import meta, quantity
+from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes import ownership
@@ -131,7 +131,7 @@ class CsiVolumes:
         return found
 
     # ---- up
-    async def mount(self, pod: meta.Object, source: sources.Source, labels: Sequence[str] = ()) -> Mount:
+    async def mount(self, pod: v1.Pod, source: sources.Source, labels: Sequence[str] = ()) -> Mount:
         """Does all that is needed for the pod to have the volume. ``labels``: what its containers ask SELinux
         for.
 
@@ -254,7 +254,7 @@ class CsiVolumes:
     async def _describe(
         self,
         request: csi.NodePublishVolumeRequest,
-        pod: meta.Object,
+        pod: v1.Pod,
         source: sources.Source,
         rules: sources.Policy,
     ) -> None:
@@ -284,7 +284,7 @@ class CsiVolumes:
                     self._layout.forget(target)
             raise
 
-    async def _give_to_group(self, pod: meta.Object, path: str, group: int) -> None:
+    async def _give_to_group(self, pod: v1.Pod, path: str, group: int) -> None:
         context = pod_util.spec_of(pod).get("securityContext") or {}
         careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
         await asyncio.to_thread(ownership.give_to_group, path, group, on_root_mismatch=careful)

@@ -6,9 +6,10 @@ Source: kubernetes pkg/volume/nfs/nfs.go.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
+from control_plane.api import v1
 from control_plane.component_base import subprocesses
 from control_plane.node.kubelet.volumes import file_systems, mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -19,7 +20,7 @@ ESCAPED: Final = "kubernetes.io~nfs"
 _SECONDS: Final = 150.0
 
 
-def source_of(given: Mapping[str, Any]) -> str:
+def source_of(given: v1.NFSVolumeSource) -> str:
     """``server:path``, as mount.nfs wants it."""
     server = str(given["server"])
     if ":" in server and not server.startswith("["):
@@ -28,7 +29,7 @@ def source_of(given: Mapping[str, Any]) -> str:
 
 
 async def mount(
-    given: Mapping[str, Any],
+    given: v1.NFSVolumeSource,
     target: str,
     options: Sequence[str],
     run: file_systems.Run,

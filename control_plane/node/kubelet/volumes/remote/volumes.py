@@ -6,7 +6,7 @@ import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from control_plane.api import meta
+from control_plane.api import meta, v1
 from control_plane.component_base import subprocesses
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.volumes import file_systems
@@ -34,7 +34,7 @@ class RemoteVolumes:
 
     async def mount(
         self,
-        pod: meta.Object,
+        pod: v1.Pod,
         name: str,
         spec: Mapping[str, Any],
         *,

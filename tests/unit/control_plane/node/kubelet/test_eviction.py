@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import config, eviction, eviction_thresholds
+from control_plane.node.kubelet import config, eviction, eviction_order, eviction_thresholds
 from control_plane.node.kubelet.local_storage import Used
 
 GIB = 2**30
@@ -55,7 +55,7 @@ def test_a_threshold_stays_met_until_the_minimum_is_reclaimed() -> None:
 def test_those_above_their_request_go_first_then_the_unimportant_then_the_greedy() -> None:
     pods = [pod("within", "2Gi"), pod("important", "1Gi", 10), pod("over", "1Gi"), pod("far-over", "1Gi")]
     usage = {"within": GIB, "important": 4 * GIB, "over": 2 * GIB, "far-over": 3 * GIB}
-    ranked = [one["metadata"]["uid"] for one in eviction_thresholds.rank(pods, usage, "memory")]
+    ranked = [one["metadata"]["uid"] for one in eviction_order.rank(pods, usage, "memory")]
     assert ranked == ["far-over", "over", "important", "within"]
 
 
@@ -187,7 +187,7 @@ async def test_each_threshold_waits_for_its_own_grace(tmp_path: Path) -> None:
 
 def test_of_processes_the_priority_comes_before_the_number() -> None:
     pods = [pod("few"), pod("many"), pod("important", priority=1)]
-    ranked = eviction_thresholds.rank(pods, {"few": 1, "many": 9, "important": 99}, "pids")
+    ranked = eviction_order.rank(pods, {"few": 1, "many": 9, "important": 99}, "pids")
     assert [one["metadata"]["uid"] for one in ranked] == ["many", "few", "important"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from control_plane.lib.clock import FakeClock
+from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime.health import RuntimeHealth
 
@@ -28,3 +29,23 @@ async def test_a_runtime_that_was_updated_between_two_looks_is_a_change() -> Non
     runtime.release = "2.4.3"
     assert await health.check()
     assert (health.version, health.problems) == ("containerd://2.4.3", [])
+
+
+async def test_pod_cidrs_are_sent_once_assigned_and_until_the_runtime_accepts_them() -> None:
+    sent: list[str] = []
+
+    class FailsOnce(Runtime):
+        async def update_pod_cidr(self, cidrs: str) -> None:
+            sent.append(cidrs)
+            if len(sent) == 1:
+                raise RuntimeCallError("UpdateRuntimeConfig", "UNKNOWN", "failed to parse the template")
+
+    node: dict = {"spec": {}}
+    health = RuntimeHealth(FailsOnce(), "containerd://1.7.0", FakeClock(), lambda: None, lambda: node)
+    await health.check()
+    assert sent == []
+    node["spec"]["podCIDRs"] = ["10.244.1.0/24", "fd00:1::/64"]
+    for _ in range(3):
+        await health.check()
+        assert health.problems == []
+    assert sent == ["10.244.1.0/24,fd00:1::/64"] * 2

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.unit.control_plane.kubelet.test_assembly import Runtime, host, pod
+from tests.unit.control_plane.node.kubelet.test_assembly import Runtime, host, pod
 
 from control_plane.node.kubelet.assembly import parts
 from control_plane.node.kubelet.cri import state

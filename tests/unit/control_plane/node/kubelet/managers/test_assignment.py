@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.control_plane.kubelet.managers.machines import DUAL, LARGE, SINGLE
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE, SINGLE
 
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import assignment

@@ -6,7 +6,7 @@ from fractions import Fraction
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.kubelet.managers.machines import DUAL, SINGLE, container, pod
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, SINGLE, container, pod
 
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import cpus

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.control_plane.kubelet.managers.machines import DUAL, LARGE
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE
 
 from control_plane.node.kubelet.managers.hints import ANYWHERE, Hint, Hints, Merger, Policy
 
@@ -64,7 +64,7 @@ def test_close_nodes_come_first_where_that_is_asked_for(policy: Policy, closest:
 
 
 def test_eight_nodes_and_many_resources_are_merged_in_no_time() -> None:
-    from tests.unit.control_plane.kubelet.managers.machines import machine
+    from tests.unit.control_plane.node.kubelet.managers.machines import machine
 
     every = hints(*((mask, mask.bit_count() == 1) for mask in range(1, 256)))
     found, _ = Merger(machine(16, 8, 8, 8), "restricted").merge([every] * 6)

@@ -6,7 +6,7 @@ import copy
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.kubelet.managers.machines import DUAL, GIB, container, pod
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, container, pod
 
 from control_plane.node.kubelet.managers import memory
 from control_plane.node.kubelet.managers.errors import Refused, StateMismatch

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.kubelet.managers.machines import container, pod
-from tests.unit.control_plane.kubelet.managers.test_topology import write
+from tests.unit.control_plane.node.kubelet.managers.machines import container, pod
+from tests.unit.control_plane.node.kubelet.managers.test_topology import write
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock

@@ -1,0 +1,44 @@
+"""Decides how long an exited container waits in CrashLoopBackOff before it is restarted.
+
+The first restart is immediate. The delay then starts at 10 seconds and doubles up to a maximum. It resets
+when the container has run for twice the maximum, or when the hash of its spec changes.
+
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (doBackOff).
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from control_plane.node.kubelet.backoff import Backoff
+from control_plane.node.kubelet.cri import state
+
+_INITIAL_SECONDS: Final = 10.0
+
+
+class Wait(NamedTuple):
+    """The current backoff delay and the part of it that remains, in seconds."""
+
+    delay: float
+    remaining: float
+
+
+class CrashLoopBackOff:
+    """Tracks the restart delay of each container."""
+
+    def __init__(self, maximum: float) -> None:
+        self._backoff = Backoff(_INITIAL_SECONDS, maximum)
+
+    def check(self, pod_uid: str, previous: state.ContainerStatus | None, now: float) -> Wait | None:
+        """Returns the wait, or None if the container may start now, which counts as an attempt."""
+        if previous is None or previous.state is not state.State.EXITED:
+            return None
+        key = f"{pod_uid}_{previous.name}_{previous.hash}"
+        finished = previous.finished_at / 1e9
+        if remaining := self._backoff.remaining(key, finished, now):
+            return Wait(self._backoff.delay(key), remaining)
+        self._backoff.advance(key, finished, now)
+        return None
+
+    def forget(self, pod_uid: str) -> None:
+        self._backoff.forget(f"{pod_uid}_")

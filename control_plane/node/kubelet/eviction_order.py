@@ -1,0 +1,31 @@
+"""Decides which pod is evicted first under node pressure.
+
+Source: kubernetes pkg/kubelet/eviction/helpers.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from control_plane.api import meta, v1
+from control_plane.node.kubelet import pod_util, resources
+
+
+def rank(pods: Sequence[v1.Pod], usage: Mapping[str, int], resource: str) -> list[v1.Pod]:
+    """The first goes first: those above their request, then by priority, then by how far above.
+
+    ``usage`` of what is scarce, by uid. Nobody requests processes or inodes: of processes the priority alone
+    comes before the number.
+    """
+
+    def key(pod: v1.Pod) -> tuple[bool, int, int]:
+        used, request = usage.get(meta.uid_of(pod), 0), pod_request(pod, resource)
+        within = resource != "pids" and used <= request
+        return within, int(pod_util.spec_of(pod).get("priority") or 0), request - used
+
+    return sorted(pods, key=key)
+
+
+def pod_request(pod: v1.Pod, name: str) -> int:
+    amount = resources.pod_requests(pod).get(name)
+    return resources.whole(amount) if amount is not None else 0
