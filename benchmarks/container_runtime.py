@@ -84,7 +84,7 @@ def main() -> None:
     options: argparse.Namespace = parser.parse_args()
     loaded = load.load(options.inventory.resolve())
     folder = state.ClusterState.beside(loaded.path, loaded.settings.name)
-    inventory = provisioning.reached(loaded, folder)
+    inventory = provisioning.with_connections(loaded, folder)
     workers = inventory.workers or inventory.cluster
     shares = [len(range(options.pods)[position :: len(workers)]) for position in range(len(workers))]
     report = measure.Report(options.out)

@@ -129,7 +129,7 @@ class Turn:
         if provider is None:
             sys.exit("the machines of this inventory cannot be powered off from here: provider is none")
         self.provider: interface.Provider = provider
-        self.inventory = provisioning.reached(loaded, self.state)
+        self.inventory = provisioning.with_connections(loaded, self.state)
         self.config = config.load_kubeconfig(str(self.state.kubeconfig))
 
     def victim(self) -> str:

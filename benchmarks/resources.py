@@ -115,7 +115,7 @@ def probe(machine: model.Machine, known_hosts: Path, seconds: float) -> dict[str
 def run(options: argparse.Namespace, report: measure.Report) -> None:
     loaded = load.load(options.inventory)
     folder = state.ClusterState.beside(loaded.path, loaded.settings.name)
-    inventory = provisioning.reached(loaded, folder)
+    inventory = provisioning.with_connections(loaded, folder)
     time.sleep(options.settle)
     with futures.ThreadPoolExecutor(max_workers=len(inventory.machines)) as pool:
         asked = [

@@ -25,7 +25,7 @@ from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.scheduler import default_spread
 from control_plane.scheduler.config import profile_settings
-from control_plane.scheduler.configuration import Profile
+from control_plane.scheduler.config_schema import Profile
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.placer import Placer

@@ -133,7 +133,9 @@ def _decode(data: bytes, kind: meta.GroupVersionKind, check_duplicates: bool) ->
     try:
         raw = _parse(valid)
     except (ValueError, RecursionError) as error:
-        raise _unrecognized(data, kind, _NO_KIND + (jsontext.fault(data) or "exceeded max depth")) from error
+        raise _unrecognized(
+            data, kind, _NO_KIND + (jsontext.syntax_error(data) or "exceeded max depth")
+        ) from error
     if definition is None:
         _check_stated(raw, data, kind)
     return _walk_object({} if raw is None else raw, kind, definition, data)

@@ -108,18 +108,20 @@ def _autoscaler_to_v2(scaler: meta.Object) -> meta.Object:
     spec = dict(scaler.get("spec") or {})
     status = dict(scaler.get("status") or {})
 
-    metrics = _fitting("spec", "metrics", _each(_metric_to_v2, _taken(annotations, AUTOSCALER_METRICS))) or []
+    metrics = (
+        _fitting("spec", "metrics", _each(_metric_to_v2, _pop_json(annotations, AUTOSCALER_METRICS))) or []
+    )
     utilization = spec.pop("targetCPUUtilizationPercentage", None)
     if utilization is not None:
         target = {"type": "Utilization", "averageUtilization": utilization}
         metrics.append({"type": "Resource", "resource": {"name": "cpu", "target": target}})
     if metrics:
         spec["metrics"] = metrics
-    behavior = _fitting("spec", "behavior", _by_wire_names(_taken(annotations, _BEHAVIOR)))
+    behavior = _fitting("spec", "behavior", _by_wire_names(_pop_json(annotations, _BEHAVIOR)))
     if behavior:
         spec["behavior"] = behavior
 
-    current = _each(_current_to_v2, _taken(annotations, _CURRENT_METRICS))
+    current = _each(_current_to_v2, _pop_json(annotations, _CURRENT_METRICS))
     current = _fitting("status", "currentMetrics", current) or []
     utilization = status.pop("currentCPUUtilizationPercentage", None)
     if utilization is not None and not current:  # The annotation is more complete.
@@ -127,7 +129,7 @@ def _autoscaler_to_v2(scaler: meta.Object) -> meta.Object:
         current = [{"type": "Resource", "resource": resource}]
     if current:
         status["currentMetrics"] = current
-    conditions = _fitting("status", "conditions", _taken(annotations, _CONDITIONS))
+    conditions = _fitting("status", "conditions", _pop_json(annotations, _CONDITIONS))
     if conditions:
         status["conditions"] = conditions
     if status.get("currentReplicas") == 0:
@@ -154,7 +156,7 @@ def _autoscaler_to_v1(scaler: meta.Object) -> meta.Object:
         _put(
             annotations,
             _BEHAVIOR,
-            internal_types.shown("autoscaling.HorizontalPodAutoscalerBehavior", behavior),
+            internal_types.to_internal("autoscaling.HorizontalPodAutoscalerBehavior", behavior),
         )
 
     current = list(status.pop("currentMetrics", None) or ())
@@ -190,7 +192,7 @@ def _cpu_utilization(metric: meta.Object, part: str) -> int | None:
     return found
 
 
-def _taken(annotations: dict[str, str], key: str) -> Any:
+def _pop_json(annotations: dict[str, str], key: str) -> Any:
     """The JSON value of an annotation, which is removed; None for an unreadable one."""
     text = annotations.pop(key, "")
     try:

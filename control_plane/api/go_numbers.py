@@ -28,7 +28,7 @@ def parse(text: str, bits: int = 64) -> int:
     return number
 
 
-def shown(value: float) -> str:
+def format_float(value: float) -> str:
     """Go's %v of a float64."""
     if isinstance(value, int) or (value.is_integer() and abs(value) < _EXPONENT_FROM):
         return str(int(value))

@@ -36,25 +36,25 @@ def _types() -> dict[str, list[tuple[str, str, str, bool]]]:
     return msgspec.json.decode(gzip.decompress(DATA.read_bytes()), type=rows)
 
 
-def shown(kind: str, value: Any) -> Any:
+def to_internal(kind: str, value: Any) -> Any:
     """Converts a wire value to its internal form, ready for JSON encoding."""
     if kind in _types():
         return _struct(kind, value or {})
     if value is None:
         return _ZEROES.get(kind)
     if kind.startswith("*"):
-        return shown(kind[1:], value)
+        return to_internal(kind[1:], value)
     if kind.startswith("[]"):
-        return [shown(kind[2:], item) for item in value]
+        return [to_internal(kind[2:], item) for item in value]
     if kind.startswith("{}"):
-        return {key: shown(kind[2:], value[key]) for key in sorted(value)}
+        return {key: to_internal(kind[2:], value[key]) for key in sorted(value)}
     return value
 
 
 def _struct(kind: str, value: Object) -> Object:
     fields: Object = {}
     for name, wire, inner, omitted in _types()[kind]:
-        found = shown(inner, value.get(wire) if wire else value)
+        found = to_internal(inner, value.get(wire) if wire else value)
         if not name:
             fields.update(found)
         elif not omitted or (found is not None if inner.startswith("*") else found):
@@ -63,14 +63,14 @@ def _struct(kind: str, value: Object) -> Object:
 
 
 def invalid(path: str, kind: str, value: Any, detail: str) -> errors.FieldError:
-    return errors.field_invalid(path, shown(kind, value), detail)
+    return errors.field_invalid(path, to_internal(kind, value), detail)
 
 
 def difference(kind: str, old: Any, new: Any) -> str:
     """Returns a unified diff of two values, or an empty string if they are too long."""
     if any(json.dumps(value).count("{") * _FEWEST_LINES > _MOST_LINES for value in (old, new)):
         return ""
-    before, after = (_lines(shown(kind, value)) for value in (old, new))
+    before, after = (_lines(to_internal(kind, value)) for value in (old, new))
     if max(len(before), len(after)) > _MOST_LINES:
         return ""
     return "".join(list(difflib.unified_diff(before, after))[2:])

@@ -29,7 +29,7 @@ _VALUE: Final = "looking for beginning of value"
 _KEY: Final = "looking for beginning of object key string"
 
 
-class _Fault(Exception):
+class _ScanError(Exception):
     """A syntax error with its offset and parser context."""
 
     def __init__(self, at: int, why: str) -> None:
@@ -62,17 +62,17 @@ def truncation(data: bytes) -> str:
     plain = nesting.without_escapes(data)
     if plain.count(b'"') % 2:
         escape = plain.rfind(b"\\", -6)
-        return fault(b'"' + (plain[escape:] if escape > plain.rfind(b'"') else b""))
-    return fault(b"[" + plain[len(plain.rstrip(_TOKEN_BYTES)) :])
+        return syntax_error(b'"' + (plain[escape:] if escape > plain.rfind(b'"') else b""))
+    return syntax_error(b"[" + plain[len(plain.rstrip(_TOKEN_BYTES)) :])
 
 
-def fault(data: bytes) -> str:
+def syntax_error(data: bytes) -> str:
     """The first syntax error, or "" if the text is valid JSON. This is slow."""
     # A blank ends a number or word that the text's end cuts off.
     text = data + b" "
     try:
         _document(text)
-    except _Fault as found:
+    except _ScanError as found:
         if found.at >= len(text) or (found.at == len(data) and found.why not in _WITHIN):
             return _END
         return f"invalid character {_quoted(text[found.at])} {found.why}"
@@ -103,7 +103,7 @@ def _skip(text: bytes, at: int) -> int:
 def _document(text: bytes) -> None:
     """Scans a whole document.
 
-    Raises: _Fault.
+    Raises: _ScanError.
     """
     closers: list[int] = []
     at = _skip(text, 0)
@@ -115,7 +115,7 @@ def _document(text: bytes) -> None:
         while True:
             if not closers:
                 if at < len(text):
-                    raise _Fault(at, "after top-level value")
+                    raise _ScanError(at, "after top-level value")
                 return
             byte = _at(text, at)
             if byte == closers[-1]:
@@ -124,7 +124,7 @@ def _document(text: bytes) -> None:
                 continue
             if byte != ord(","):
                 inside = "object key:value pair" if closers[-1] == ord("}") else "array element"
-                raise _Fault(at, f"after {inside}")
+                raise _ScanError(at, f"after {inside}")
             at = _skip(text, at + 1)
             if closers[-1] == ord("}"):
                 at = _key(text, at)
@@ -151,16 +151,16 @@ def _value(text: bytes, at: int, closers: list[int]) -> tuple[int, bool]:
         return _literal(text, at, _LITERALS[byte]), False
     if byte == ord("-") or ord("0") <= byte <= ord("9"):
         return _number(text, at), False
-    raise _Fault(at, _VALUE)
+    raise _ScanError(at, _VALUE)
 
 
 def _key(text: bytes, at: int) -> int:
     """Scans an object key and returns the offset of its value."""
     if _at(text, at) != ord('"'):
-        raise _Fault(at, _KEY)
+        raise _ScanError(at, _KEY)
     at = _skip(text, _string(text, at + 1))
     if _at(text, at) != ord(":"):
-        raise _Fault(at, "after object key")
+        raise _ScanError(at, "after object key")
     return _skip(text, at + 1)
 
 
@@ -171,25 +171,25 @@ def _string(text: bytes, at: int) -> int:
     if byte == ord('"'):
         return at + 1
     if byte != ord("\\"):
-        raise _Fault(at, "in string literal")
+        raise _ScanError(at, "in string literal")
     if _at(text, at + 1) != ord("u"):
-        raise _Fault(at + 1, "in string escape code")
+        raise _ScanError(at + 1, "in string escape code")
     digits = _HEXADECIMAL.match(text, at + 2)
     assert digits is not None
-    raise _Fault(digits.end(), "in \\u hexadecimal character escape")
+    raise _ScanError(digits.end(), "in \\u hexadecimal character escape")
 
 
 def _literal(text: bytes, at: int, word: bytes) -> int:
     for offset, wanted in enumerate(word):
         if _at(text, at + offset) != wanted:
-            raise _Fault(at + offset, f"in literal {word.decode()} (expecting '{chr(wanted)}')")
+            raise _ScanError(at + offset, f"in literal {word.decode()} (expecting '{chr(wanted)}')")
     return at + len(word)
 
 
 def _digits(text: bytes, at: int, why: str) -> int:
     match = _DIGITS.match(text, at)
     if match is None or match.end() == at:
-        raise _Fault(at, why)
+        raise _ScanError(at, why)
     return match.end()
 
 

@@ -73,7 +73,7 @@ class Memo(dict[K, V]):
         self.clear()
 
 
-def remembered(most: int) -> Callable[[F], F]:
+def bounded_cache(most: int) -> Callable[[F], F]:
     """Works like ``functools.lru_cache``, with the bounds of a ``Memo``."""
 
     def decorate(function: F) -> F:

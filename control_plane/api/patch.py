@@ -56,7 +56,7 @@ def json_patch(document: Any, operations: Any) -> Any:
             f"got {len(operations)}"
         )
     copied = 0
-    own = _Own()
+    own = _CopyOnWrite()
     try:
         for operation in operations:
             document, size = _apply_operation(document, operation or {}, own)
@@ -80,7 +80,7 @@ def _too_deep() -> errors.StatusError:
     return errors.bad_request("json: exceeded max depth")
 
 
-class _Own:
+class _CopyOnWrite:
     """Tracks the containers that this patch has copied, so that each is copied only once."""
 
     def __init__(self) -> None:
@@ -95,7 +95,7 @@ class _Own:
         return made
 
 
-def _apply_operation(document: Any, operation: meta.Object, own: _Own) -> tuple[Any, int]:
+def _apply_operation(document: Any, operation: meta.Object, own: _CopyOnWrite) -> tuple[Any, int]:
     """The changed document, and how many bytes were copied inside it."""
     name, value = operation.get("op"), operation.get("value")
     if name not in ("add", "remove", "replace", "move", "copy", "test"):
@@ -209,7 +209,7 @@ def _changed(
     change: Callable[[Any, str], None],
     missing: str,
     failing: str,
-    own: _Own,
+    own: _CopyOnWrite,
 ) -> Any:
     """Applies `change` to the parent of the last token, copying the containers along the path."""
     if not isinstance(document, (dict, list)):

@@ -148,17 +148,17 @@ def _number_text(number: int | float | str) -> str:
     return repr(number) if isinstance(number, float) else str(number)
 
 
-@memo.remembered(_CACHE_SIZE)
+@memo.bounded_cache(_CACHE_SIZE)
 def _value(text: str) -> int:
     return _round_away(_parse(text)[0])
 
 
-@memo.remembered(_CACHE_SIZE)
+@memo.bounded_cache(_CACHE_SIZE)
 def _milli_value(text: str) -> int:
     return _round_away(_parse(text)[0] * 1000)
 
 
-@memo.remembered(_CACHE_SIZE)
+@memo.bounded_cache(_CACHE_SIZE)
 def _canonical(text: str) -> str:
     result = render(*_parse(text.strip()))
     if len(result) > _MAX_DIGITS:
@@ -166,7 +166,7 @@ def _canonical(text: str) -> str:
     return result
 
 
-@memo.remembered(_CACHE_SIZE)
+@memo.bounded_cache(_CACHE_SIZE)
 def _parse(text: str) -> tuple[Fraction, Format]:
     if not text:
         raise ValueError(FORMAT_ERROR)

@@ -203,7 +203,7 @@ NOTHING: Final = LabelSelector(nothing=True)
 def _cached(parse: Callable[[str], _Selector]) -> Callable[[str], _Selector]:
     """Caches errors too: several stages of a request parse its selector, which may be long."""
 
-    @memo.remembered(4096)
+    @memo.bounded_cache(4096)
     def outcome(text: str) -> _Selector | str:
         try:
             return parse(text)

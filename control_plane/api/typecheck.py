@@ -83,7 +83,7 @@ def _parsed_time(value: Any, layout: Sequence[tuple[str, str]]) -> datetime:
     return _moment(value, layout)
 
 
-@memo.remembered(256)
+@memo.bounded_cache(256)
 def _moment(value: str, layout: Sequence[tuple[str, str]]) -> datetime:
     """Parses a time. It is cached because timestamps repeat within objects."""
     rest = value

@@ -380,7 +380,7 @@ def _is_mapped(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
 _LEADING_ZERO: Final = re.compile(r"(?:^|(?<=[.:]))0{1,64}(?=[0-9]{1,64}\.)|(?<=\.)0{1,64}(?=[0-9])")
 
 
-@memo.remembered(1024)
+@memo.bounded_cache(1024)
 def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Parses an IP address, or returns None. As upstream, zones are rejected.
 
@@ -398,7 +398,7 @@ def parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
-@memo.remembered(1024)
+@memo.bounded_cache(1024)
 def parse_cidr(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
     """Parses a CIDR and clears its host bits, or returns None."""
     if not re.fullmatch(r"[0-9a-fA-F:.]+/[0-9]+", text):

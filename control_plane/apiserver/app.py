@@ -100,7 +100,7 @@ class ApiServer:
         )
         self.backend = metered.MeteredBackend(make_backend(values))
         REGISTRY.register(self.backend)
-        self.room = quota.RoomKeeper(self.backend)
+        self.room = quota.QuotaMonitor(self.backend)
         self.encryption = storage.make_transformer(
             values.string("encryption-provider-config"),
             reload=values.boolean("encryption-provider-config-automatic-reload"),
@@ -131,7 +131,7 @@ class ApiServer:
             loopback=options.loopback(values),
             routes=routes,
         )
-        self.admission_folders = manifests.Folders(registry_manifests.check)
+        self.admission_folders = manifests.ManifestDirectories(registry_manifests.check)
         self.admission = admission.build_admission(
             admission.AdmissionOptions(
                 enable_admission_plugins=values.strings("enable-admission-plugins"),
@@ -167,7 +167,7 @@ class ApiServer:
             self.store,
             self.registries,
         )
-        self.guards = overload_protection.Guards(
+        self.guards = overload_protection.ConfiguredFilters(
             settings, self.store, self.registries.catalog, worker.usage if worker else None
         )
         self.checks = self._health_checks()
@@ -279,7 +279,7 @@ class ApiServer:
             async with asyncio.timeout(seconds):
                 await self.store.ping()
 
-        return health.seldom(check, seconds / 2)
+        return health.cache_success(check, seconds / 2)
 
     def _health_checks(self) -> health.HealthChecks:
         async def ping() -> None:

@@ -15,7 +15,7 @@ def of(definition: str) -> tuple[str, dict[str, str]]:
     return _decode(_encoded()[definition])
 
 
-@memo.remembered(1)
+@memo.bounded_cache(1)
 def _encoded() -> dict[str, msgspec.Raw]:
     data = compression.decompress(schema.DESCRIPTIONS_FILE.read_bytes())
     return msgspec.json.decode(data, type=dict[str, msgspec.Raw])

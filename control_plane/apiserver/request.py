@@ -59,7 +59,7 @@ class OpenedWatch(Protocol):
     def end(self, error: Exception) -> None: ...
 
 
-class Accidents(Protocol):
+class FaultHooks(Protocol):
     """Hooks that inject faults into a request's watch and webhook calls."""
 
     def watching(self, watch: OpenedWatch) -> None:
@@ -90,4 +90,4 @@ class RequestContext(msgspec.Struct, kw_only=True):
     on_request_object: Callable[[Object], None] | None = None
     #: At which level it is audited: empty, Metadata, Request or RequestResponse.
     audit_level: str = ""
-    accidents: Accidents | None = None
+    accidents: FaultHooks | None = None

@@ -31,7 +31,7 @@ _AGGREGATE_AFTER = 10
 _AGGREGATE_WINDOW = 600.0
 
 
-class _Known(msgspec.Struct):
+class _StoredEvent(msgspec.Struct):
     """A stored Event whose count is incremented on repeats."""
 
     name: str
@@ -60,7 +60,7 @@ class EventRecorder:
         self._host = host
         self._clock: Clock = clock or RealClock()
         self._queue: asyncio.Queue[Object] = asyncio.Queue(limit)
-        self._known: OrderedDict[tuple[str, ...], _Known] = OrderedDict()
+        self._known: OrderedDict[tuple[str, ...], _StoredEvent] = OrderedDict()
         self._buckets: OrderedDict[str, _Bucket] = OrderedDict()
         self._similar: OrderedDict[tuple[str, ...], _Similar] = OrderedDict()
         self._last_nano = 0
@@ -191,7 +191,7 @@ class EventRecorder:
                 self._known[key] = known
                 return
         await self._client.create(EVENTS, body)
-        self._known[key] = _Known(body["metadata"]["name"], body["metadata"]["namespace"], 1)
+        self._known[key] = _StoredEvent(body["metadata"]["name"], body["metadata"]["namespace"], 1)
         if len(self._known) > _CACHE:
             self._known.popitem(last=False)
 

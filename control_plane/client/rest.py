@@ -134,7 +134,7 @@ class Client:
     @contextlib.asynccontextmanager
     async def stream(
         self, path: str, params: Parameters | None = None
-    ) -> AsyncIterator[Connection | streams.Answer]:
+    ) -> AsyncIterator[Connection | streams.StreamResponse]:
         """Starts a streaming GET, over HTTP/2 if possible. The request timeout covers only the headers.
 
         Raises: OSError.
@@ -148,7 +148,7 @@ class Client:
     @contextlib.asynccontextmanager
     async def _beside_watches(
         self, target: str, headers: Sequence[tuple[str, str]]
-    ) -> AsyncIterator[Connection | streams.Answer]:
+    ) -> AsyncIterator[Connection | streams.StreamResponse]:
         watches = self._open_streams()
         answer = await watches.get(target, headers) if watches is not None else None
         if answer is None:
@@ -436,7 +436,7 @@ class Client:
                 if answer.status >= 300:
                     raise error_of(answer.status, await answer.body())
                 rest = bytearray()
-                async for chunk in _spoken(answer.chunks(), WATCH_SILENCE):
+                async for chunk in _with_idle_timeout(answer.chunks(), WATCH_SILENCE):
                     *lines, tail = chunk.split(b"\n")
                     if lines and rest:
                         lines[0] = b"".join((rest, lines[0]))
@@ -465,7 +465,7 @@ async def _body(chunks: AsyncIterator[bytes], deadline: asyncio.Timeout) -> byte
     return b"".join(parts)
 
 
-async def _spoken(chunks: AsyncIterator[bytes], silence: float) -> AsyncIterator[bytes]:
+async def _with_idle_timeout(chunks: AsyncIterator[bytes], silence: float) -> AsyncIterator[bytes]:
     """The chunks; TimeoutError when the next one takes longer than ``silence`` seconds."""
     while True:
         async with asyncio.timeout(silence):

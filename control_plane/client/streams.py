@@ -22,7 +22,7 @@ from control_plane.lib.http.client import LONGEST_HANDSHAKE, ConnectionBroken, P
 PING_TIMEOUT = 15.0
 
 
-class Answer(connection.Call):
+class StreamResponse(connection.Call):
     """A streaming response to a GET. ``status`` is 0 until the headers arrive."""
 
     __slots__ = ("_chunks", "_error", "_over", "_size", "_waiter", "retry_after", "status")
@@ -177,7 +177,7 @@ class _Connection(connection.Connection):
             return
         fields = dict(headers)
         status = fields.get(":status", "")
-        if status.isdigit() and int(status) >= 200 and isinstance(stream.call, Answer):
+        if status.isdigit() and int(status) >= 200 and isinstance(stream.call, StreamResponse):
             stream.call.begun(int(status), fields.get("retry-after", ""))
         if flags & frames.END_STREAM:
             self._end(number, None)
@@ -195,7 +195,7 @@ class Streams:
         self._open: list[_Connection] = []
         self._connecting: asyncio.Task[None] | None = None
 
-    async def get(self, target: str, headers: Iterable[tuple[str, str]]) -> Answer | None:
+    async def get(self, target: str, headers: Iterable[tuple[str, str]]) -> StreamResponse | None:
         """Returns the response once its headers arrive, or None if the server lacks HTTP/2.
 
         Cancel the response if it is not read to the end.
@@ -212,7 +212,7 @@ class Streams:
             (":authority", self._pool.authority),
         ]
         fields += [(name.lower(), value) for name, value in headers]
-        answer = Answer()
+        answer = StreamResponse()
         used.begin(hpack.encode(fields), b"", True, answer)
         try:
             await answer.wait_head()

@@ -10,7 +10,15 @@ from control_plane.cloud_controller_manager.providers import NAMES
 from control_plane.component_base import leader_process
 from control_plane.component_base.feature_gates import Gates
 from control_plane.component_base.flag_tables import common
-from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, group, idle, refused
+from control_plane.component_base.flags import (
+    Flag,
+    FlagSet,
+    UsageError,
+    Values,
+    default_only,
+    group,
+    no_effect,
+)
 
 #: Upstream's controller names and their legacy aliases.
 CONTROLLERS = (
@@ -61,12 +69,14 @@ FLAG_SET = FlagSet(
             Flag("route-reconciliation-period", "duration", 10.0, "how often routes are reconciled"),
             Flag("concurrent-service-syncs", "int", 1, "number of Services to sync concurrently"),
             Flag("concurrent-node-syncs", "int", 1, "number of nodes to sync concurrently"),
-            *idle("changes are handled immediately", Flag("min-resync-period", "duration", 43200.0)),
-            *refused("all controllers share one identity", Flag("use-service-account-credentials", "bool")),
+            *no_effect("changes are handled immediately", Flag("min-resync-period", "duration", 43200.0)),
+            *default_only(
+                "all controllers share one identity", Flag("use-service-account-credentials", "bool")
+            ),
         ),
         *group(
             "Webhook",
-            *refused(
+            *default_only(
                 "volumes get their labels from the cloud's CSI driver",
                 Flag("webhooks", "strings"),
                 Flag("webhook-bind-address", "string", "0.0.0.0"),

@@ -150,14 +150,14 @@ async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[
         await asyncio.wait([waiter, *tasks], return_when=asyncio.FIRST_COMPLETED)
     finally:
         waiter.cancel()
-        await _end(tasks)
+        await _cancel_all(tasks)
         results = await asyncio.gather(*tasks, return_exceptions=True)
     failures = [item for item in results if isinstance(item, Exception)]
     if failures:
         raise failures[0]
 
 
-async def _end(tasks: Iterable[asyncio.Task[None]]) -> None:
+async def _cancel_all(tasks: Iterable[asyncio.Task[None]]) -> None:
     """Cancels tasks until they stop. A task can miss a cancellation just as its await completes."""
     left = set(tasks)
     while left:

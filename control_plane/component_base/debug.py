@@ -34,7 +34,7 @@ _DEFAULT_SECONDS: Final = 30.0
 Query = Mapping[str, Sequence[str]]
 
 
-class Answer(msgspec.Struct, frozen=True):
+class DebugResponse(msgspec.Struct, frozen=True):
     """An HTTP response that any of our servers can send."""
 
     status: int
@@ -43,8 +43,8 @@ class Answer(msgspec.Struct, frozen=True):
     headers: tuple[tuple[str, str], ...] = ()
 
 
-def _text(status: int, text: str, *headers: tuple[str, str]) -> Answer:
-    return Answer(status, text.encode(), _TEXT, headers)
+def _text(status: int, text: str, *headers: tuple[str, str]) -> DebugResponse:
+    return DebugResponse(status, text.encode(), _TEXT, headers)
 
 
 class Debug:
@@ -53,24 +53,26 @@ class Debug:
     def __init__(self) -> None:
         self._running = asyncio.Lock()
 
-    async def answer(self, method: str, path: str, query: Query, body: bytes, left: float = 0) -> Answer:
+    async def answer(
+        self, method: str, path: str, query: Query, body: bytes, left: float = 0
+    ) -> DebugResponse:
         """Handles a request. ``left`` is its time limit in seconds, or 0 for none."""
         if path == VERBOSITY:
             return _verbosity(method, body)
         if path == _PPROF:
-            return _moved(method, _PPROF + "/")
+            return _redirect(method, _PPROF + "/")
         if path.startswith(_PPROF + "/"):
             return await self._profile(path.removeprefix(_PPROF + "/"), query, left)
         return _text(404, "404 page not found\n")
 
-    async def _profile(self, name: str, query: Query, left: float) -> Answer:
+    async def _profile(self, name: str, query: Query, left: float) -> DebugResponse:
         if not name:
             rows = "".join(
                 f'<tr><td><a href="{name}?debug=1">{name}</a></td><td>{text}</td></tr>\n'
                 for name, text in _PROFILES.items()
             )
             page = f"<html><head><title>{_PPROF}/</title></head><body><table>\n{rows}</table></body></html>\n"
-            return Answer(200, page.encode(), "text/html; charset=utf-8", (_NOSNIFF,))
+            return DebugResponse(200, page.encode(), "text/html; charset=utf-8", (_NOSNIFF,))
         if name not in _PROFILES:
             return _text(404, "Unknown profile\n", _NOSNIFF)
         from control_plane.component_base import profile
@@ -86,7 +88,7 @@ class Debug:
                 return _text(200, await asyncio.to_thread(profile.heap))
         return await self._cpu(query, left)
 
-    async def _cpu(self, query: Query, left: float) -> Answer:
+    async def _cpu(self, query: Query, left: float) -> DebugResponse:
         from control_plane.component_base import profile
 
         try:
@@ -106,20 +108,20 @@ class Debug:
                 return _text(200, await asyncio.to_thread(profile.collapsed, stacks))
             data = await asyncio.to_thread(profile.pprof, stacks, took)
         headers = (_NOSNIFF, ("Content-Disposition", 'attachment; filename="profile"'))
-        return Answer(200, data, "application/octet-stream", headers)
+        return DebugResponse(200, data, "application/octet-stream", headers)
 
 
-def _moved(method: str, place: str) -> Answer:
+def _redirect(method: str, place: str) -> DebugResponse:
     """Returns a redirect with the same HTML body as Go's.
 
     Source: net/http/server.go (Redirect).
     """
     page = f'<a href="{place}">Found</a>.\n\n' if method == "GET" else ""
     content_type = "text/html; charset=utf-8" if method in ("GET", "HEAD") else ""
-    return Answer(302, page.encode(), content_type, (("Location", place),))
+    return DebugResponse(302, page.encode(), content_type, (("Location", place),))
 
 
-def _verbosity(method: str, body: bytes) -> Answer:
+def _verbosity(method: str, body: bytes) -> DebugResponse:
     if method != "PUT":
         return _text(406, "unsupported http method\n")
     text = body.decode("utf-8", "replace").strip()

@@ -50,7 +50,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.service}-{node_name}"[:253].rstrip("-.")
 
 
-def wanted_slice(instance: Instance) -> Object:
+def desired_slice(instance: Instance) -> Object:
     """Builds the EndpointSlice of a ready instance."""
     address, node_name = instance.address, instance.node_name
     return {
@@ -82,7 +82,7 @@ class Registration:
         self, client: Client, informers: SharedInformerFactory, clock: Clock, instance: Instance
     ) -> None:
         self._client = client
-        self._own = wanted_slice(instance)
+        self._own = desired_slice(instance)
         self._manager = instance.manager
         self._node_name = instance.node_name
         self._clock = clock

@@ -52,12 +52,12 @@ class Flag(msgspec.Struct, frozen=True):
         return _ZERO[self.type] if self.default is None else self.default
 
 
-def idle(why: str, *flags: Flag) -> tuple[Flag, ...]:
+def no_effect(why: str, *flags: Flag) -> tuple[Flag, ...]:
     """Marks flags as accepted but without effect."""
     return tuple(msgspec.structs.replace(flag, why=why) for flag in flags)
 
 
-def refused(why: str, *flags: Flag) -> tuple[Flag, ...]:
+def default_only(why: str, *flags: Flag) -> tuple[Flag, ...]:
     """Restricts flags to their defaults, because ignoring another value would be misleading."""
     return tuple(msgspec.structs.replace(flag, why=why, only=(flag.usual,)) for flag in flags)
 
@@ -172,7 +172,7 @@ COMMON_FLAGS: tuple[Flag, ...] = (
             only=("text", "json"),
             why="text or json",
         ),
-        *idle(
+        *no_effect(
             "log lines are written to standard error immediately",
             Flag("log-flush-frequency", "duration", 5.0),
             Flag("log-text-split-stream", "bool"),

@@ -37,7 +37,7 @@ class _Collected:
         return self._families
 
 
-class Shown:
+class FilteredRegistry:
     """A collector that applies ``--disabled-metrics`` and ``--allow-metric-labels`` to the registry."""
 
     def __init__(self, values: Values) -> None:

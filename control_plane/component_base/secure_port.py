@@ -75,7 +75,7 @@ async def serve(
     )
     certificate, key = values.string("tls-cert-file"), values.string("tls-private-key-file")
     if not certificate and values.string("cert-dir"):
-        certificate, key = _kept(Path(values.string("cert-dir")), name)
+        certificate, key = _self_signed_files(Path(values.string("cert-dir")), name)
     context = serving.tls_context(
         certificate,
         key,
@@ -89,7 +89,7 @@ async def serve(
     stack.push_async_callback(health.stop)
 
 
-def _kept(folder: Path, name: str) -> tuple[str, str]:
+def _self_signed_files(folder: Path, name: str) -> tuple[str, str]:
     """Returns the paths of a self-signed certificate and key, creating them if needed.
 
     Raises: UsageError.

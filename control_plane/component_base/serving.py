@@ -163,7 +163,7 @@ class HealthServer:
         self._relay = relay
         self._open_paths = tuple(open_paths)
         self._debug = debug.Debug() if profiling else None
-        self._shown = metrics.Shown(flags) if "disabled-metrics" in flags else None
+        self._shown = metrics.FilteredRegistry(flags) if "disabled-metrics" in flags else None
         self._server = http.Server(self.handle)
 
     async def start(

@@ -19,14 +19,14 @@ _FIRST_PAUSE: Final = 1.0
 _LONGEST_PAUSE: Final = 30.0
 
 
-class EnduringGroup(asyncio.TaskGroup):
+class IsolatingTaskGroup(asyncio.TaskGroup):
     """A TaskGroup that logs a task's exception instead of cancelling the other tasks."""
 
     def create_task(self, coro: Any, **more: Any) -> asyncio.Task[Any]:
-        return super().create_task(_alone(coro, more.get("name") or "a task"), **more)
+        return super().create_task(_log_failure(coro, more.get("name") or "a task"), **more)
 
 
-async def _alone(work: Coroutine[Any, Any, T], name: str) -> T | None:
+async def _log_failure(work: Coroutine[Any, Any, T], name: str) -> T | None:
     try:
         return await work
     except Exception:
@@ -34,7 +34,7 @@ async def _alone(work: Coroutine[Any, Any, T], name: str) -> T | None:
         return None
 
 
-async def undisturbed(work: Coroutine[Any, Any, T], seconds: float) -> T:
+async def shielded(work: Coroutine[Any, Any, T], seconds: float) -> T:
     """Awaits ``work``. On cancellation, gives it up to ``seconds`` to finish first."""
     task = asyncio.ensure_future(work)
     try:

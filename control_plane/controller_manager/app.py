@@ -14,7 +14,7 @@ from control_plane.component_base import app, leader_process, logs, secure_port
 from control_plane.component_base.flags import Values
 from control_plane.controller_manager import configz, credentials
 from control_plane.controller_manager.context import ControllerContext, Options
-from control_plane.controller_manager.controllers import CONTROLLERS, is_enabled, is_possible
+from control_plane.controller_manager.controllers import CONTROLLERS, is_enabled, why_not_startable
 from control_plane.controller_manager.options import options_of, selection_of
 from control_plane.lib.clock import Clock, RealClock
 
@@ -50,7 +50,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         stop,
         NAME,
         lambda client: run_controllers(client, selection, options),
-        config=configz.shown(values),
+        config=configz.render(values),
     )
 
 
@@ -105,7 +105,7 @@ def _build(
         if not is_enabled(name, selection):
             log.info("controller %s is disabled", name)
             continue
-        reason = is_possible(name, options)
+        reason = why_not_startable(name, options)
         if reason:
             log.info("controller %s is not started: %s", name, reason)
             continue

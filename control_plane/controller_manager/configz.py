@@ -175,7 +175,7 @@ _CONTROLLERS: Final = {
 }
 
 
-def shown(values: Values) -> Object:
+def render(values: Values) -> Object:
     """Returns the body of /configz.
 
     Raises: UsageError for an unknown controller name.

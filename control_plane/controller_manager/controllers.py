@@ -42,8 +42,8 @@ from control_plane.controller_manager.policy.disruption import DisruptionControl
 from control_plane.controller_manager.service.cidrs import ServiceCidrController
 from control_plane.controller_manager.service.endpoint_slices import EndpointSliceController
 from control_plane.controller_manager.service.endpoints import EndpointsController
-from control_plane.controller_manager.service.gateway import GatewayController
-from control_plane.controller_manager.service.gateways import GatewayApiController
+from control_plane.controller_manager.service.gateway_api_controller import GatewayApiController
+from control_plane.controller_manager.service.ingress_controller import IngressController
 from control_plane.controller_manager.service.mirroring import EndpointSliceMirroringController
 from control_plane.controller_manager.snapshot.controller import SnapshotController
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
@@ -156,7 +156,7 @@ CONTROLLERS: dict[str, Entry] = {
     ),
     "backup-metrics-controller": Entry("", lambda context: BackupMetrics(context).run),  # KubeForge's own
     "gateway-controller": Entry(  # KubeForge's own
-        "gateway-controller", lambda context: GatewayController(context).run
+        "gateway-controller", lambda context: IngressController(context).run
     ),
     "node-storage-placement-controller": Entry(  # KubeForge's own
         "node-storage-placement-controller", lambda context: PlacementController(context).run
@@ -290,7 +290,7 @@ def is_enabled(name: str, selection: tuple[str, ...]) -> bool:
     return name in selection or ("*" in selection and name not in OFF_BY_DEFAULT)
 
 
-def is_possible(name: str, options: Options) -> str:
+def why_not_startable(name: str, options: Options) -> str:
     """Returns why a controller cannot run with these options, or an empty string."""
     if name == "node-ipam-controller" and not (options.allocate_node_cidrs and options.cluster_cidr):
         return "--allocate-node-cidrs is not set"

@@ -138,7 +138,7 @@ class Cluster:
         }
         arguments = [f"--{name}={value}" for name, value in flags.items()]
         values = apiserver_options.FLAG_SET.parse(
-            [*arguments, *options.passed_on(self._values, "kube-apiserver")]
+            [*arguments, *options.component_flags(self._values, "kube-apiserver")]
         )
         try:
             return ApiServer(
@@ -192,7 +192,7 @@ class Cluster:
             await simulated.register(self._settings.machines, POD_NETWORK)
             await volumes.register(kubelets)
             await metrics.register(kubelets, self._pki.pem)
-            await _account(kubelets)
+            await _wait_for_default_service_account(kubelets)
             for user in self._settings.users:
                 await users.bind(kubelets, user)
             await manifests.apply(kubelets, self._settings.manifests)
@@ -232,7 +232,7 @@ class Cluster:
         }
         arguments = [f"--{name}={value}" for name, value in flags.items()]
         values = controller_options.FLAG_SET.parse(
-            [*arguments, *options.passed_on(self._values, "kube-controller-manager")]
+            [*arguments, *options.component_flags(self._values, "kube-controller-manager")]
         )
         settings = controller_options.options_of(values)
         selection = controller_options.selection_of(values)
@@ -241,7 +241,10 @@ class Cluster:
         )
 
     async def _schedule(self, client: Client) -> None:
-        arguments = [f"--kubeconfig={self.kubeconfig}", *options.passed_on(self._values, "kube-scheduler")]
+        arguments = [
+            f"--kubeconfig={self.kubeconfig}",
+            *options.component_flags(self._values, "kube-scheduler"),
+        ]
         settings = scheduler_config.settings_of(scheduler_config.FLAG_SET.parse(arguments))
         recorder = EventRecorder(client, next(iter(settings.profiles)))
         async with asyncio.TaskGroup() as group:
@@ -249,7 +252,7 @@ class Cluster:
             group.create_task(scheduler.schedule(client, settings, recorder, self._clock), name="scheduler")
 
 
-async def _account(client: Client) -> None:
+async def _wait_for_default_service_account(client: Client) -> None:
     """Waits for the ServiceAccount ``default/default``, which pod creation requires."""
     while True:
         accounts = await client.list(SERVICE_ACCOUNTS, "default", field_selector="metadata.name=default")

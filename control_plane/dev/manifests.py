@@ -69,7 +69,7 @@ async def apply(client: Client, manifests: Sequence[Manifest]) -> None:
         api_version, kind = str(obj["apiVersion"]), str(obj["kind"])
         try:
             async with asyncio.timeout(_DEFINITION_SECONDS):
-                resource = await discovery.served(client, api_version, kind)
+                resource = await discovery.wait_for_resource(client, api_version, kind)
             namespace = (meta.namespace_of(obj) or "default") if resource.namespaced else ""
             await client.patch(
                 resource,

@@ -151,6 +151,6 @@ def _route(text: str) -> tuple[tuple[str, str], tuple[str, int]]:
     return (namespace, name), (host.strip("[]") or "127.0.0.1", int(port))
 
 
-def passed_on(values: Values, component: str) -> list[str]:
+def component_flags(values: Values, component: str) -> list[str]:
     """Returns the flags that ``--<component>-arg`` passes to a component."""
     return [f"--{text.removeprefix('--')}" for text in values.strings(f"{component}-arg")]

@@ -66,7 +66,7 @@ def restore(source: str, store: Path, reached: Set[tuple[str, str]], *, keeps_se
     try:
         with _opened(source) as found:
             for key, content in found:
-                reason = _unwanted(key, content, reached, keeps_sealed=keeps_sealed)
+                reason = _skip_reason(key, content, reached, keeps_sealed=keeps_sealed)
                 if reason:
                     left_out[reason] += 1
                 else:
@@ -89,7 +89,7 @@ def _opened(source: str) -> Iterator[entries.Entries]:
         raise UsageError(f"cannot read {source} (--restore-from): {error.strerror}") from error
 
 
-def _unwanted(key: str, content: bytes, reached: Set[tuple[str, str]], *, keeps_sealed: bool) -> str:
+def _skip_reason(key: str, content: bytes, reached: Set[tuple[str, str]], *, keeps_sealed: bool) -> str:
     """Returns why an object is skipped, or an empty string if it is restored."""
     if key.startswith(_FLEETING):
         return "Events and API server Leases"
@@ -102,11 +102,11 @@ def _unwanted(key: str, content: bytes, reached: Set[tuple[str, str]], *, keeps_
         return "tokens that another cluster signed"
     if key.startswith(_WEBHOOKS):
         hooks = _decoded(key, content).get("webhooks") or ()
-        if not _all_reached((hook.get("clientConfig") or {} for hook in hooks), reached):
+        if not _all_routed((hook.get("clientConfig") or {} for hook in hooks), reached):
             return "webhook configurations whose Services are unreachable"
     if key.startswith(_API_SERVICES):
         spec = _decoded(key, content).get("spec") or {}
-        if not _all_reached((spec,), reached):
+        if not _all_routed((spec,), reached):
             return "APIServices whose servers are unavailable"
     return ""
 
@@ -115,6 +115,6 @@ def _decoded(key: str, content: bytes) -> dict[str, Any]:
     return value.decode(key, content)
 
 
-def _all_reached(places: Iterable[dict[str, Any]], reached: Set[tuple[str, str]]) -> bool:
+def _all_routed(places: Iterable[dict[str, Any]], reached: Set[tuple[str, str]]) -> bool:
     services = [place["service"] for place in places if place.get("service")]
     return all((one.get("namespace"), one.get("name")) in reached for one in services)

@@ -61,7 +61,7 @@ def pause_reading(transport: asyncio.Transport) -> None:
     transport.pause_reading()
 
 
-def has_left(connection: socket.socket) -> bool:
+def peer_has_closed(connection: socket.socket) -> bool:
     """Whether the peer has closed its side, even if unread data remains. Always False outside Linux."""
     if not hasattr(select, "POLLRDHUP"):
         return False

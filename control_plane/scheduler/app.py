@@ -17,7 +17,7 @@ from control_plane.component_base import app, leader_process, logs, secure_port
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib.clock import Clock, RealClock
 from control_plane.scheduler import configz
-from control_plane.scheduler.config import Settings, settings_of, written
+from control_plane.scheduler.config import Settings, render_config, settings_of
 from control_plane.scheduler.extenders import Extenders
 from control_plane.scheduler.pod_resources import PodResources
 
@@ -50,7 +50,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             NAME,
             leader.checks,
             profiling=settings.profiling,
-            config=configz.shown(values, settings),
+            config=configz.render(values, settings),
             figures={PodResources.PATH: pods.figures},
         )
         app.notify("READY=1")
@@ -116,7 +116,7 @@ async def schedule(
 
 
 async def _write(values: Values, path: str) -> None:
-    text = written(values)
+    text = render_config(values)
     try:
         Path(path).write_text(text)
     except OSError as error:

@@ -18,7 +18,7 @@ from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
-from control_plane.scheduler.custom_plugins import PluginFault
+from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.decisions import Decider, Decision
 from control_plane.scheduler.devices.binder import DeviceBinder, DevicesNotBound
 from control_plane.scheduler.devices.claims import LEFT_OVER, NOT_HERE
@@ -26,7 +26,7 @@ from control_plane.scheduler.extenders import ExtenderError, Extenders
 from control_plane.scheduler.metrics import ATTEMPT, ATTEMPTS, E2E
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations
-from control_plane.scheduler.plugin_view import Running
+from control_plane.scheduler.plugin_view import PluginRunner
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR, UNSCHEDULABLE, PodWriter
@@ -52,11 +52,11 @@ _NOT_BOUND = (
     DevicesNotBound,
     ExtenderError,
     NotPermitted,
-    PluginFault,
+    PluginError,
 )
 
 
-def _tried(item: Queued, result: str) -> None:
+def _record_attempt(item: Queued, result: str) -> None:
     profile = item.info.scheduler_name
     ATTEMPTS.labels(result, profile).inc()
     ATTEMPT.labels(profile, result).observe(time.perf_counter() - item.tried)
@@ -74,7 +74,7 @@ class Binder:
         writer: PodWriter,
         clock: Clock,
         profiles: Mapping[str, ProfileSettings],
-        permits: Mapping[str, Sequence[Running]],
+        permits: Mapping[str, Sequence[PluginRunner]],
         decider: Decider,
         volumes: VolumeBinder,
         devices: DeviceBinder,
@@ -148,7 +148,7 @@ class Binder:
     async def _ask_permits(self, info: PodInfo, node: str) -> None:
         """Runs the permit plugins. They can be slow, so this releases the binding slot.
 
-        Raises: NotPermitted, PluginFault.
+        Raises: NotPermitted, PluginError.
         """
         self.slots.release()
         try:
@@ -177,7 +177,7 @@ class Binder:
             self.slots.release()
         self.queue.done(info.uid)
         self.nominations.drop(info.uid)
-        _tried(item, "scheduled")
+        _record_attempt(item, "scheduled")
         E2E.labels(str(min(item.attempts, 16))).observe(self._clock.monotonic() - item.added)
         message = f"Successfully assigned {info.namespace}/{info.name} to {node}"
         self.writer.event(info, "Normal", "Scheduled", message)
@@ -195,7 +195,7 @@ class Binder:
         if self.queue.get(info.uid) is None:
             return
         log.warning("pod %s/%s could not be bound to %s: %s", info.namespace, info.name, node, error)
-        _tried(item, "error")
+        _record_attempt(item, "error")
         self._decider.withdraw(info)
         self.queue.requeue(item, frozenset(), self.queue.moves)
         if isinstance(error, StatusError) and is_conflict(error):
@@ -220,7 +220,7 @@ class Binder:
         plugins = decision.result.plugins if decision.result is not None else _AFTER_NODE_ADDED
         if decision.reason == SCHEDULER_ERROR:
             plugins = frozenset()
-        _tried(item, "error" if decision.reason == SCHEDULER_ERROR else "unschedulable")
+        _record_attempt(item, "error" if decision.reason == SCHEDULER_ERROR else "unschedulable")
         self.writer.event(info, "Warning", "FailedScheduling", decision.message)
         try:
             if decision.result is not None and decision.result.reasons.keys() & {NOT_HERE, LEFT_OVER}:

@@ -19,7 +19,7 @@ from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib.duration import parse_duration
 from control_plane.scheduler import custom_plugins
 from control_plane.scheduler.arguments import KINDS, Arguments
-from control_plane.scheduler.configuration import (
+from control_plane.scheduler.config_schema import (
     ClientConnection,
     KubeSchedulerConfiguration,
     LeaderElection,
@@ -39,7 +39,7 @@ from control_plane.scheduler.plugins import (
     ProfileSettings,
 )
 
-__all__ = ["FLAG_SET", "Settings", "profile_settings", "settings_of", "written"]
+__all__ = ["FLAG_SET", "Settings", "profile_settings", "render_config", "settings_of"]
 
 API_VERSION = "kubescheduler.config.k8s.io/v1"
 #: The extension points at which plugins can be enabled and disabled. The others either prepare or finish the
@@ -107,11 +107,11 @@ def profile_settings(
         scores,
         preempts,
         _arguments(profile, ignored),
-        _own(profile),
+        _custom_plugins(profile),
     )
 
 
-def _own(profile: Profile) -> tuple[custom_plugins.OwnPlugin, ...]:
+def _custom_plugins(profile: Profile) -> tuple[custom_plugins.CustomPlugin, ...]:
     """Returns the custom plugins that a profile enables.
 
     Raises: UsageError.
@@ -185,7 +185,7 @@ def _arguments(profile: Profile, ignored: Sequence[str]) -> Arguments:
     return msgspec.structs.replace(arguments, node_resources_fit=fit)
 
 
-def _without_effect(config: KubeSchedulerConfiguration) -> Iterator[str]:
+def _no_effect_warnings(config: KubeSchedulerConfiguration) -> Iterator[str]:
     """Yields a warning for each upstream tuning option that does not apply to this scheduler."""
     yield from configfile.without_effect(config.client_connection, ClientConnection())
     if config.parallelism != KubeSchedulerConfiguration().parallelism:
@@ -207,12 +207,12 @@ def _without_effect(config: KubeSchedulerConfiguration) -> Iterator[str]:
                 )
 
 
-def written(values: Values) -> str:
+def render_config(values: Values) -> str:
     """Validates the configuration and returns it as YAML for ``--write-config-to``.
 
     Raises: UsageError.
     """
-    custom_plugins.use(values.string("plugins"))
+    custom_plugins.add_import_path(values.string("plugins"))
     config = configuration(values)
     for profile in config.profiles:
         profile_settings(profile)
@@ -264,7 +264,7 @@ def settings_of(values: Values) -> Settings:
     Raises: UsageError.
     """
     leader_process.check(values)
-    custom_plugins.use(values.string("plugins"))
+    custom_plugins.add_import_path(values.string("plugins"))
     config = configuration(values)
     election = config.leader_election
     ignored = [
@@ -293,5 +293,5 @@ def settings_of(values: Values) -> Settings:
         extenders=tuple(config.extenders),
         gangs=gangs,
         profiling=config.enable_profiling,
-        warnings=tuple(_without_effect(config)),
+        warnings=tuple(_no_effect_warnings(config)),
     )

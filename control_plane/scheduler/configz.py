@@ -15,7 +15,7 @@ from control_plane.component_base.flags import Values
 from control_plane.lib.duration import format_duration, parse_duration
 from control_plane.scheduler import config
 from control_plane.scheduler.arguments import KINDS, Arguments
-from control_plane.scheduler.configuration import Plugin, PluginSet, Profile
+from control_plane.scheduler.config_schema import Plugin, PluginSet, Profile
 from control_plane.scheduler.plugins import GANGS
 
 #: The default plugins, in upstream's order.
@@ -46,7 +46,7 @@ _DURATIONS: Final = frozenset(
 )
 
 
-def shown(values: Values, settings: config.Settings) -> Object:
+def render(values: Values, settings: config.Settings) -> Object:
     """Returns the body of /configz. ``settings`` must have been built from ``values``.
 
     Raises: UsageError.

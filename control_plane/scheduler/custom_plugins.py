@@ -24,7 +24,7 @@ Point = Literal["filter", "score", "permit"]
 POINTS: Final[tuple[Point, ...]] = ("filter", "score", "permit")
 
 
-class OwnPlugin(msgspec.Struct, frozen=True):
+class CustomPlugin(msgspec.Struct, frozen=True):
     """A custom plugin that a profile enables. It runs at those ``points`` that it implements."""
 
     name: str
@@ -33,7 +33,7 @@ class OwnPlugin(msgspec.Struct, frozen=True):
     args: dict[str, Any] = {}
 
 
-class PluginFault(Exception):
+class PluginError(Exception):
     """A plugin raised an exception or returned an invalid result."""
 
     def __init__(self, name: str, point: str, problem: object) -> None:
@@ -41,7 +41,7 @@ class PluginFault(Exception):
         super().__init__(f'running "{name}" {point} plugin: {kind}{problem}')
 
 
-def use(path: str) -> None:
+def add_import_path(path: str) -> None:
     """Adds a plugin archive or directory to the import path.
 
     Raises: UsageError.
@@ -60,22 +60,22 @@ def found() -> dict[str, importlib.metadata.EntryPoint]:
     return {entry.name: entry for entry in importlib.metadata.entry_points(group=GROUP)}
 
 
-def load(plugin: OwnPlugin) -> Any:
+def load(plugin: CustomPlugin) -> Any:
     """Imports a plugin and instantiates it with its arguments.
 
-    Raises: PluginFault.
+    Raises: PluginError.
     """
     try:
         return found()[plugin.name].load()(plugin.args)
     except (Exception, SystemExit) as error:
-        raise PluginFault(plugin.name, "loading", error) from error
+        raise PluginError(plugin.name, "loading", error) from error
 
 
 def selected(
     enabled: Mapping[str, Mapping[str, int | None]],
     disabled: Mapping[str, Collection[str]],
     args: Mapping[str, dict[str, Any]],
-) -> tuple[OwnPlugin, ...]:
+) -> tuple[CustomPlugin, ...]:
     """Resolves the extension points, weight and arguments of each enabled custom plugin.
 
     ``enabled`` maps each extension point, including ``multiPoint``, to weights by plugin name. ``disabled``
@@ -91,5 +91,5 @@ def selected(
             or (name in everywhere and not {name, "*"}.intersection(disabled.get(point, ())))
         )
         weight = enabled.get("score", {}).get(name) or everywhere.get(name) or 1
-        chosen.append(OwnPlugin(name, points, weight, args.get(name, {})))
+        chosen.append(CustomPlugin(name, points, weight, args.get(name, {})))
     return tuple(chosen)

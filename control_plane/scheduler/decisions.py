@@ -19,16 +19,16 @@ from prometheus_client import Counter, Histogram
 from control_plane.api import v1
 from control_plane.api.meta import Object
 from control_plane.scheduler import preemption
-from control_plane.scheduler.custom_plugins import PluginFault
+from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.default_spread import DefaultSpread
-from control_plane.scheduler.devices.allocator import TIMED_OUT, Refused
+from control_plane.scheduler.devices.allocator import TIMED_OUT, AllocationFailed
 from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
-from control_plane.scheduler.extenders import ExtenderError, Extenders, Verdict, Victims
+from control_plane.scheduler.extenders import ExtenderError, ExtenderResult, Extenders, Victims
 from control_plane.scheduler.filters import FilterResult, View
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
 from control_plane.scheduler.placer import Placer
-from control_plane.scheduler.plugin_view import Running
+from control_plane.scheduler.plugin_view import PluginRunner
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR, UNSCHEDULABLE
@@ -87,8 +87,8 @@ class Decider:
         extenders: Extenders,
         freed: Callable[[], None],
         rng: random.Random,
-        own: Mapping[str, Sequence[Running]] | None = None,
-        unit_of: Callable[[PodInfo], preemption.Unit] = preemption.alone,
+        own: Mapping[str, Sequence[PluginRunner]] | None = None,
+        unit_of: Callable[[PodInfo], preemption.Unit] = preemption.single_pod_unit,
     ) -> None:
         own = own or {}
         self.table = table
@@ -135,7 +135,7 @@ class Decider:
                 return decision
             found = self._search(info, decision)
             return found if isinstance(found, Decision) else self._nominate(info, decision, found.candidates)
-        except (ExtenderError, Refused, PluginFault) as error:
+        except (ExtenderError, AllocationFailed, PluginError) as error:
             self.withdraw(info)
             return Decision("", str(error), reason=SCHEDULER_ERROR)
         except Exception as error:
@@ -147,13 +147,13 @@ class Decider:
         """Runs one scheduling attempt without preemption. An internal error fails only this attempt."""
         try:
             return await self._asked(info) if self._extenders.are_asked_about(info) else self.decide(info)
-        except (ExtenderError, Refused, PluginFault) as error:
+        except (ExtenderError, AllocationFailed, PluginError) as error:
             return Decision("", str(error), reason=SCHEDULER_ERROR)
         except Exception as error:
             log.exception("pod %s/%s: scheduling failed", info.namespace, info.name)
             return Decision("", f"running scheduling algorithm: {error}", reason=SCHEDULER_ERROR)
 
-    async def opinion(self, info: PodInfo) -> Verdict | None:
+    async def opinion(self, info: PodInfo) -> ExtenderResult | None:
         """Filters all nodes through the extenders, for use in a simulated preemption.
 
         Raises: ExtenderError.
@@ -162,7 +162,7 @@ class Decider:
             return None
         return await self._extenders.filter(info, self._nodes_of(self.table.alive))
 
-    def decide(self, info: PodInfo, verdict: Verdict | None = None) -> Decision:
+    def decide(self, info: PodInfo, verdict: ExtenderResult | None = None) -> Decision:
         """Returns the pod's node, or why it has none, without I/O or changes to the cluster state.
 
         ``verdict`` is the combined result of the extenders.
@@ -193,7 +193,7 @@ class Decider:
         if not result.fits.any():
             if TIMED_OUT in result.reasons:
                 # A timeout needs only a retry, not a change in the cluster.
-                raise PluginFault(PLUGIN, "filter", TIMED_OUT)
+                raise PluginError(PLUGIN, "filter", TIMED_OUT)
             message = f"0/{len(self.table)} nodes are available: {_listed(result.reasons)}."
             return Decision("", message, result)
         if info.nominated_node:
@@ -231,7 +231,7 @@ class Decider:
     def _pick(self, rows: Ints) -> int:
         return int(rows[self._random.randrange(len(rows))])
 
-    def _search(self, info: PodInfo, decision: Decision) -> preemption.Found | Decision:
+    def _search(self, info: PodInfo, decision: Decision) -> preemption.SearchResult | Decision:
         """Finds preemption candidates, or returns the final decision if there are none."""
         result = decision.result
         profile, view = self._profiles[info.scheduler_name], self._views[info.scheduler_name]
@@ -353,7 +353,7 @@ class Decider:
             self._freed()
 
 
-def _restricted(result: FilterResult, verdict: Verdict, table: NodeTable) -> FilterResult:
+def _restricted(result: FilterResult, verdict: ExtenderResult, table: NodeTable) -> FilterResult:
     """Removes the nodes that extenders rejected from a filter result.
 
     A rejection is unresolvable unless the extender reports that preemption could help.

@@ -101,7 +101,7 @@ class ExtenderError(Exception):
     """An extender failed, timed out or sent an invalid response."""
 
 
-class Verdict(msgspec.Struct):
+class ExtenderResult(msgspec.Struct):
     """The nodes that extenders accept, with their scores.
 
     ``reasons`` explains each rejected node, and ``hopeless`` holds those where preemption cannot help.
@@ -120,12 +120,12 @@ class Victims(msgspec.Struct, frozen=True):
     violations: int
 
 
-def keep_whole(pod: v1.Pod) -> Object:
+def keep_full_pod(pod: v1.Pod) -> Object:
     """An informer transform that also keeps the full pod, for extenders and custom plugins."""
     return {**slim_pod(pod), _WHOLE: pod}
 
 
-def whole(info: PodInfo) -> v1.Pod:
+def full_pod(info: PodInfo) -> v1.Pod:
     """Returns the full pod if it was kept, or else the reduced one."""
     cached: Mapping[str, Any] = info.pod
     return cached.get(_WHOLE) or info.pod
@@ -153,7 +153,7 @@ class Extender:
         """Returns whether the pod uses a managed resource. Without any, all pods are of interest."""
         if not self._managed:
             return True
-        spec = whole(info).get("spec") or {}
+        spec = full_pod(info).get("spec") or {}
         return any(
             name in self._managed
             for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ()))
@@ -182,16 +182,20 @@ class Extender:
 
     def _about(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Object:
         if self.config.node_cache_capable:
-            return {"Pod": whole(info), "Nodes": None, "NodeNames": list(nodes)}
-        return {"Pod": whole(info), "Nodes": {"metadata": {}, "items": [*nodes.values()]}, "NodeNames": None}
+            return {"Pod": full_pod(info), "Nodes": None, "NodeNames": list(nodes)}
+        return {
+            "Pod": full_pod(info),
+            "Nodes": {"metadata": {}, "items": [*nodes.values()]},
+            "NodeNames": None,
+        }
 
-    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
+    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> ExtenderResult:
         """Asks the extender which of the nodes can run the pod.
 
         Raises: ExtenderError.
         """
         if not self.config.filter_verb:
-            return Verdict(list(nodes))
+            return ExtenderResult(list(nodes))
         answer = _fields(await self._ask(self.config.filter_verb, self._about(info, nodes)))
         if answer.get("error"):
             raise ExtenderError(str(answer["error"]))
@@ -203,7 +207,7 @@ class Extender:
                 claim = f'extender "{self.config.url_prefix}" claims a filtered node "{name}"'
                 raise ExtenderError(f"{claim} which is not found in the input node list")
         final = answer.get("failedandunresolvablenodes") or {}
-        return Verdict(names, {**(answer.get("failednodes") or {}), **final}, set(final))
+        return ExtenderResult(names, {**(answer.get("failednodes") or {}), **final}, set(final))
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
         """Returns the extender's weighted scores by node name.
@@ -234,13 +238,13 @@ class Extender:
         meta = self.config.node_cache_capable
         told = {
             node: {
-                "Pods": [{"UID": uid} if meta else whole(pods[uid]) for uid in one.uids],
+                "Pods": [{"UID": uid} if meta else full_pod(pods[uid]) for uid in one.uids],
                 "NumPDBViolations": one.violations,
             }
             for node, one in victims.items()
         }
         question = {
-            "Pod": whole(info),
+            "Pod": full_pod(info),
             "NodeNameToVictims": None if meta else told,
             "NodeNameToMetaVictims": told if meta else None,
         }
@@ -280,12 +284,12 @@ class Extenders:
         """Returns whether any extender filters, scores or preempts for this pod."""
         return any(self._for(info, verb) for verb in ("filter_verb", "prioritize_verb", "preempt_verb"))
 
-    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Verdict:
+    async def filter(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> ExtenderResult:
         """Calls each extender with the nodes that the previous ones accepted.
 
         Raises: ExtenderError.
         """
-        total = Verdict(list(nodes))
+        total = ExtenderResult(list(nodes))
         for extender in self._for(info, "filter_verb"):
             if not total.nodes:
                 break
@@ -296,7 +300,9 @@ class Extenders:
                     raise
                 log.info("Skipping extender as it returned error and has ignorable flag set: %s", error)
                 continue
-            total = Verdict(found.nodes, {**total.reasons, **found.reasons}, total.hopeless | found.hopeless)
+            total = ExtenderResult(
+                found.nodes, {**total.reasons, **found.reasons}, total.hopeless | found.hopeless
+            )
         return total
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:

@@ -18,8 +18,8 @@ from control_plane.api import v1
 from control_plane.scheduler import node_matching as nodes
 from control_plane.scheduler import volume_filters
 from control_plane.scheduler.arguments import Arguments
-from control_plane.scheduler.custom_plugins import PluginFault
-from control_plane.scheduler.devices.claims import Devices, Mistake
+from control_plane.scheduler.custom_plugins import PluginError
+from control_plane.scheduler.devices.claims import Devices, FatalReason
 from control_plane.scheduler.node_table import (
     Counter,
     Ints,
@@ -212,7 +212,7 @@ def spread_totals(view: View, info: PodInfo, item: Spread, eligible: Mask | None
     return np.bincount(codes[chosen], weights=counter.counts[chosen], minlength=domains).astype(np.int64)
 
 
-def inhabited(codes: Ints, known: int, among: Mask | None) -> Mask:
+def domains_with_nodes(codes: Ints, known: int, among: Mask | None) -> Mask:
     """Returns which domains contain a node. The last element is for nodes without the label."""
     found = np.zeros(known + 1, dtype=np.bool_)
     found[codes if among is None else codes[among]] = True
@@ -235,7 +235,7 @@ def pod_topology_spread(view: View, info: PodInfo) -> Reasons:
         if not all_labelled:
             eligible = labelled if eligible is None else eligible & labelled
         totals = spread_totals(view, info, item, eligible)
-        found = totals[inhabited(codes, known, eligible)[:-1]]
+        found = totals[domains_with_nodes(codes, known, eligible)[:-1]]
         least = int(found.min()) if len(found) >= max(item.min_domains, 1) else 0
         own = 1 if item.selector.matches(info.labels) else 0
         # The last element is for nodes without the label, whose code is -1.
@@ -268,26 +268,26 @@ def inter_pod_affinity(view: View, info: PodInfo) -> Reasons:
     """
     reasons: Reasons = {}
     if info.affinity:
-        reasons[_NO_FRIENDS] = ~_attracted(view, info)
+        reasons[_NO_FRIENDS] = ~_affinity_mask(view, info)
     if info.anti_affinity:
         repelled = np.zeros(len(view.table.alive), dtype=np.bool_)
         for term in info.anti_affinity:
             _, totals = domain_totals(view, term.topology_key, term_counter(view, term))
             repelled |= totals > 0
-        reasons["node(s) didn't match pod anti-affinity rules"] = _but_for(repelled, reasons)
+        reasons["node(s) didn't match pod anti-affinity rules"] = _excluding(repelled, reasons)
     existing = _existing_anti_affinity(view, info)
     if existing is not None:
-        reasons["node(s) didn't satisfy existing pods anti-affinity rules"] = _but_for(existing, reasons)
+        reasons["node(s) didn't satisfy existing pods anti-affinity rules"] = _excluding(existing, reasons)
     return reasons
 
 
-def _but_for(mask: Mask, told: Reasons) -> Mask:
+def _excluding(mask: Mask, told: Reasons) -> Mask:
     for other in told.values():
         mask = mask & ~other
     return mask
 
 
-def _attracted(view: View, info: PodInfo) -> Mask:
+def _affinity_mask(view: View, info: PodInfo) -> Mask:
     """Returns the nodes whose domain for each term has a pod that matches all terms."""
     key = "terms " + " ".join(term.key for term in info.affinity)
     selective = any(term.namespace_selector is not None for term in info.affinity)
@@ -383,7 +383,7 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
 
     As in upstream, a node reports the reasons of the first filter that it fails.
 
-    Raises: PluginFault if a plugin fails or the pod's request is invalid.
+    Raises: PluginError if a plugin fails or the pod's request is invalid.
     """
     fits = view.table.alive.copy() if only is None else view.table.alive & only
     unresolvable = ~view.table.alive
@@ -395,8 +395,8 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
             hit = failed & fits
             count = int(np.count_nonzero(hit))
             if count:
-                if isinstance(reason, Mistake):
-                    raise PluginFault(name, "filter", reason)
+                if isinstance(reason, FatalReason):
+                    raise PluginError(name, "filter", reason)
                 reasons[reason] = reasons.get(reason, 0) + count
                 failed_here |= hit
                 if name in UNRESOLVABLE or reason in _UNRESOLVABLE_REASONS or name in view.own:

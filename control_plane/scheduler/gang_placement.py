@@ -19,9 +19,9 @@ from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.binding import Binder
-from control_plane.scheduler.custom_plugins import PluginFault
+from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.decisions import Decider, Decision
-from control_plane.scheduler.devices.allocator import Refused
+from control_plane.scheduler.devices.allocator import AllocationFailed
 from control_plane.scheduler.extenders import ExtenderError
 from control_plane.scheduler.filters import FilterResult
 from control_plane.scheduler.gangs import TOO_FEW, Gang, Gangs, condition_of, key_of_group, victims
@@ -122,7 +122,7 @@ class GangPlacer:
                     if decisions[-1].node:
                         self._binder.assume(item.info, decisions[-1])
                 enough = self._gangs.placed(gang) >= gang.min_count
-            except (Refused, PluginFault):
+            except (AllocationFailed, PluginError):
                 enough = False
             for item, decision in zip(items, decisions, strict=False):
                 if decision.node:

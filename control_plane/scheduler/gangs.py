@@ -26,10 +26,10 @@ from control_plane.scheduler.pod_writer import SCHEDULER_ERROR, UNSCHEDULABLE
 from control_plane.scheduler.preemption import (
     Budget,
     Unit,
-    held_back,
     importance,
     importance_of_unit,
     preemption_policy,
+    violating_pdbs,
 )
 from control_plane.scheduler.queue import Queued, SchedulingQueue
 
@@ -70,7 +70,7 @@ def condition_of(
     return {**wanted, "lastTransitionTime": since or format_time(now)}
 
 
-def goes_together(group: Object | None) -> bool:
+def is_disrupted_together(group: Object | None) -> bool:
     """Returns whether the group's pods must be disrupted together."""
     return (((group or {}).get("spec") or {}).get("disruptionMode") or {}).get("all") is not None
 
@@ -138,7 +138,7 @@ class Gangs:
 
     def unit_of(self, info: PodInfo) -> Unit:
         """Returns a scheduled pod and the pods that must be evicted with it."""
-        if not info.group or not goes_together(self._groups.lister.by_key(key_of_group(info))):
+        if not info.group or not is_disrupted_together(self._groups.lister.by_key(key_of_group(info))):
             return (info,)
         others = (self._table.info(uid) for uid in self._members.get(key_of_group(info), ()))
         return tuple(sorted((other for other in others if other is not None), key=importance)) or (info,)
@@ -153,7 +153,7 @@ class Gangs:
             if info.priority < gang.priority and not info.deleting
         ]
         units = {unit[0].uid: unit for unit in map(self.unit_of, weaker)}.values()
-        held = held_back(weaker, budgets)
+        held = violating_pdbs(weaker, budgets)
         return sorted(
             units,
             key=lambda unit: (not any(info.uid in held for info in unit), importance_of_unit(unit)),

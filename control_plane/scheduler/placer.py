@@ -37,7 +37,7 @@ _JUDGED = 10_000
 _FEW = 4
 
 
-class _Known(msgspec.Struct, eq=False):
+class _CachedResult(msgspec.Struct, eq=False):
     """The cached feasible rows and scores (-1 if infeasible) for one equivalence class of pods.
 
     ``allowed`` and ``images`` do not depend on a node's pods. ``columns`` holds the inputs of a row's result,
@@ -65,7 +65,7 @@ class _Rows(msgspec.Struct):
     nonzero_memory: Ints
 
 
-class _Part(msgspec.Struct):
+class _PartialView(msgspec.Struct):
     table: _Rows
     arguments: Arguments
     devices: Devices
@@ -80,7 +80,7 @@ class Placer:
         self._filters = [name for name in profile.filters if name not in _LOCAL_FILTERS]
         self._scores = {name: weight for name, weight in profile.scores.items() if name not in _LOCAL_SCORES}
         self._own = own
-        self._known: dict[object, _Known] = {}
+        self._known: dict[object, _CachedResult] = {}
 
     def place(self, info: PodInfo, pick: Callable[[Ints], int]) -> int:
         """Returns the row of the best node, or -1 if none fits. ``pick`` breaks ties."""
@@ -114,7 +114,7 @@ class Placer:
             return 0
         return SCORES[name](self._view, info, fits)
 
-    def _look_up(self, info: PodInfo) -> _Known:
+    def _look_up(self, info: PodInfo) -> _CachedResult:
         table = self._view.table
         known = self._known.get(info.kind)
         versions = tuple(table.image_versions.get(scores.normalized_image(name), 0) for name in info.images)
@@ -131,7 +131,7 @@ class Placer:
             self._catch_up(known, info)
         return known
 
-    def _learn(self, info: PodInfo, versions: tuple[int, ...]) -> _Known:
+    def _learn(self, info: PodInfo, versions: tuple[int, ...]) -> _CachedResult:
         table, enabled = self._view.table, self._profile.filters
         static = [name for name in enabled if name in _LOCAL_FILTERS and name != "NodeResourcesFit"]
         allowed = filters.run_filters(self._view, info, static).fits
@@ -143,7 +143,7 @@ class Placer:
             columns += [column[name] for column in (table.allocatable, table.requested) if name in column]
         if not isinstance(images, int):
             columns.append(images)
-        known = _Known(
+        known = _CachedResult(
             table.static_version,
             versions,
             table.changes_from + len(table.changes),
@@ -161,7 +161,7 @@ class Placer:
             known.fits[row], known.totals[row] = self._judge_row(known, info, int(row))
         return known
 
-    def _catch_up(self, known: _Known, info: PodInfo) -> None:
+    def _catch_up(self, known: _CachedResult, info: PodInfo) -> None:
         """Re-evaluates the rows that have changed."""
         table = self._view.table
         if len(known.judged) > _JUDGED:
@@ -174,11 +174,11 @@ class Placer:
             known.fits[row], known.totals[row] = judged
         known.seen = table.changes_from + len(table.changes)
 
-    def _judge_row(self, known: _Known, info: PodInfo, row: int) -> tuple[bool, int]:
+    def _judge_row(self, known: _CachedResult, info: PodInfo, row: int) -> tuple[bool, int]:
         rows = slice(row, row + 1)
         images = known.images if isinstance(known.images, int) else known.images[rows]
         part = cast(
-            View, _Part(_rows(self._view.table, info, rows), self._view.arguments, self._view.devices)
+            View, _PartialView(_rows(self._view.table, info, rows), self._view.arguments, self._view.devices)
         )
         fits, totals = self._judge(part, info, known.allowed[rows], images)
         return bool(fits[0]), int(totals[0])

@@ -18,8 +18,8 @@ from numpy.typing import NDArray
 from control_plane.api import v1
 from control_plane.api.meta import annotations_of
 from control_plane.api.selectors import from_object
-from control_plane.scheduler.custom_plugins import OwnPlugin, PluginFault, load
-from control_plane.scheduler.extenders import whole
+from control_plane.scheduler.custom_plugins import CustomPlugin, PluginError, load
+from control_plane.scheduler.extenders import full_pod
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable, Reasons, in_namespace
 from control_plane.scheduler.pod_info import PodInfo
@@ -105,7 +105,7 @@ def _read_only(array: NDArray[Any]) -> NDArray[Any]:
 
 
 def pod_of(info: PodInfo) -> Pod:
-    pod = whole(info)
+    pod = full_pod(info)
     return Pod(
         info.name,
         info.namespace,
@@ -118,17 +118,17 @@ def pod_of(info: PodInfo) -> Pod:
     )
 
 
-class Running:
+class PluginRunner:
     """Calls a custom plugin and validates its results. If loading failed, every call fails."""
 
-    def __init__(self, plugin: OwnPlugin) -> None:
+    def __init__(self, plugin: CustomPlugin) -> None:
         self.name = plugin.name
         self.weight = plugin.weight
-        self._fault: PluginFault | None = None
+        self._fault: PluginError | None = None
         self._told = ""
         try:
             self._object = load(plugin)
-        except PluginFault as fault:
+        except PluginError as fault:
             log.error("%s", fault, exc_info=fault.__cause__)
             self._fault = fault
         has = {point for point in plugin.points if self._fault or hasattr(self._object, point)}
@@ -137,11 +137,11 @@ class Running:
     def reasons(self, view: View, info: PodInfo) -> Reasons:
         """Runs the plugin's filter and returns the result in the format of the built-in filters.
 
-        Raises: PluginFault.
+        Raises: PluginError.
         """
         fits = np.asarray(self._ask("filter", info, Nodes(view.table)))
         if fits.dtype != np.bool_ or fits.shape != view.table.alive.shape:
-            raise PluginFault(self.name, "filter", "the result is not one boolean for each row")
+            raise PluginError(self.name, "filter", "the result is not one boolean for each row")
         reason = getattr(self._object, "reason", f"node(s) were rejected by {self.name}")
         return {str(reason): ~fits}
 
@@ -150,12 +150,12 @@ class Running:
         try:
             points = np.asarray(self._ask("score", info, Nodes(view.table)))
             if points.shape not in ((), fits.shape) or points.dtype.kind not in "iufb":
-                raise PluginFault(self.name, "score", "the result is not one number for each row")
+                raise PluginError(self.name, "score", "the result is not one number for each row")
             checked = points[fits] if points.shape else points
             if not ((checked >= 0) & (checked <= _MOST)).all():
-                raise PluginFault(self.name, "score", f"a score is not between 0 and {_MOST}")
+                raise PluginError(self.name, "score", f"a score is not between 0 and {_MOST}")
             return np.where(fits, points, 0).astype(np.int64)
-        except PluginFault as fault:
+        except PluginError as fault:
             if str(fault) != self._told:
                 self._told = str(fault)
                 log.error("%s; its scores are ignored", fault, exc_info=fault.__cause__)
@@ -164,7 +164,7 @@ class Running:
     async def permit(self, info: PodInfo, node: str) -> str:
         """Returns why the pod may not be bound to the node now, or an empty string.
 
-        Raises: PluginFault.
+        Raises: PluginError.
         """
         try:
             answer = self._ask("permit", info, node)
@@ -173,10 +173,10 @@ class Running:
                     answer = await answer
         except TimeoutError:
             return f"no response within {PERMIT_SECONDS:g} s"
-        except (PluginFault, asyncio.CancelledError):
+        except (PluginError, asyncio.CancelledError):
             raise
         except (Exception, SystemExit) as error:
-            raise PluginFault(self.name, "permit", error) from error
+            raise PluginError(self.name, "permit", error) from error
         return str(answer or "")
 
     def _ask(self, point: str, info: PodInfo, about: object) -> Any:
@@ -185,4 +185,4 @@ class Running:
         try:
             return getattr(self._object, point)(pod_of(info), about)
         except (Exception, SystemExit) as error:
-            raise PluginFault(self.name, point, error) from error
+            raise PluginError(self.name, point, error) from error

@@ -11,7 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from control_plane.scheduler.arguments import Arguments
-from control_plane.scheduler.custom_plugins import OwnPlugin
+from control_plane.scheduler.custom_plugins import CustomPlugin
 
 #: Filters of the default profile, in upstream's order.
 FILTERS = (
@@ -72,4 +72,4 @@ class ProfileSettings(msgspec.Struct, frozen=True):
     scores: dict[str, int]
     preempts: bool = True
     arguments: Arguments = Arguments()
-    own: tuple[OwnPlugin, ...] = ()
+    own: tuple[CustomPlugin, ...] = ()

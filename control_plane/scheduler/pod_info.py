@@ -171,7 +171,7 @@ _CONTAINER = ("image", "ports", "resources", "restartPolicy", "restartPolicyRule
 def slim_pod(pod: v1.Pod) -> v1.Pod:
     """Keeps only the fields that the scheduler reads, about a tenth, because it caches every pod."""
     meta, spec, status = pod.get("metadata") or {}, pod.get("spec") or {}, pod.get("status") or {}
-    kept: v1.PodSpec = _some(spec, _SPEC)
+    kept: v1.PodSpec = _pick_keys(spec, _SPEC)
     for key, statuses in _CONTAINER_LISTS:
         if spec.get(key):
             kept[key] = [_slim_container(item) for item in spec[key]]
@@ -182,14 +182,16 @@ def slim_pod(pod: v1.Pod) -> v1.Pod:
         kept["volumes"] = volumes
     read = _DISRUPTION if spec.get("nodeName") else "PodScheduled"
     conditions = [item for item in status.get("conditions") or () if item.get("type") == read]
-    slim_status: v1.PodStatus = _some(status, ("nominatedNodeName", "resourceClaimStatuses", "startTime"))
+    slim_status: v1.PodStatus = _pick_keys(
+        status, ("nominatedNodeName", "resourceClaimStatuses", "startTime")
+    )
     if conditions:
         slim_status["conditions"] = conditions
-    return {"metadata": _some(meta, _META), "spec": kept, "status": slim_status}
+    return {"metadata": _pick_keys(meta, _META), "spec": kept, "status": slim_status}
 
 
 def _slim_container(container: v1.Container) -> v1.Container:
-    kept = _some(container, _CONTAINER)
+    kept = _pick_keys(container, _CONTAINER)
     if any("/" in name for name in (container.get("resources") or {}).get("requests") or ()):
         # The name is needed to map the devices of extended resources to containers.
         kept["name"] = container["name"]
@@ -242,7 +244,7 @@ def _is_infeasible(status: v1.PodStatus) -> bool:
     )
 
 
-def _some(obj: ObjectT, keys: Iterable[str]) -> ObjectT:
+def _pick_keys(obj: ObjectT, keys: Iterable[str]) -> ObjectT:
     return cast(ObjectT, {key: obj[key] for key in keys if key in obj})
 
 

@@ -19,7 +19,7 @@ from control_plane.scheduler import filters
 from control_plane.scheduler.filters import FilterResult, View
 from control_plane.scheduler.node_table import Mask, rows_of
 from control_plane.scheduler.pod_info import PodInfo, is_preempted
-from control_plane.scheduler.preemption_dry_run import Room, Trials
+from control_plane.scheduler.preemption_dry_run import DryRun, NodeDryRun
 
 _NO_VICTIMS = "No preemption victims found for incoming pod"
 _NOT_HELPFUL = "Preemption is not helpful for scheduling"
@@ -72,7 +72,7 @@ class Candidate(msgspec.Struct, frozen=True):
         )
 
 
-class Found(msgspec.Struct, frozen=True):
+class SearchResult(msgspec.Struct, frozen=True):
     """The preemption candidates, and the number of other nodes for each rejection reason."""
 
     candidates: tuple[Candidate, ...]
@@ -97,7 +97,7 @@ def preemption_policy(info: PodInfo) -> str:
     return str((info.pod.get("spec") or {}).get("preemptionPolicy") or "PreemptLowerPriority")
 
 
-def alone(info: PodInfo) -> Unit:
+def single_pod_unit(info: PodInfo) -> Unit:
     return (info,)
 
 
@@ -114,7 +114,7 @@ def budgets_of(objects: Sequence[Object]) -> list[Budget]:
     ]
 
 
-def _helpless(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> Mask:
+def _unresolvable_nodes(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> Mask:
     """Returns the nodes where no eviction can make the pod fit."""
     if "NodeResourcesFit" not in enabled:
         return result.unresolvable
@@ -129,7 +129,7 @@ def not_eligible(view: View, info: PodInfo, result: FilterResult, enabled: Seque
     if preemption_policy(info) == "Never":
         return "not eligible due to preemptionPolicy=Never."
     row = view.table.index.get(info.nominated_node, -1)
-    if row < 0 or _helpless(view, info, result, enabled)[row]:
+    if row < 0 or _unresolvable_nodes(view, info, result, enabled)[row]:
         return ""
     if any(other.priority < info.priority and is_preempted(other) for other in view.table.pods[row].values()):
         return "not eligible due to a terminating pod on the nominated node."
@@ -145,9 +145,9 @@ def find(
     *,
     rivals: Sequence[PodInfo] = (),
     offset: int = 0,
-    unit_of: Callable[[PodInfo], Unit] = alone,
+    unit_of: Callable[[PodInfo], Unit] = single_pod_unit,
     only_best: bool = False,
-) -> Found:
+) -> SearchResult:
     """Finds the nodes where preemption would make the pod fit. The table is left unchanged.
 
     - ``result`` is the pod's failed filter result.
@@ -157,11 +157,11 @@ def find(
     - ``only_best`` skips the nodes that cannot be better than a candidate that was already found.
     """
     table = view.table
-    rows = list(rows_of(table.alive & ~_helpless(view, info, result, enabled)))
+    rows = list(rows_of(table.alive & ~_unresolvable_nodes(view, info, result, enabled)))
     reasons = {_NOT_HELPFUL: len(table) - len(rows)}
     if min(table.priorities, default=info.priority) >= info.priority:
-        return Found((), _counted({**reasons, _NO_VICTIMS: len(rows)}))
-    trials = Trials(view, info, enabled, rivals)
+        return SearchResult((), _counted({**reasons, _NO_VICTIMS: len(rows)}))
+    trials = DryRun(view, info, enabled, rivals)
     enough = view.arguments.default_preemption.enough(len(rows))
     candidates: list[Candidate] = []
     harmless = False
@@ -178,7 +178,7 @@ def find(
         if not units:
             reasons[_NO_VICTIMS] = reasons.get(_NO_VICTIMS, 0) + 1
             continue
-        room = Room(trials, row)
+        room = NodeDryRun(trials, row)
         try:
             found = _on_node(room, table.names[row], sorted(units, key=importance_of_unit), budgets)
         finally:
@@ -193,7 +193,7 @@ def find(
             continue
         for reason in found:
             reasons[reason] = reasons.get(reason, 0) + 1
-    return Found(tuple(candidates), _counted(reasons))
+    return SearchResult(tuple(candidates), _counted(reasons))
 
 
 def _improves_on(leader: Candidate) -> Callable[[Iterable[PodInfo]], bool]:
@@ -222,7 +222,7 @@ def best(candidates: Sequence[Candidate]) -> Candidate | None:
 
 
 def _on_node(
-    room: Room, node: str, units: Sequence[Unit], budgets: Sequence[Budget]
+    room: NodeDryRun, node: str, units: Sequence[Unit], budgets: Sequence[Budget]
 ) -> Candidate | Sequence[str]:
     """Returns the victims on one node, or the reasons why preemption does not help there."""
     for unit in units:
@@ -232,7 +232,7 @@ def _on_node(
         return problems
     victims: list[PodInfo] = []
     violations = 0
-    held = held_back([info for unit in units for info in unit], budgets)
+    held = violating_pdbs([info for unit in units for info in unit], budgets)
     breaks = {unit[0].uid: sum(info.uid in held for info in unit) for unit in units}
     for unit in sorted(units, key=lambda unit: not breaks[unit[0].uid]):
         room.put_back(unit)
@@ -243,7 +243,7 @@ def _on_node(
     return Candidate(node, tuple(sorted(victims, key=importance)), violations) if victims else (_NO_VICTIMS,)
 
 
-def held_back(pods: Sequence[PodInfo], budgets: Sequence[Budget]) -> set[str]:
+def violating_pdbs(pods: Sequence[PodInfo], budgets: Sequence[Budget]) -> set[str]:
     """Returns the UIDs of the pods whose eviction, in this order, would violate a PDB."""
     left = [msgspec.structs.replace(budget) for budget in budgets]
     held = set()

@@ -18,7 +18,7 @@ from control_plane.scheduler.pod_info import PodInfo
 _ON_PAPER = ("NodePorts", "NodeResourcesFit")
 
 
-class Trials:
+class DryRun:
     """The state that one preemptor's dry runs share across nodes.
 
     ``rivals`` are the nominated pods whose capacity it must not use.
@@ -79,10 +79,10 @@ def _first_reasons(found: Iterable[Reasons], row: int) -> Sequence[str]:
     return ()
 
 
-class Room:
+class NodeDryRun:
     """Simulates removing and re-adding pods on one node. Call ``restore`` when done."""
 
-    def __init__(self, trials: Trials, row: int) -> None:
+    def __init__(self, trials: DryRun, row: int) -> None:
         self._trials, self._row = trials, row
         table, info = trials.view.table, trials.info
         self._node = table.names[row]

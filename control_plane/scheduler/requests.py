@@ -50,20 +50,20 @@ def pod_requests(
     spec: v1.PodSpec, container_requests: Callable[[v1.Container], Resources] = _container
 ) -> Resources:
     """Returns the larger of the running containers' and the init phase's requests, plus overhead."""
-    total = _together(spec, container_requests, "requests")
+    total = _aggregate(spec, container_requests, "requests")
     _add(total, _amounts(spec.get("overhead")))
     return total
 
 
 def pod_limits(spec: v1.PodSpec) -> Resources:
     """Returns the pod's limits. Overhead is added only to resources that have a limit."""
-    total = _together(spec, _limits, "limits")
+    total = _aggregate(spec, _limits, "limits")
     overhead = _amounts(spec.get("overhead"))
     _add(total, {name: value for name, value in overhead.items() if total.get(name)})
     return total
 
 
-def _together(
+def _aggregate(
     spec: v1.PodSpec, read: Callable[[v1.Container], Resources], of: Literal["requests", "limits"]
 ) -> Resources:
     """Aggregates ``read`` over the containers. Pod-level resources take precedence."""

@@ -43,13 +43,13 @@ from control_plane.scheduler.binding import Binder
 from control_plane.scheduler.decisions import Decider
 from control_plane.scheduler.default_spread import DefaultSpread
 from control_plane.scheduler.devices.binder import DeviceBinder
-from control_plane.scheduler.extenders import Extenders, keep_whole
+from control_plane.scheduler.extenders import Extenders, keep_full_pod
 from control_plane.scheduler.gang_placement import GangPlacer
 from control_plane.scheduler.gangs import Gangs
 from control_plane.scheduler.metrics import ALGORITHM, PENDING
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.nominations import Nominations
-from control_plane.scheduler.plugin_view import Running
+from control_plane.scheduler.plugin_view import PluginRunner
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo, nominated_node_of, parse, slim_pod
 from control_plane.scheduler.pod_writer import PodWriter
@@ -85,7 +85,9 @@ class Scheduler:
         writer = PodWriter(client, recorder, clock, recorders)
         self._clock = clock
         extenders = extenders or Extenders()
-        own = {name: tuple(map(Running, profile.own)) for name, profile in profiles.items() if profile.own}
+        own = {
+            name: tuple(map(PluginRunner, profile.own)) for name, profile in profiles.items() if profile.own
+        }
         permits = {
             name: tuple(plugin for plugin in plugins if plugin.permits) for name, plugins in own.items()
         }
@@ -108,7 +110,7 @@ class Scheduler:
         self._pods: Informer[v1.Pod] = informers.informer(
             PODS,
             field_selector="status.phase!=Succeeded,status.phase!=Failed",
-            transform=keep_whole if extenders or own else slim_pod,
+            transform=keep_full_pod if extenders or own else slim_pod,
         )
         self.pods = self._pods.lister
         self._namespaces = informers.informer(NAMESPACES)
@@ -142,7 +144,7 @@ class Scheduler:
             freed=self.queue.move_all,
             rng=rng or random.Random(),
             own=own,
-            unit_of=self._gangs.unit_of if self._gangs is not None else preemption.alone,
+            unit_of=self._gangs.unit_of if self._gangs is not None else preemption.single_pod_unit,
         )
         self._binder = Binder(
             table=self.table,
@@ -227,7 +229,7 @@ class Scheduler:
         info = parse(pod)
         self._nominations.put(info, expected)
         self.queue.add(info)
-        if known is not None and _claims_made(known_pod) != _claims_made(pod):
+        if known is not None and _claim_statuses(known_pod) != _claim_statuses(pod):
             # The pod's claims now exist, but an attempt in flight could still mark it as unschedulable.
             self.queue.hurry(uid)
 
@@ -336,9 +338,9 @@ def _same_for_scheduling(old: v1.Pod, new: v1.Pod) -> bool:
         labels_of(old) == labels_of(new)
         and key_of(old) == key_of(new)
         and old.get("spec") == new.get("spec")
-        and _claims_made(old) == _claims_made(new)
+        and _claim_statuses(old) == _claim_statuses(new)
     )
 
 
-def _claims_made(pod: v1.Pod) -> object:
+def _claim_statuses(pod: v1.Pod) -> object:
     return (pod.get("status") or {}).get("resourceClaimStatuses")

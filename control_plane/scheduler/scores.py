@@ -18,7 +18,7 @@ from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Ints, Mask
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.resource_scores import MAX, Floats, curve
-from control_plane.scheduler.volumes import Offer, plan_on
+from control_plane.scheduler.volumes import ClaimOptions, plan_on
 
 _MIN_IMAGE = 23 * 1024 * 1024
 _MAX_IMAGE = 1000 * 1024 * 1024
@@ -92,7 +92,7 @@ def pod_topology_spread(view: View, info: PodInfo, fits: Mask) -> Ints | int:
             eligible = table.alive & ~lacking if eligible is None else eligible & ~lacking
         totals = filters.spread_totals(view, info, item, eligible)
         # Nodes without the label count as one more domain, in the last element.
-        domains = np.count_nonzero(filters.inhabited(codes, known, scored))
+        domains = np.count_nonzero(filters.domains_with_nodes(codes, known, scored))
         points = np.zeros(known + 1)
         points[:-1] = totals * math.log(domains + 2) + (item.max_skew - 1)
         raw = raw + points[codes]
@@ -153,7 +153,7 @@ def volume_binding(view: View, info: PodInfo, fits: Mask) -> Ints | int:
     return total
 
 
-def _storage_left(row: int, offers: Sequence[Offer], points: Ints) -> int:
+def _storage_left(row: int, offers: Sequence[ClaimOptions], points: Ints) -> int:
     """Returns a node's storage utilization score, averaged over StorageClasses.
 
     It uses the existing PVs that would be bound, or the CSI driver's capacity if there are none.

@@ -46,7 +46,7 @@ class Plan(msgspec.Struct, frozen=True):
     """The PVCs whose volumes must be provisioned for the node."""
 
 
-class Offer(msgspec.Struct):
+class ClaimOptions(msgspec.Struct):
     """The options for one unbound PVC: available PVs by row, and rows that allow provisioning.
 
     ``capacity`` is the driver's capacity in bytes for each row, or 0 if it reports none.
@@ -121,13 +121,13 @@ class Volumes:
         return [claim for claim in found if claim is not None]
 
     # ---- options for unbound PVCs
-    def offers(self, info: PodInfo, table: NodeTable) -> list[Offer]:
+    def offers(self, info: PodInfo, table: NodeTable) -> list[ClaimOptions]:
         """Returns the options for each unbound PVC, the largest request first."""
         unbound = [claim for claim in self.claims_of(info) if not is_bound(claim)]
         unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested(claim)), reverse=True)
         return [self._offer(claim, table) for claim in unbound]
 
-    def _offer(self, claim: Object, table: NodeTable) -> Offer:
+    def _offer(self, claim: Object, table: NodeTable) -> ClaimOptions:
         storage_class = self.storage_class(pvc_matching.class_of(claim)) or {}
         roomy, capacity = self._room(claim, storage_class, table)
         chosen = self.promised.get(key_of(claim)) or annotations_of(claim).get(pvc_matching.SELECTED_NODE)
@@ -136,7 +136,7 @@ class Volumes:
             only = np.zeros(len(table.alive), dtype=np.bool_)
             if chosen in table.index:
                 only[table.index[chosen]] = True
-            return Offer(claim, {}, only, only | True, capacity)
+            return ClaimOptions(claim, {}, only, only | True, capacity)
         free: dict[int, list[Object]] = {}
         for volume in sorted(pvc_matching.free_volumes(claim, self.all_volumes()), key=pvc_matching.by_size):
             if name_of(volume) not in self.reserved:
@@ -145,7 +145,7 @@ class Volumes:
         makeable = np.zeros(len(table.alive), dtype=np.bool_)
         if storage_class.get("provisioner") not in (None, "", pvc_matching.NO_PROVISIONER):
             makeable = topology_mask(storage_class.get("allowedTopologies") or (), table)
-        return Offer(claim, free, makeable, roomy, capacity)
+        return ClaimOptions(claim, free, makeable, roomy, capacity)
 
     def _room(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
         """Returns the nodes with enough CSIStorageCapacity for the PVC, and their capacities.
@@ -171,7 +171,7 @@ class Volumes:
         return mask, capacity
 
 
-def plan_on(row: int, offers: Sequence[Offer]) -> Plan | None:
+def plan_on(row: int, offers: Sequence[ClaimOptions]) -> Plan | None:
     """Returns the plan for one node, or None if some PVC cannot be satisfied there."""
     taken: set[str] = set()
     bindings: list[tuple[Object, Object]] = []

@@ -22,10 +22,10 @@ from kubeforge.state import local as states
 
 
 @contextlib.contextmanager
-def found(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
+def local_backup(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
     """Yield the backup as a local file. The inventory is needed only if it must be fetched.
 
-    Raises: errors.ConfigError, contents.NoBackup.
+    Raises: errors.ConfigError, contents.InvalidBackup.
     """
     if Path(name).is_file():
         yield Path(name)
@@ -36,18 +36,18 @@ def found(name: str, inventory: common.InventoryOption) -> Iterator[Path]:
         raise errors.ConfigError(
             [f"the file {name} does not exist", *error.problems], hint=error.hint
         ) from error
-    with locations.found(name, loaded, state) as file:
+    with locations.local_copy(name, loaded, state) as file:
         yield file
 
 
 def _verify(name: str, inventory: common.InventoryOption) -> None:
     """Check a backup and print a summary of its contents.
 
-    Raises: errors.ConfigError without a file; contents.NoBackup.
+    Raises: errors.ConfigError without a file; contents.InvalidBackup.
     """
     if not name:
         raise errors.ConfigError(["--verify needs a FILE"])
-    with found(name, inventory) as file, contents.opened(file, name) as opened:
+    with local_backup(name, inventory) as file, contents.opened(file, name) as opened:
         for line in check.describe(opened):
             common.console.print(f"{line}.", markup=False, soft_wrap=True)
 

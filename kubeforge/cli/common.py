@@ -37,7 +37,7 @@ def open_cluster(given: InventoryOption) -> tuple[model.Inventory, states.Cluste
 
     Raises: errors.ConfigError.
     """
-    inventory = load.load(inventories.found(given))
+    inventory = load.load(inventories.given_or_default(given))
     return inventory, states.ClusterState.beside(inventory.path, inventory.settings.name)
 
 
@@ -54,10 +54,10 @@ def warn_unread(inventory: model.Inventory) -> None:
 def complete_machine(context: typer.Context, incomplete: str) -> list[str]:
     """Return machine names for shell completion, or none if the inventory cannot be read."""
     try:
-        given = inventories.named(
+        given = inventories.from_options(
             context.params.get("inventory"), context.params.get("vault_password_file"), ask=False
         )
-        inventory = load.load(inventories.found(given))
+        inventory = load.load(inventories.given_or_default(given))
     except errors.KubeforgeError:
         return []
     return [machine.name for machine in inventory.machines if machine.name.startswith(incomplete)]
@@ -76,14 +76,14 @@ def require_state(inventory: model.Inventory, state: states.ClusterState) -> Non
     if state.super_kubeconfig.exists():
         return
     if problems:
-        raise silent(inventory, state, problems)
+        raise unreachable_error(inventory, state, problems)
     raise errors.StateError(
         f"there is no cluster yet: neither {state.root} nor a control-plane machine has its keys",
         hint="create it with: kubeforge up",
     )
 
 
-def silent(
+def unreachable_error(
     inventory: model.Inventory, state: states.ClusterState, problems: Sequence[ssh.Unreachable]
 ) -> errors.StateError:
     """Build the error for a cluster that has no local state and an unreachable control plane."""
@@ -192,7 +192,7 @@ def stoppable() -> Iterator[None]:
 
     def stop(number: int, frame: FrameType | None) -> None:
         if number == signal.SIGHUP:
-            _leave(terminals)
+            _detach_terminal(terminals)
         raise KeyboardInterrupt
 
     # Keep ignoring SIGHUP under `nohup`.
@@ -205,7 +205,7 @@ def stoppable() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def _leave(terminals: list[int]) -> None:
+def _detach_terminal(terminals: list[int]) -> None:
     """Redirect a closed terminal to /dev/null, so that failed writes do not abort the cleanup."""
     nowhere = os.open(os.devnull, os.O_RDWR)
     for stream in terminals:

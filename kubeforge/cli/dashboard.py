@@ -55,7 +55,7 @@ async def _serve(inventory: model.Inventory, state: states.ClusterState, port: i
     if browser:
         await asyncio.to_thread(webbrowser.open, url)
     try:
-        async with cluster.kept(shown) as keeping:
+        async with cluster.updating(shown) as keeping:
             await keeping
     finally:
         await page.stop()

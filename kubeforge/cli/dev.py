@@ -166,7 +166,7 @@ def dev(
         if command:
             raise typer.BadParameter("--background cannot be combined with a COMMAND")
         cluster = background.start(options, background.default_root())
-        _tell(cluster.ready.server, cluster.ready.kubeconfig)
+        _print_access(cluster.ready.server, cluster.ready.kubeconfig)
         console.print("Stop it with: kubeforge dev --stop", soft_wrap=True)
         return 0
     # Treat SIGTERM like Ctrl-C from here on, so that the cluster shuts down cleanly.
@@ -176,7 +176,7 @@ def dev(
         if command:
             return _run(command, running.kubeconfig)
         try:
-            _tell(running.server, str(running.kubeconfig))
+            _print_access(running.server, str(running.kubeconfig))
             console.print("Press Ctrl-C to stop it and delete its data.")
             running.wait()
         except KeyboardInterrupt:
@@ -203,7 +203,7 @@ def _assets() -> int:
     return 0
 
 
-def _tell(server: str, kubeconfig: str) -> None:
+def _print_access(server: str, kubeconfig: str) -> None:
     console.print(f"Kubernetes at {server}", soft_wrap=True)
     console.print(f"    export KUBECONFIG={shlex.quote(kubeconfig)}", soft_wrap=True)
 

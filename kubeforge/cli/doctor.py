@@ -45,7 +45,7 @@ def _check(loaded: model.Inventory, state: states.ClusterState) -> dict[str, fac
                 [f"{name}: the machine is not running" for name in stopped],
                 hint="kubeforge up creates and starts it",
             )
-        loaded = provisioning.reached(loaded, state)
+        loaded = provisioning.with_connections(loaded, state)
     return stage.run(loaded, state.known_hosts, lambda machine, text: None, identity.own(state))
 
 

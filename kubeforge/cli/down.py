@@ -43,13 +43,13 @@ def down(
         problems = common.refresh(loaded, state)
         if provider is None and not exchange.has_keys(state):
             if problems:
-                raise common.silent(loaded, state, problems)
+                raise common.unreachable_error(loaded, state, problems)
             _forget_attempt(state)
     if not state.exists() and not (provider and provider.exists()):
         common.console.print(f"There is no cluster {loaded.settings.name}: nothing to remove.")
         return
     common.offer_engine(loaded)
-    own = [one for one in loaded.machines if provider is None or hybrid.is_own(one)]
+    own = [one for one in loaded.machines if provider is None or hybrid.is_outside_cloud(one)]
     if not yes:
         made = [spec.name for spec in provisioning.specs(loaded)] if provider else []
         what = [f"the machines {', '.join(made)}"] if made else []
@@ -124,10 +124,10 @@ def _left_behind(inventory: model.Inventory, kept: dict[str, int] | None) -> str
     provider = inventory.settings.provider
     if kept is None:
         where = cloud_cleanup.where(provider, inventory.settings.name)
-        cost = prices.left(provider)
+        cost = prices.leftover_cost(provider)
         return f"Its disks and the load balancers of its Services may still exist: {cost}; {where}"
     listed = ", ".join(f"{name} ({size} GiB)" for name, size in kept.items())
-    cost = prices.left(provider, sum(kept.values()))
+    cost = prices.leftover_cost(provider, sum(kept.values()))
     return f"These disks were kept because their reclaim policy is Retain: {listed}; {cost}"
 
 
@@ -141,7 +141,7 @@ def _clean(
     """
     own, asked = identity.own(state), msgspec.structs.replace(inventory, machines=tuple(machines))
     # The reset reports unreachable machines.
-    found, _ = preflight.ask_all(asked, state.known_hosts, lambda machine, text: None)
+    found, _ = preflight.gather_all_facts(asked, state.known_hosts, lambda machine, text: None)
     whose = {name: ownership.problem(fact, own) for name, fact in found.items()}
     problems = [f"{name}: {problem}" for name, problem in whose.items() if problem]
     if problems:

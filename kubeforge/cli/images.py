@@ -19,7 +19,7 @@ from kubeforge import errors, progress
 from kubeforge.cli import access, common, inventories
 from kubeforge.inventory import model
 from kubeforge.operations.images import archives, engines, listing, nodes, push, references, save
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 
@@ -44,8 +44,8 @@ Plain = Annotated[bool, typer.Option("--plain", help="Print plain lines even on 
 @inventories.reads_inventory
 def show(machine: Machines = None, inventory: common.InventoryOption = None) -> None:
     """List the images on the nodes, with their sizes and the containers that use them."""
-    _, state, chosen = _opened(inventory, machine)
-    looked = nodes.each(chosen, state, nodes.look)
+    _, state, chosen = _select_nodes(inventory, machine)
+    looked = nodes.each(chosen, state, nodes.read_contents)
     rows = listing.rows(looked)
     view = _table("IMAGE", "SIZE", "CONTAINERS", "ON")
     for row in rows:
@@ -79,20 +79,20 @@ def send(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Send images to the nodes that lack them: `kubeforge images push app.tar team/app:1`."""
-    _, state, chosen = _opened(inventory, machine)
+    _, state, chosen = _select_nodes(inventory, machine)
     if name and len(images) > 1:
         raise errors.ConfigError(["--name applies to a single image"], hint="push the images one at a time")
-    _full([name] if name else [])
+    _qualified_names([name] if name else [])
     with contextlib.ExitStack() as stack:
         sources: list[push.Source] = []
         for one in images:
             path = Path(one).expanduser()
             if not path.exists():
-                _full([one])
+                _qualified_names([one])
                 path = stack.enter_context(engines.saved(one))
             archive = stack.enter_context(archives.opened(path, name))
             sources += [(archive, image) for image in archive.images]
-        with _told("push", plain) as view:
+        with _progress("push", plain) as view:
             sent = push.run(sources, chosen, state, view.step, pin=pin)
     for node in sent:
         got = f"{push.size(node.size)} for {', '.join(node.images)}" if node.images else "up to date"
@@ -128,22 +128,22 @@ def fetch(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Save the images that the cluster's pods use to an archive, for `push` at another site."""
-    loaded, state, chosen = _opened(inventory, None)
+    loaded, state, chosen = _select_nodes(inventory, None)
     if file.is_dir() or not file.absolute().parent.is_dir():
         raise errors.ConfigError([f"{file} cannot be written: it must be a file in an existing directory"])
     if images:
-        names = _full(images)
+        names = _qualified_names(images)
     else:
         common.require_state(loaded, state)
         own = (loaded.settings.images.pause, loaded.settings.images.test)
         names = tuple(dict.fromkeys([*_running(state), *(references.full(one) for one in own if one)]))
-    looked = nodes.each(chosen, state, nodes.look)
+    looked = nodes.each(chosen, state, nodes.read_contents)
     wanted, missing = save.choose(names, looked)
     if missing and images:
         raise errors.MachineError(
             [f"no node has {one}" for one in missing], hint="list the images with: kubeforge images list"
         )
-    with _told("save", plain) as view:
+    with _progress("save", plain) as view:
         size = save.run(file, wanted, chosen, state, view.step)
     for one in missing:
         common.console.print(
@@ -157,19 +157,19 @@ def fetch(
     )
 
 
-def _opened(
+def _select_nodes(
     given: common.InventoryOption, names: list[str] | None
 ) -> tuple[model.Inventory, states.ClusterState, tuple[model.Machine, ...]]:
     """Return the nodes that were named, or all."""
     loaded, state = common.open_cluster(given)
-    reached = provisioning.reached(loaded, state)
+    reached = provisioning.with_connections(loaded, state)
     chosen = tuple(dict.fromkeys(access.machine(reached, name).name for name in names or ()))
     if others := [name for name in chosen if name not in {one.name for one in reached.cluster}]:
         raise errors.ConfigError([f"{name} is not a node, so it has no container images" for name in others])
     return loaded, state, tuple(one for one in reached.cluster if not chosen or one.name in chosen)
 
 
-def _full(names: list[str]) -> tuple[str, ...]:
+def _qualified_names(names: list[str]) -> tuple[str, ...]:
     """Return the fully qualified image references, without duplicates.
 
     Raises: errors.ConfigError for an invalid reference.
@@ -184,20 +184,20 @@ def _full(names: list[str]) -> tuple[str, ...]:
 
 def _running(state: states.ClusterState) -> tuple[str, ...]:
     async def ask() -> tuple[str, ...]:
-        async with addons.client(state) as api:
+        async with builtin_objects.client(state) as api:
             return save.of_pods((await api.list(PODS)).items)
 
     try:
         return asyncio.run(ask())
     except (rest.Unavailable, api_errors.StatusError) as error:
         raise errors.VerifyError(
-            f"cannot ask the API server which images pods use: {addons.reason(error)}",
+            f"cannot ask the API server which images pods use: {builtin_objects.reason(error)}",
             hint="name the images, or see: kubeforge status",
         ) from error
 
 
 @contextlib.contextmanager
-def _told(what: str, plain: bool) -> Iterator[progress.Reporter]:
+def _progress(what: str, plain: bool) -> Iterator[progress.Reporter]:
     view, began = common.reporter(plain=plain), time.monotonic()
     view.stage_started(what)
     try:

@@ -47,15 +47,15 @@ def write(kind: str, source: Path | None, target: Path, *, force: bool, corefile
         conversion.add_corefile(corefile, found)
     save(target, found.to_yaml(f"{source.name} of {kind}"))
     common.console.print(f"Wrote {target} from {source}.", soft_wrap=True, markup=False)
-    _tell("Not imported, because KubeForge has no equivalent:", found.left_out())
+    _print_section("Not imported, because KubeForge has no equivalent:", found.left_out())
     try:
         example_addresses.refuse(load.load(target))
     except errors.ConfigError as error:
-        _tell("Still to do:", list(error.problems))
+        _print_section("Still to do:", list(error.problems))
     common.console.print(f"\nThen run: kubeforge plan -i {target}", soft_wrap=True, markup=False)
 
 
-def _tell(title: str, lines: list[str]) -> None:
+def _print_section(title: str, lines: list[str]) -> None:
     if lines:
         common.console.print(
             "\n".join(["", title, *(f"  {one}" for one in lines)]), soft_wrap=True, markup=False

@@ -68,7 +68,7 @@ def reads_inventory(verb: Callable[..., None]) -> Callable[..., None]:
 
     @functools.wraps(verb)
     def run(**given: Any) -> None:
-        sources = named(
+        sources = from_options(
             given.pop("inventory"), given.pop("vault_password_file"), given.pop("ask_vault_pass") or None
         )
         verb(**given, inventory=sources)
@@ -86,7 +86,7 @@ def reads_inventory(verb: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
-def named(
+def from_options(
     paths: list[Path] | None, vault_password_files: list[Path] | None = None, ask: bool | None = None
 ) -> model.Sources:
     """Build `model.Sources` from the option values. That class explains `ask`."""
@@ -97,7 +97,7 @@ def named(
     )
 
 
-def found(given: model.Sources | None) -> model.Sources:
+def given_or_default(given: model.Sources | None) -> model.Sources:
     """Return the given inventories, or the default one in the current directory.
 
     Raises: errors.ConfigError if there is neither.

@@ -57,7 +57,7 @@ def kubeconfig(
     loaded, state = common.open_cluster(inventory)
     common.require_state(loaded, state)
     if user:
-        typer.echo(asyncio.run(users.make(loaded, state, user, groups, expires)), nl=False)
+        typer.echo(asyncio.run(users.issue(loaded, state, user, groups, expires)), nl=False)
         common.stderr.print(f"It expires at {_local(expires)}.", markup=False, soft_wrap=True)
     elif revoke:
         _revoke(loaded, state, revoke, now)

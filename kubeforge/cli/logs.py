@@ -84,7 +84,7 @@ def logs(
 ) -> None:
     """Show the journal of the cluster's systemd units from all machines, with each line's machine."""
     loaded, state = common.open_cluster(inventory)
-    reached = provisioning.reached(loaded, state)
+    reached = provisioning.with_connections(loaded, state)
     chosen = [access.machine(reached, name) for name in machine or ()] or list(reached.machines)
     units = [part for name in unit or UNITS for part in ("-u", name)]
     command = [

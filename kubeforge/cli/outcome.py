@@ -33,14 +33,14 @@ def run(app: typer.Typer, arguments: list[str]) -> int:
             return _interrupted()
         return code if isinstance(code, int) else 0
     except errors.ConvergeError as error:
-        _tell(error)
+        _print_error(error)
         if error.excerpt:
             stderr.print("\n".join(f"    {line}" for line in error.excerpt.splitlines()), markup=False)
         if error.log:
             stderr.print(f"log: {error.log}", markup=False, soft_wrap=True)
         return error.exit_code
     except errors.KubeforgeError as error:
-        _tell(error)
+        _print_error(error)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
         return _interrupted()
@@ -69,7 +69,7 @@ def _interrupted() -> int:
     return INTERRUPTED
 
 
-def _tell(error: errors.KubeforgeError) -> None:
+def _print_error(error: errors.KubeforgeError) -> None:
     for line in error.message.splitlines():
         stderr.print(f"error: {line}", markup=False, soft_wrap=True, style="red")
     if error.hint:

@@ -35,7 +35,7 @@ def recover_etcd(
         raise errors.ConfigError(["this cluster has no etcd: its datastore is SQLite"])
     common.require_converged(loaded, state)
     with common.working(loaded, state, "recover-etcd"):
-        reached = provisioning.reached(loaded, state)
+        reached = provisioning.with_connections(loaded, state)
         with futures.ThreadPoolExecutor(max_workers=len(reached.machines)) as pool:
             asked = {
                 one.name: pool.submit(machine_status.read, reached, one, state) for one in reached.machines

@@ -31,7 +31,7 @@ def confirm(inventory: model.Inventory, state: states.ClusterState, *, yes: bool
     members.leave(state, left)
     lines = [f"{name} is replaced by a new machine: {why}" for name, why in replaced.items()]
     lines += [
-        f"{one.name} {changes.why(one, inventory)}"
+        f"{one.name} {changes.describe_removal(one, inventory)}"
         for one in found.all
         if one.name not in left and one.name not in replaced
     ]

@@ -41,7 +41,7 @@ def remove(
         if not typer.confirm(f"Remove {', '.join(names)} from cluster {loaded.settings.name}?"):
             common.declined("nothing was removed")
     with common.working(loaded, state, "remove") as held:
-        reached = provisioning.reached(loaded, state)
+        reached = provisioning.with_connections(loaded, state)
         leaving = stage.find(reached, state, names)
         made = [member.name for member in leaving if not member.own]
         if made and clouds.is_cloud(loaded.settings):
@@ -58,7 +58,7 @@ def remove(
         view.stage_started("remove")
         try:
             held.leave(*names)
-            notes = stage.leave(reached, state, leaving, view.step, force=force, timeout=seconds)
+            notes = stage.remove_machines(reached, state, leaving, view.step, force=force, timeout=seconds)
             held.publish(loaded.settings.name, new=False)
         finally:
             view.close()

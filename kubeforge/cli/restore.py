@@ -17,7 +17,7 @@ from kubeforge import errors
 from kubeforge.cli import backup, common
 from kubeforge.operations.backup import contents
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
@@ -25,7 +25,7 @@ _RESPONSE = 15.0
 """Seconds for the API to list the nodes."""
 
 
-def _given(file: Path | None) -> at_rest.Keys | None:
+def _read_keys(file: Path | None) -> at_rest.Keys | None:
     """Read the encryption configuration given with --keys.
 
     Raises: errors.ConfigError.
@@ -40,7 +40,7 @@ def _live_nodes(state: states.ClusterState) -> dict[str, Object]:
     """Return the Nodes by name; none if the API is unavailable, which may be why the cluster is restored."""
 
     async def ask() -> dict[str, Object]:
-        async with addons.client(state) as api, asyncio.timeout(_RESPONSE):
+        async with builtin_objects.client(state) as api, asyncio.timeout(_RESPONSE):
             return {name_of(node): node for node in (await api.list(NODES)).items}
 
     try:
@@ -73,16 +73,16 @@ def restore(
     """Restore the cluster from a backup. The API is unavailable for some seconds; pods keep running."""
     loaded, state = common.open_cluster(inventory)
     common.require_converged(loaded, state)
-    given = _given(keys)
+    given = _read_keys(keys)
     name = loaded.settings.name
-    with backup.found(file, inventory) as here, contents.opened(here, file) as saved:
+    with backup.local_backup(file, inventory) as here, contents.opened(here, file) as saved:
         if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.declined("nothing was replaced")
         with common.working(loaded, state, "restore"):
             view = common.reporter()
             try:
                 view.stage_started("restore")
-                adoption = contents.fit(
+                adoption = contents.adapt(
                     saved,
                     loaded,
                     state,
@@ -94,16 +94,17 @@ def restore(
                     view.note(f"warning: {note}")
                 datastore.restore(loaded, state, saved.backup.data, adoption.changes, view.step)
                 # A backup of an older cluster lacks objects that the current machines need.
-                addons.apply(loaded, state, view.step)
+                builtin_objects.apply(loaded, state, view.step)
                 view.stage_started("verify")
                 verify.run(loaded, state, view.step)
             finally:
                 view.close()
     common.console.print(f"Cluster {name} was restored from {file}.", soft_wrap=True)
     data, _ = datastore.PLACES[loaded.settings.datastore]
+    names = ", ".join(one.name for one in datastore.datastore_machines(loaded))
     common.console.print(
         (
-            f"The previous data is kept on {', '.join((one.name for one in datastore.holders(loaded)))} "
+            f"The previous data is kept on {names} "
             f"as *.before-restore-* next to the data in {data}. Delete it when you no longer need it."
         ),
         soft_wrap=True,

@@ -21,7 +21,7 @@ def rollback(
     """Return to the release from before the last upgrade, one machine at a time. Data is not changed."""
     loaded, state = common.open_cluster(inventory)
     common.require_converged(loaded, state)
-    reached = provisioning.reached(loaded, state)
+    reached = provisioning.with_connections(loaded, state)
     with common.working(loaded, state, "rollback"):
         view = common.reporter()
         try:

@@ -59,11 +59,11 @@ def rotate(
             [f"{what} is not a key that can be rotated"], hint=f"choose one of: {', '.join(WHAT)}"
         )
     loaded, state = common.open_cluster(inventory)
-    own = _brought(what, certificate, key, loaded)
+    own = _load_custom_ca(what, certificate, key, loaded)
     common.require_converged(loaded, state)
     with common.working(loaded, state, "rotate") as held:
         if leaving := changes.departures(loaded, members.read(state)).all:
-            problems = [f"{one.name} {changes.why(one, loaded)}" for one in leaving]
+            problems = [f"{one.name} {changes.describe_removal(one, loaded)}" for one in leaving]
             raise errors.ConfigError(problems, hint="remove those machines first, with: kubeforge up")
         replaces_encryption_key = what in ("encryption", "all")
         if replaces_encryption_key:
@@ -71,7 +71,7 @@ def rotate(
         view = common.reporter(plain=plain)
         context = pipeline.Context(state=state, reporter=view, now=common.now(), held=held)
         chosen = _rings(what, loaded, state, own)
-        last = rings.Forgetting(state, what)
+        last = rings.CleanupMarker(state, what)
         try:
             if last.is_under_way():
                 again = "To rotate the keys once more, run the same command again."
@@ -115,7 +115,7 @@ def _replace(
     what: str,
     context: pipeline.Context,
     inventory: model.Inventory,
-    chosen: Sequence[rings.Ring],
+    chosen: Sequence[rings.Rotation],
     own: certificates.Authority | None,
 ) -> list[str]:
     """Put the new keys into use on all machines, and return notes for the administrator."""
@@ -124,7 +124,7 @@ def _replace(
     view.note("1 of 3: distributing the new keys to all machines")
     for ring in chosen:
         ring.begin()
-        if own and isinstance(ring, rings.Authority) and ring.new() != own.certificate:
+        if own and isinstance(ring, rings.CaRotation) and ring.new() != own.certificate:
             raise errors.ConfigError(
                 [f"a rotation of {what} to a different CA is already in progress"],
                 hint=f"finish that first: kubeforge rotate {what}",
@@ -138,7 +138,7 @@ def _replace(
     return _renew(inventory, context.state, chosen, view)
 
 
-def _brought(
+def _load_custom_ca(
     what: str, certificate: Path | None, key: Path | None, inventory: model.Inventory
 ) -> certificates.Authority | None:
     """Load the custom CA given with --certificate and --key.
@@ -157,7 +157,7 @@ def _brought(
 
 def _rings(
     what: str, inventory: model.Inventory, state: states.ClusterState, own: certificates.Authority | None
-) -> list[rings.Ring]:
+) -> list[rings.Rotation]:
     settings = inventory.settings.pki
 
     def make(path: desired.Ca) -> certificates.Authority:
@@ -165,20 +165,20 @@ def _rings(
             desired.AUTHORITIES[path], settings.algorithm, settings.ca_lifetime, common.now()
         )
 
-    found: dict[str, rings.Ring] = {
-        name: rings.Authority(state, path, functools.partial(make, path))
+    found: dict[str, rings.Rotation] = {
+        name: rings.CaRotation(state, path, functools.partial(make, path))
         for name, path in AUTHORITIES.items()
     }
-    found["service-accounts"] = rings.ServiceAccounts(state, settings.algorithm)
+    found["service-accounts"] = rings.ServiceAccountKeyRotation(state, settings.algorithm)
     if what == "encryption" or (state.pki / encryption.KEY_PATH).exists():
-        found["encryption"] = rings.Encryption(state)
+        found["encryption"] = rings.EncryptionKeyRotation(state)
     return list(found.values()) if what == "all" else [found[what]]
 
 
 def _renew(
     inventory: model.Inventory,
     state: states.ClusterState,
-    chosen: Sequence[rings.Ring],
+    chosen: Sequence[rings.Rotation],
     view: progress.Reporter,
 ) -> list[str]:
     """Renew everything that depends on the old keys, and return notes for the administrator."""
@@ -190,21 +190,21 @@ def _renew(
 
 
 def _renew_one(
-    inventory: model.Inventory, state: states.ClusterState, ring: rings.Ring, view: progress.Reporter
+    inventory: model.Inventory, state: states.ClusterState, ring: rings.Rotation, view: progress.Reporter
 ) -> str:
-    if isinstance(ring, rings.Authority):
+    if isinstance(ring, rings.CaRotation):
         if ring.path == "ca":
-            reached = provisioning.reached(inventory, state)
+            reached = provisioning.with_connections(inventory, state)
             rotation.renew_kubelets(reached, state, ring.new(), common.now(), view.step)
-        forget = functools.partial(rotation.forget_authority, path=ring.path, old=ring.old())
+        forget = functools.partial(rotation.distrust_ca, path=ring.path, old=ring.old())
         asyncio.run(_with_api(inventory, state, forget))
         told = f"The CA {desired.AUTHORITIES[ring.path]} was rotated."
         return f"{told} Copies of the old admin.conf no longer work." if ring.path == "ca" else told
-    if isinstance(ring, rings.ServiceAccounts):
+    if isinstance(ring, rings.ServiceAccountKeyRotation):
         asyncio.run(_with_api(inventory, state, rotation.renew_token_secrets))
-        reached = provisioning.reached(inventory, state)
+        reached = provisioning.with_connections(inventory, state)
         rotation.renew_pods_tokens(reached, state, ring.old(), view.step)
-        people = asyncio.run(_with_api(inventory, state, _end_credentials))
+        people = asyncio.run(_with_api(inventory, state, _revoke_credentials))
         told = "Tokens are signed with a new key."
         if people:
             told += f" These users' kubeconfigs were revoked and must be reissued: {', '.join(people)}."
@@ -223,7 +223,7 @@ async def _with_api(
         return await work(api)
 
 
-async def _end_credentials(api: rest.Client) -> list[str]:
+async def _revoke_credentials(api: rest.Client) -> list[str]:
     people = sorted({one.user for one in await users.credentials(api, common.now())})
     for user in people:
         await users.revoke(api, user, common.now())

@@ -35,7 +35,7 @@ def ssh(
     command = command[1:] if command and command[0] == "--" else command
     loaded, state = common.open_cluster(inventory)
     access.machine(loaded, machine)
-    target = access.machine(provisioning.reached(loaded, state), machine)
+    target = access.machine(provisioning.with_connections(loaded, state), machine)
     program = shutil.which("ssh")
     if program is None:
         raise errors.MachineError(

@@ -32,7 +32,7 @@ def pull(inventory: common.InventoryOption = None, force: Force = False) -> None
     loaded, state = common.open_cluster(inventory)
     with common.working(loaded, state, "state pull", fetch=False) as held:
         connections = held.connections()
-        if not connections or not exchange.is_there(state, loaded.settings.name, connections):
+        if not connections or not exchange.exists_remotely(state, loaded.settings.name, connections):
             raise errors.StateError(
                 "no reachable control-plane machine has this cluster's state",
                 hint="check which machines are reachable with: kubeforge doctor",

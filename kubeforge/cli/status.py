@@ -51,7 +51,7 @@ def _show(found: cluster_status.Status) -> None:
         common.console.print(line, style="red", markup=False, soft_wrap=True)
     tables = [_table(inventory, found.machines, found.nodes)]
     tables += [_addons(api.addons)] if api.addons else []
-    for view in (*tables, _endings(found.machines, api)):
+    for view in (*tables, _expiry_table(found.machines, api)):
         common.console.print(view, soft_wrap=True)
         common.console.print()
     for name, machine in found.machines.items():
@@ -63,7 +63,7 @@ def _show(found: cluster_status.Status) -> None:
 
 
 def _table(
-    inventory: model.Inventory, found: dict[str, services.Services], nodes: dict[str, verify.NodeInfo]
+    inventory: model.Inventory, found: dict[str, services.MachineStatus], nodes: dict[str, verify.NodeInfo]
 ) -> table.Table:
     view = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "RELEASE", "SERVICES"):
@@ -92,10 +92,10 @@ def _addons(rows: tuple[report.Row, ...]) -> table.Table:
     return view
 
 
-def _endings(found: dict[str, services.Services], api: cluster_status.FromApi) -> table.Table:
+def _expiry_table(found: dict[str, services.MachineStatus], api: cluster_status.FromApi) -> table.Table:
     """Build the expiry table. It shows only the earliest of each kind, as there may be hundreds."""
     every = sorted(ending for one in found.values() for ending in one.endings)
-    people = sorted(expiry.Ending(one.expires, f"of {one.user}") for one in api.credentials)
+    people = sorted(expiry.Expiry(one.expires, f"of {one.user}") for one in api.credentials)
     kinds = {
         "certificates": [one for one in every if not one.authority and not one.renewed],
         "kubelet certificates": [one for one in every if one.renewed],

@@ -55,7 +55,7 @@ def support_bundle(
 def _files(inventory: model.Inventory, state: states.ClusterState, lines: int) -> Iterator[sources.File]:
     yield from sources.admin_host(inventory, state)
     try:
-        reached = provisioning.reached(inventory, state)
+        reached = provisioning.with_connections(inventory, state)
     except errors.KubeforgeError as error:
         yield "machines/unavailable.txt", f"{error.message}\n"
         return

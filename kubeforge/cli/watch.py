@@ -30,22 +30,22 @@ def watch(
 ) -> None:
     """Reconcile the cluster continuously: apply inventory changes, replace failed machines and scale
     pools."""
-    given = inventories.found(inventory)
+    given = inventories.given_or_default(inventory)
     if install:
         _install(given, report=report)
         return
-    kept = loop.Watch(lambda: load.load(given), _working, _say, report=report)
+    kept = loop.Watch(lambda: load.load(given), _working, _print_line, report=report)
     with common.stoppable():
         try:
             kept.run()
         except KeyboardInterrupt:
             begun = "; the next start, or kubeforge up, finishes any interrupted action"
-            _say(f"stopped{'' if report else begun}")
+            _print_line(f"stopped{'' if report else begun}")
         finally:
             kept.close()
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     """Print a line and flush it, so that it also appears promptly in a pipe."""
     print(text, flush=True)
 

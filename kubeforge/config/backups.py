@@ -59,14 +59,14 @@ class BackupSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.target.removeprefix(OPERATOR) if self.target.startswith(OPERATOR) else ""
 
 
-def store(settings: BackupSettings) -> bucket.Place | None:
+def store(settings: BackupSettings) -> bucket.Location | None:
     """Return the object storage connection settings, or None if the target is a directory."""
     if not settings.target.startswith(bucket.SCHEME):
         return None
     own = settings.s3
     # AWS's wildcard certificate covers one label, so it does not match a bucket name that has dots.
     dotted = "." in settings.target.removeprefix(bucket.SCHEME).partition("/")[0]
-    return bucket.Place(
+    return bucket.Location(
         url=settings.target,
         endpoint=own.endpoint,
         region=own.region,

@@ -63,7 +63,7 @@ def _hook(kind: type, value: Any) -> Any:
     raise NotImplementedError(kind)
 
 
-def _meant(value: Any, kind: Any) -> Any:
+def _coerce(value: Any, kind: Any) -> Any:
     """Convert a value to the expected type if that does not change its text.
 
     Ansible treats `port: "6443"` and `port: 6443` alike. Floats do not become strings, because 1.30 would
@@ -73,9 +73,9 @@ def _meant(value: Any, kind: Any) -> Any:
         kind = typing.get_args(kind)[0]
     if isinstance(value, dict) and typing.get_origin(kind) is dict:
         item = typing.get_args(kind)[1]
-        return {_meant(key, str): _meant(one, item) for key, one in value.items()}
+        return {_coerce(key, str): _coerce(one, item) for key, one in value.items()}
     if isinstance(value, list) and typing.get_origin(kind) is tuple:
-        return [_meant(one, typing.get_args(kind)[0]) for one in value]
+        return [_coerce(one, typing.get_args(kind)[0]) for one in value]
     if kind is int and isinstance(value, str) and re.fullmatch(r"\s*-?\d+\s*", value):
         return int(value)
     if kind is bool and str(value).strip().lower() in _BOOLEANS:
@@ -95,7 +95,7 @@ def _address(value: Any) -> families.Address:
 
 
 def _convert(value: Any, kind: Any) -> Any:
-    value = _meant(value, kind)
+    value = _coerce(value, kind)
     if kind is datetime.timedelta:
         if not isinstance(value, str):
             raise ValueError(f"expected a duration like 365d or 12h, found {value!r}")
@@ -188,12 +188,12 @@ def kind_of(value: Any) -> str:
     return names.get(type(value), "nothing")
 
 
-def _form(hint: Any) -> str:
+def _pattern_description(hint: Any) -> str:
     """Return the description of a setting's pattern, or the pattern if it has none."""
     for one in typing.get_args(hint):
         if isinstance(one, msgspec.Meta):
             return str(one.description or one.pattern)
-        if found := _form(one):
+        if found := _pattern_description(one):
             return found
     return ""
 
@@ -211,6 +211,6 @@ def _explain(error: msgspec.ValidationError, hint: Any, value: Any) -> str:
     if typing.get_origin(hint) is typing.Literal or text.startswith("Invalid enum value "):
         found = text.partition("enum value ")[2] or repr(value)
         return f"{found} is not a valid choice; use one of: {', '.join(_choices(hint))}"
-    if "matching regex" in text or (text == "expected str, got float" and _form(hint)):
-        return f"{value!r} is not valid; expected {_form(hint)}"
+    if "matching regex" in text or (text == "expected str, got float" and _pattern_description(hint)):
+        return f"{value!r} is not valid; expected {_pattern_description(hint)}"
     return text if "got" in text else f"{text}, found {value!r}"

@@ -91,7 +91,7 @@ def in_url(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def room(network: Networks, *, is_dual: bool) -> int:
+def address_count(network: Networks, *, is_dual: bool) -> int:
     """Return the size of the smallest local machine network, including its first and last address."""
     second = for_machines(network, is_dual=is_dual)
     return min(one.num_addresses for one in (network.first, second) if one)

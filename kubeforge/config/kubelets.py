@@ -100,7 +100,7 @@ def reserves_memory(settings: KubeletSettings, flags: Mapping[str, str]) -> bool
     The Static memory manager needs the exact sum in `reservedMemory`.
     """
     return (
-        "memory" in kept(settings)
+        "memory" in total_reserved(settings)
         or settings.memory_manager_policy == "Static"
         or any("memory=" in flags.get(name, "") for name in ("kube-reserved", "system-reserved"))
         or "reserved-memory" in flags
@@ -113,7 +113,7 @@ def _sum(one: Mapping[str, str], other: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def kept(settings: KubeletSettings) -> dict[str, str]:
+def total_reserved(settings: KubeletSettings) -> dict[str, str]:
     """Return the total reserved for the system and Kubernetes, by resource."""
     found = _sum(settings.system_reserved, settings.kube_reserved)
     if settings.reserved_system_cpus:
@@ -147,7 +147,7 @@ def _reserved_memory(found: Mapping[str, Any]) -> str:
 
 def problems(settings: KubeletSettings, beyond: Mapping[str, str] | None = None) -> Problems:
     """Yield each error with its keys below `kubelet`."""
-    faults = [*_amounts(settings), *_further(settings)]
+    faults = [*_amounts(settings), *_config_problems(settings)]
     yield from faults
     if faults:
         return
@@ -178,7 +178,7 @@ def problems(settings: KubeletSettings, beyond: Mapping[str, str] | None = None)
     try:
         upstream.read(given)
     except ValueError as error:
-        yield (), _bare(error)
+        yield (), _without_location(error)
 
 
 def _amounts(settings: KubeletSettings) -> Problems:
@@ -216,7 +216,7 @@ def _amounts(settings: KubeletSettings) -> Problems:
         )
 
 
-def _bare(error: ValueError, key: str = "") -> str:
+def _without_location(error: ValueError, key: str = "") -> str:
     """Return the error message without its location, which is reported separately."""
     return str(error).partition(" - at `$")[0].removeprefix(f"{key}: ")
 
@@ -228,7 +228,7 @@ def _is_amount(text: str) -> bool:
         return False
 
 
-def _further(settings: KubeletSettings) -> Problems:
+def _config_problems(settings: KubeletSettings) -> Problems:
     """Check the raw KubeletConfiguration fields in `config`."""
     for key, value in settings.config.items():
         own = upstream.FIELDS.get(key, "")
@@ -240,4 +240,4 @@ def _further(settings: KubeletSettings) -> Problems:
             try:
                 upstream.read({key: value})
             except ValueError as error:
-                yield ("config", key), _bare(error, key)
+                yield ("config", key), _without_location(error, key)

@@ -51,7 +51,7 @@ def zones(provider: str, settings: cloud.CloudSettings) -> tuple[str, ...]:
     return settings.zones or providers.CLOUDS[provider].zones(settings.region)
 
 
-def settled(settings: cloud.CloudSettings, zones: Sequence[str]) -> cloud.CloudSettings:
+def with_zones(settings: cloud.CloudSettings, zones: Sequence[str]) -> cloud.CloudSettings:
     """Pin the settings to the zones that already have subnets, unless zones are configured."""
     return settings if settings.zones else msgspec.structs.replace(settings, zones=tuple(zones))
 
@@ -112,8 +112,8 @@ def _control_plane(
     Replacements are added one at a time, so etcd temporarily has one extra member and never one too few.
     """
     names, count = zones(provider, settings), settings.control_plane.count
-    own = _places("the control plane", settings.control_plane.zones, names)
-    model = _controller(provider, settings, own[0])
+    own = _zone_indexes("the control plane", settings.control_plane.zones, names)
+    model = _control_plane_template(provider, settings, own[0])
     taken = {_number(one): one for one in present}
     wrong = replaced(provider, settings, present)
     fitting = [one for _, one in sorted(taken.items()) if one.name not in wrong]
@@ -130,11 +130,11 @@ def _control_plane(
     for number in itertools.islice((one for one in itertools.count(1) if one not in taken), missing):
         places.append(min(own, key=places.count))
         new.append(msgspec.structs.replace(model, name=f"cp{number}", zone=places[-1]))
-    found = [*(_as_made(one, names) for one in (*chosen, *staying)), *new]
+    found = [*(_as_created(one, names) for one in (*chosen, *staying)), *new]
     return sorted(found, key=_number)
 
 
-def _controller(provider: str, settings: cloud.CloudSettings, zone: int) -> Planned:
+def _control_plane_template(provider: str, settings: cloud.CloudSettings, zone: int) -> Planned:
     """Return the template for control-plane machines."""
     control = settings.control_plane
     return Planned(
@@ -148,7 +148,7 @@ def _controller(provider: str, settings: cloud.CloudSettings, zone: int) -> Plan
     )
 
 
-def _places(whose: str, asked: Sequence[str], names: Sequence[str]) -> list[int]:
+def _zone_indexes(whose: str, asked: Sequence[str], names: Sequence[str]) -> list[int]:
     """Return the indexes of the requested zones, or of all zones if none are requested."""
     unknown = [zone for zone in asked if zone not in names]
     if unknown:
@@ -160,8 +160,8 @@ def _pool(
     provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, present: Sequence[cloud.CloudMachine]
 ) -> list[Planned]:
     names = zones(provider, settings)
-    own = _places(f"pool {pool.name}", pool.zones, names)
-    model = _model(provider, settings, pool, own[0])
+    own = _zone_indexes(f"pool {pool.name}", pool.zones, names)
+    model = _pool_template(provider, settings, pool, own[0])
     taken = {_number(one): one for one in present}
     fitting = {
         number: zone_of(one, names)
@@ -183,7 +183,7 @@ def _pool(
     ]
 
 
-def _model(provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, zone: int) -> Planned:
+def _pool_template(provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, zone: int) -> Planned:
     """Return the template for a pool's machines."""
     return Planned(
         name=pool.name,
@@ -207,13 +207,13 @@ def leaving(
     asked = {one.name for one in machines(provider, settings, present)}
     names = zones(provider, settings)
     return tuple(
-        _as_made(one, names)
+        _as_created(one, names)
         for one in present
         if one.group in ("control_plane", "workers") and one.name not in asked
     )
 
 
-def _as_made(machine: cloud.CloudMachine, names: Sequence[str]) -> Planned:
+def _as_created(machine: cloud.CloudMachine, names: Sequence[str]) -> Planned:
     return Planned(
         name=machine.name,
         group=machine.group,
@@ -234,7 +234,7 @@ def replaced(
 ) -> dict[str, str]:
     """Return the control-plane machines that need replacing, with the reason for each."""
     names = zones(provider, settings)
-    controllers = [_as_made(one, names) for one in present if one.group == "control_plane"]
+    controllers = [_as_created(one, names) for one in present if one.group == "control_plane"]
     return {one.name: why for one in controllers if (why := reason(provider, settings, one))}
 
 
@@ -242,15 +242,15 @@ def reason(provider: str, settings: cloud.CloudSettings, machine: Planned) -> st
     """Return why a machine is being replaced, or an empty string if it is not."""
     if machine.group == "control_plane":
         own = settings.control_plane.zones
-        if own and machine.zone not in _places("the control plane", own, zones(provider, settings)):
+        if own and machine.zone not in _zone_indexes("the control plane", own, zones(provider, settings)):
             return "its zone is no longer one of the control plane's"
-        return difference(machine, _controller(provider, settings, machine.zone))
+        return difference(machine, _control_plane_template(provider, settings, machine.zone))
     pool = next((one for one in settings.pools if one.name == machine.pool), None)
     if pool is None:
         return ""
     if pool.zones and zones(provider, settings)[machine.zone] not in pool.zones:
         return "its zone is no longer one of the pool's"
-    return difference(machine, _model(provider, settings, pool, machine.zone))
+    return difference(machine, _pool_template(provider, settings, pool, machine.zone))
 
 
 def _number(machine: cloud.CloudMachine | Planned) -> int:

@@ -80,14 +80,14 @@ PLUGINS = {
 }
 
 
-def is_foreign(settings: schema.ClusterSettings) -> bool:
+def is_third_party(settings: schema.ClusterSettings) -> bool:
     """Return whether a third-party plugin provides the pod network."""
     return settings.network.plugin != OWN
 
 
-def comes_by_addon(settings: schema.ClusterSettings) -> bool:
+def needs_addons(settings: schema.ClusterSettings) -> bool:
     """Return whether pods or Services work only after the add-ons are installed."""
-    return is_foreign(settings) or not settings.kube_proxy
+    return is_third_party(settings) or not settings.kube_proxy
 
 
 def complete(settings: schema.ClusterSettings) -> schema.ClusterSettings:
@@ -198,11 +198,11 @@ def problems(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...]
 def hides(settings: schema.ClusterSettings, found: str) -> bool:
     """Return whether an existing CNI configuration shadows the cluster's. The first by name wins."""
     plugin = PLUGINS.get(settings.network.plugin)
-    own = plugin.conflist if plugin else "" if is_foreign(settings) else "10-kubeforge.conflist"
+    own = plugin.conflist if plugin else "" if is_third_party(settings) else "10-kubeforge.conflist"
     return bool(found) and found < own
 
 
-def kept(settings: schema.ClusterSettings, runs: str, found: str) -> str:
+def change_problem(settings: schema.ClusterSettings, runs: str, found: str) -> str:
     """Return why the plugin cannot be changed from `runs`, or an empty string if it can.
 
     It can change only while there is no pod network. `found` is the machine's first CNI configuration.
@@ -227,14 +227,14 @@ def units(settings: schema.ClusterSettings) -> tuple[str, ...]:
     )
     return (
         *(("kube-proxy",) if settings.kube_proxy else ()),
-        *(("kube-network",) if announces or not is_foreign(settings) else ()),
+        *(("kube-network",) if announces or not is_third_party(settings) else ()),
     )
 
 
 def variables(settings: schema.ClusterSettings) -> dict[str, Any]:
     """Return the Ansible variables, which are empty with the built-in network and kube-proxy."""
     found: dict[str, Any] = {}
-    if is_foreign(settings):
+    if is_third_party(settings):
         plugin = PLUGINS.get(settings.network.plugin)
         found["kubeforge_network_plugin"] = {
             "name": settings.network.plugin,

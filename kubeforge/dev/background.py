@@ -70,7 +70,7 @@ def start(options: launch.Options, root: Path) -> Cluster:
         while not (folder / _READY).exists():
             if process.poll() is not None:
                 text = (folder / "log").read_text(errors="replace")
-                raise errors.DevError(launch.fault(text, process.returncode))
+                raise errors.DevError(launch.startup_error(text, process.returncode))
             time.sleep(_LOOK_SECONDS)
         return _read(folder)
     except BaseException:

@@ -93,7 +93,7 @@ class Running:
         """
         if self._log.closed:
             return
-        _end(self._process)
+        _terminate(self._process)
         log = self.log
         self._log.close()
         if self._process.returncode > 0:
@@ -139,14 +139,14 @@ def start(options: Options) -> Running:
         if line:
             return Running(process, msgspec.json.decode(line, type=Ready), log)
         process.wait()
-        raise errors.DevError(fault(_read(log), process.returncode))
+        raise errors.DevError(startup_error(_read(log), process.returncode))
     except BaseException:
-        _end(process)
+        _terminate(process)
         log.close()
         raise
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     if process.stdin is not None:
         with contextlib.suppress(OSError):
             process.stdin.close()
@@ -165,7 +165,7 @@ def _read(log: IO[bytes]) -> str:
     return os.pread(log.fileno(), size, 0).decode(errors="replace")
 
 
-def fault(log: str, code: int) -> str:
+def startup_error(log: str, code: int) -> str:
     """Return the error message for a cluster that failed to start."""
     return f"the cluster did not start: {_reason(log, code)}"
 

@@ -37,7 +37,7 @@ def reason(error: BaseException) -> str:
     return _best(messages)
 
 
-def of(error: AnsibleError, where: source_locations.Places) -> errors.ConfigError:
+def to_config_error(error: AnsibleError, where: source_locations.SourceLocations) -> errors.ConfigError:
     """Convert an Ansible error to a ConfigError, with the file and line that it or its causes name."""
     cause: BaseException | None = error
     place = ""
@@ -45,7 +45,7 @@ def of(error: AnsibleError, where: source_locations.Places) -> errors.ConfigErro
         origin = Origin.get_tag(getattr(cause, "obj", None)) or getattr(cause, "obj", None)
         if isinstance(origin, Origin) and origin.path:
             file = where.shown(origin.path)
-            if isinstance(cause, AnsibleYAMLParserError) and (better := _ours(Path(file))):
+            if isinstance(cause, AnsibleYAMLParserError) and (better := _yaml_problems(Path(file))):
                 return errors.ConfigError(better, hint=hint(better))
             place = f"{file}:{origin.line_num}: " if origin.line_num else f"{file}: "
         # Ansible re-raises some errors as text, without an explicit cause.
@@ -54,7 +54,7 @@ def of(error: AnsibleError, where: source_locations.Places) -> errors.ConfigErro
     return errors.ConfigError([told], hint=hint([told]))
 
 
-def _ours(file: Path) -> list[str]:
+def _yaml_problems(file: Path) -> list[str]:
     """Return the errors that our own YAML reader finds in a file."""
     try:
         document = source.read(file)
@@ -100,7 +100,7 @@ def hint(problems: list[str]) -> str:
     return "correct the inventory; nothing was changed"
 
 
-def explain(events: list[Any], where: source_locations.Places) -> list[str]:
+def explain(events: list[Any], where: source_locations.SourceLocations) -> list[str]:
     """Return a line for each part of the inventory that Ansible would leave out."""
     by_plugin: dict[str, dict[str, Any]] = {}
     pending: dict[str, Any] = {}
@@ -114,18 +114,18 @@ def explain(events: list[Any], where: source_locations.Places) -> list[str]:
         elif found := _UNKNOWN_KEY.match(event.msg):
             lines.append(_unknown_key(found.group(1), found.group(2), where))
         elif not event.msg.startswith("No inventory was parsed"):
-            lines += _told(event, where)
+            lines += _event_messages(event, where)
     for file, failures in by_plugin.items():
         lines += _unread(Path(file), failures, where)
     return list(dict.fromkeys(lines))
 
 
-def _unread(file: Path, failures: dict[str, Any], where: source_locations.Places) -> list[str]:
+def _unread(file: Path, failures: dict[str, Any], where: source_locations.SourceLocations) -> list[str]:
     shown = where.shown(str(file))
     if file.suffix in (".yml", ".yaml", ".json") or "ini" not in failures:
         if "auto" in failures and "specifies unknown plugin" in _deepest(failures["auto"]):
-            return _told(failures["auto"], where)
-        if problems := _ours(Path(shown)):
+            return _event_messages(failures["auto"], where)
+        if problems := _yaml_problems(Path(shown)):
             return problems
         chosen = next((failures[name] for name in ("yaml", "script", "auto") if name in failures), None)
         return [
@@ -154,20 +154,20 @@ def _in_ini(file: Path, shown: str) -> str:
     return ""
 
 
-def _unknown_key(key: str, group: str, where: source_locations.Places) -> str:
+def _unknown_key(key: str, group: str, where: source_locations.SourceLocations) -> str:
     known = ("vars", "hosts", "children")
     fault = "expected a mapping" if key in known else f"unknown key; {decode.nearest(key, known)}"
     return f"{where.key(group, key)}: {fault}"
 
 
-def _told(event: Any, where: source_locations.Places) -> list[str]:
+def _event_messages(event: Any, where: source_locations.SourceLocations) -> list[str]:
     """Return an event's message, or our reader's clearer one for the same file."""
     place = ""
     for one in _chain(event):
         if found := _ORIGIN.search(one.formatted_source_context or ""):
             file, line = found.groups()
             place = f"{where.shown(file)}:{line}: " if line else f"{where.shown(file)}: "
-            if "duplicate" in event.msg and (problems := _ours(Path(where.shown(file)))):
+            if "duplicate" in event.msg and (problems := _yaml_problems(Path(where.shown(file)))):
                 return problems
     return [place + _deepest(event)]
 

@@ -1,8 +1,8 @@
 """Reads an inventory with Ansible, supporting all its formats, plugins, vaults and templates.
 
 Importing Ansible takes half a second, so only this module and `ansible_errors` do, and `load` imports them
-lazily. Ansible caches globally: a new `Reading` clears the caches and invalidates the previous one. Warnings
-about skipped parts of an inventory are treated as errors.
+lazily. Ansible caches globally: a new `AnsibleInventory` clears the caches and invalidates the previous one.
+Warnings about skipped parts of an inventory are treated as errors.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
         return super().load(clean, file_name, show_content, json_only)
 
 
-class _Asked(vault.VaultSecret):  # type: ignore[misc]
+class _PromptedSecret(vault.VaultSecret):  # type: ignore[misc]
     """A vault password that is prompted for on first use."""
 
     _password = b""
@@ -96,7 +96,7 @@ def _secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str, vaul
     for one in named:
         label, _, file = one.rpartition("@")
         if file.startswith("prompt"):
-            found.append((label or "default", _Asked()))
+            found.append((label or "default", _PromptedSecret()))
             continue
         try:
             secret = vault.get_file_vault_secret(filename=file, vault_id=label or None, loader=loader)
@@ -109,11 +109,11 @@ def _secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str, vaul
         loader.set_vault_secrets(found)
     ask = sources.ask_vault_password
     if ask or (ask is None and not found and sys.stdin.isatty()):
-        found.append(("default", _Asked()))
+        found.append(("default", _PromptedSecret()))
     return found
 
 
-class Reading:
+class AnsibleInventory:
     """An inventory parsed by Ansible: hosts and groups, with variables loaded on demand."""
 
     def __init__(self, sources: model.Sources) -> None:
@@ -121,13 +121,13 @@ class Reading:
 
         Raises: errors.ConfigError if Ansible cannot read it or would skip part of it.
         """
-        _forget()
+        _clear_caches()
         self._loader = _Loader()
         secrets = _secrets(sources, self._loader)
         self._loader.set_vault_secrets(secrets)
         vault.VaultSecretsContext._current = vault.VaultSecretsContext(secrets)
         given = [Path(path) for path in sources.paths if "," not in path]
-        self.places = source_locations.Places(given, _expand)
+        self.places = source_locations.SourceLocations(given, _expand)
         with DeferredWarningContext(variables={}) as warnings:
             try:
                 # Use absolute paths as Ansible's commands do. It finds no group_vars for a bare file name.
@@ -136,14 +136,16 @@ class Reading:
                 self._variables = VariableManager(loader=self._loader, inventory=self._manager)
                 self._variables.safe_basedir = False  # ./group_vars belongs to playbooks
             except AnsibleError as error:
-                raise ansible_errors.of(error, self.places) from error
+                raise ansible_errors.to_config_error(error, self.places) from error
         read = [str(file) for file in self._manager._inventory.processed_sources if file and "," not in file]
         # Lookups find files beside the inventory, wherever the command runs.
         if given:
             home = given[0] if given[0].is_dir() else given[0].parent
             self._loader.set_basedir(str(home.absolute()))
         self._refuse(warnings.get_warnings())
-        self.places = source_locations.Places([Path(self.places.shown(file)) for file in read], _expand)
+        self.places = source_locations.SourceLocations(
+            [Path(self.places.shown(file)) for file in read], _expand
+        )
 
     @property
     def hosts(self) -> dict[str, tuple[str, ...]]:
@@ -190,7 +192,7 @@ class Reading:
                 else:
                     found = self._of_all()
             except AnsibleError as error:
-                raise ansible_errors.of(error, self.places) from error
+                raise ansible_errors.to_config_error(error, self.places) from error
         self._refuse(warnings.get_warnings())
         return Variables(found, self._loader, self.places)
 
@@ -222,7 +224,9 @@ class Reading:
 class Variables:
     """A host's Ansible variables. Templates and vaults are evaluated on access."""
 
-    def __init__(self, raw: dict[str, Any], loader: DataLoader, noted: source_locations.Places) -> None:
+    def __init__(
+        self, raw: dict[str, Any], loader: DataLoader, noted: source_locations.SourceLocations
+    ) -> None:
         self._raw = raw
         self._templar = Templar(loader=loader, variables=raw)
         self._places = noted
@@ -304,7 +308,7 @@ def _expand(pattern: str) -> list[str]:
         return [pattern]
 
 
-def _forget() -> None:
+def _clear_caches() -> None:
     """Clear Ansible's caches, so that it reads files again."""
     if AnsibleCollectionConfig.collection_finder is None:
         plugins.init_plugin_loader()

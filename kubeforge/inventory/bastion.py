@@ -12,7 +12,7 @@ TUNNELS = {one.tunnel.mode: one.tunnel for one in providers.CLOUDS.values() if o
 """By `cloud.access.mode`."""
 
 
-def lacking(settings: cloud.CloudSettings) -> str:
+def missing_program(settings: cloud.CloudSettings) -> str:
     """Return the first program that the tunnel needs and that is not installed, if any."""
     tunnel = TUNNELS.get(settings.access.mode)
     return next((one for one in (tunnel.programs if tunnel else ()) if shutil.which(one) is None), "")

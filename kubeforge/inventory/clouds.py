@@ -73,7 +73,7 @@ def write_outputs(
     states.write_atomic(outputs_file(state), msgspec.json.format(msgspec.json.encode(found)))
 
 
-def note_joined(state: states.ClusterState) -> bool:
+def mark_joined(state: states.ClusterState) -> bool:
     """Mark all control-plane machines as joined, and return whether that changed anything."""
     outputs = read_outputs(state)
     if outputs is None:
@@ -89,7 +89,7 @@ def replaced(inventory: model.Inventory, state: states.ClusterState) -> dict[str
     outputs = read_outputs(state) if is_cloud(inventory.settings) else None
     if outputs is None:
         return {}
-    asked = layout.settled(inventory.settings.cloud, outputs.zones)
+    asked = layout.with_zones(inventory.settings.cloud, outputs.zones)
     return layout.replaced(inventory.settings.provider, asked, outputs.machines)
 
 
@@ -117,7 +117,7 @@ def planned(
     """
     present = outputs.machines if outputs else ()
     own = {pool.name: pool.kubelet for pool in settings.cloud.pools}
-    asked = layout.settled(settings.cloud, outputs.zones) if outputs else settings.cloud
+    asked = layout.with_zones(settings.cloud, outputs.zones) if outputs else settings.cloud
     return tuple(
         model.Machine(
             name=one.name,
@@ -153,7 +153,7 @@ def complete(
     balancers = [one.public_address for one in outputs.machines if one.group == "load_balancer"]
     names = dict.fromkeys((*api.extra_sans, *balancers))
     api = msgspec.structs.replace(api, host=api.host or outputs.api_host, extra_sans=tuple(names))
-    asked = layout.settled(inventory.settings.cloud, outputs.zones)
+    asked = layout.with_zones(inventory.settings.cloud, outputs.zones)
     settings = msgspec.structs.replace(inventory.settings, api=api, cloud=asked)
     return msgspec.structs.replace(inventory, settings=settings, machines=machines)
 

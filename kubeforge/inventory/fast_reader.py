@@ -1,8 +1,8 @@
 """Reads simple inventories without Ansible, which is slow to import.
 
 A simple inventory is one YAML file that defines each group once, with no variable files, templates, vaults,
-host ranges or relevant Ansible settings. Ansible's rules then reduce to `Plain.variables`. For anything else,
-and after any error, `load` uses Ansible. A test compares the two readers.
+host ranges or relevant Ansible settings. Ansible's rules then reduce to `PlainInventory.variables`. For
+anything else, and after any error, `load` uses Ansible. A test compares the two readers.
 """
 
 from __future__ import annotations
@@ -67,11 +67,11 @@ class Variables:
         return self._found[name]
 
 
-class Plain:
+class PlainInventory:
     """A simple inventory, with the interface of `ansible_reader.Reading`."""
 
     def __init__(self, path: Path, content: Any) -> None:
-        self.places = source_locations.Places([path], lambda pattern: [pattern])
+        self.places = source_locations.SourceLocations([path], lambda pattern: [pattern])
         self._parents: dict[str, str] = {}
         self._shared: dict[str, dict[str, Any]] = {}
         self._hosts: dict[str, dict[str, Any]] = {}
@@ -142,7 +142,7 @@ class Plain:
         return Variables(found | self._hosts.get(host, {}))
 
 
-def read(sources: model.Sources) -> Plain | None:
+def read(sources: model.Sources) -> PlainInventory | None:
     """Return the inventory where it is plain, and None where Ansible has to read it."""
     if len(sources.paths) != 1 or sources.vault_password_files or sources.ask_vault_password:
         return None
@@ -158,7 +158,7 @@ def read(sources: model.Sources) -> Plain | None:
         return None
     try:
         content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
-        return Plain(path, source.construct(content, _check))
+        return PlainInventory(path, source.construct(content, _check))
     except (_NotPlain, OSError, errors.ConfigError, yaml.YAMLError):
         return None
 

@@ -17,7 +17,7 @@ OUTSIDE = "kubeforge.io/outside-cloud"
 LABELS = {OUTSIDE: "true", "node.kubernetes.io/exclude-from-external-load-balancers": "true"}
 
 
-def is_own(machine: model.Machine) -> bool:
+def is_outside_cloud(machine: model.Machine) -> bool:
     return OUTSIDE in machine.labels
 
 
@@ -30,7 +30,7 @@ def provider_id(cluster: str, name: str) -> str:
     return f"kubeforge://{cluster}/{name}"
 
 
-def is_taken(settings: cloud.CloudSettings, name: str) -> bool:
+def is_reserved_name(settings: cloud.CloudSettings, name: str) -> bool:
     """Return whether the name is reserved for provisioned machines."""
     pools = (re.escape(pool.name) for pool in settings.pools)
     return re.fullmatch(rf"bastion|(cp|lb)\d+|({'|'.join(pools)})-\d+", name) is not None

@@ -87,7 +87,7 @@ def _inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) 
     resolve = resolve or functools.partial(resolve_name, version=settings.pod_cidr.first.version)
     counts = {pool.name: pool.count for pool in pool_sizes.pools(settings)}
     if clouds.is_cloud(settings):
-        inventory = _of_cloud(reader, path, settings, raw, resolve)
+        inventory = _cloud_inventory(reader, path, settings, raw, resolve)
     else:
         machines = tuple(reader.machine(name, resolve) for name in reader.machines)
         inventory = model.Inventory(path=path, settings=settings, machines=machines, others=reader.others)
@@ -135,7 +135,7 @@ def open_reader(sources: model.Sources) -> Reader:
             )
     from kubeforge.inventory import ansible_reader as reading
 
-    return Reader(reading.Reading(sources))
+    return Reader(reading.AnsibleInventory(sources))
 
 
 def _home(first: str) -> Path:
@@ -146,7 +146,7 @@ def _home(first: str) -> Path:
     return path / "inventory" if path.is_dir() else path
 
 
-def _of_cloud(
+def _cloud_inventory(
     reader: Reader,
     path: Path,
     settings: schema.ClusterSettings,
@@ -192,7 +192,7 @@ def _of_cloud(
 class Reader:
     """Extracts KubeForge's settings and machines from a parsed inventory, and collects errors."""
 
-    def __init__(self, reading: readings.Reading | fast_reader.Plain) -> None:
+    def __init__(self, reading: readings.AnsibleInventory | fast_reader.PlainInventory) -> None:
         self._reading = reading
         self.problems: list[str] = []
         self.hint = ""

@@ -71,7 +71,7 @@ def _free(
         reserved = settings.metal_load_balancer.ranges
     except ValueError:
         reserved = ()  # validation reports this error
-    room = families.room(settings.hosted.network, is_dual=settings.pod_cidr.second is not None)
+    room = families.address_count(settings.hosted.network, is_dual=settings.pod_cidr.second is not None)
     lowest, highest = 2, room - 2
     if settings.provider == "libvirt" and settings.libvirt.pool_addresses:
         allowed, start = settings.libvirt.pool_range(), int(settings.hosted.network.first[0])

@@ -47,7 +47,7 @@ def of(inventory: model.Inventory, machine: model.Machine) -> Member:
         port=machine.ssh_port,
         user=machine.ssh_user,
         size=machine.size,
-        own=hybrid.is_own(machine),
+        own=hybrid.is_outside_cloud(machine),
     )
 
 
@@ -104,7 +104,7 @@ def leave(state: states.ClusterState, names: Collection[str]) -> None:
 
 def machine(member: Member, inventory: model.Inventory) -> model.Machine:
     """Return a member as a machine, with the key, jump host and password of a similar remaining one."""
-    alike = [one for one in inventory.machines if hybrid.is_own(one) is member.own]
+    alike = [one for one in inventory.machines if hybrid.is_outside_cloud(one) is member.own]
     same = [one for one in alike if set(one.groups) & set(member.groups)]
     neighbour = next(iter(same or alike), None)
     variables = dict(neighbour.variables) if neighbour else {}

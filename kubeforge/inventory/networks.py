@@ -23,7 +23,7 @@ def place(machine: model.Machine) -> tuple[str, ...]:
 def problems(inventory: model.Inventory) -> Found:
     yield from _overlaps(inventory.settings)
     yield from _sizes(inventory.settings)
-    yield from _two_families(inventory.settings)
+    yield from _dual_stack(inventory.settings)
     yield from _machines(inventory)
     yield from _pod_space(inventory)
 
@@ -56,7 +56,7 @@ def _sizes(settings: schema.ClusterSettings) -> Found:
             yield (*_SETTINGS, "service_cidr"), text
 
 
-def _two_families(settings: schema.ClusterSettings) -> Found:
+def _dual_stack(settings: schema.ClusterSettings) -> Found:
     pods, services = settings.pod_cidr, settings.service_cidr
     if pods.versions != services.versions:
         yield (
@@ -133,7 +133,9 @@ def _machines(inventory: model.Inventory) -> Found:
         if settings.is_hosted and (text := _outside(settings, machine.address)):
             yield place(machine), f"{machine.address} is not {text}; give the machine an address from it"
         let_in = settings.cloud.access.nodes_from
-        if hybrid.is_own(machine) and not any(ipaddress.ip_address(machine.address) in one for one in let_in):
+        if hybrid.is_outside_cloud(machine) and not any(
+            ipaddress.ip_address(machine.address) in one for one in let_in
+        ):
             yield (
                 place(machine),
                 (
@@ -151,7 +153,7 @@ def _outside(settings: schema.ClusterSettings, text: str) -> str:
     network, address = settings.hosted.network, ipaddress.ip_address(text)
     if address not in network:
         return f"in {settings.provider}.network {network}"
-    room = families.room(network, is_dual=settings.pod_cidr.second is not None)
+    room = families.address_count(network, is_dual=settings.pod_cidr.second is not None)
     last = network.first[room - 2]
     if int(address) <= int(last):
         return ""

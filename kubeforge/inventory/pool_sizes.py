@@ -17,7 +17,7 @@ from kubeforge.state import local as states
 Pool = TypeVar("Pool", cloud.NodePool, machines.LocalPool)
 
 
-class Scaled(msgspec.Struct, frozen=True, kw_only=True):
+class PoolSize(msgspec.Struct, frozen=True, kw_only=True):
     """A pool's autoscaled size. `asked` is the inventory's count, and `without` lists removed machines."""
 
     asked: int
@@ -25,7 +25,7 @@ class Scaled(msgspec.Struct, frozen=True, kw_only=True):
     without: tuple[str, ...] = ()
 
 
-Notes = Mapping[str, Scaled]
+Notes = Mapping[str, PoolSize]
 """By the pool's name."""
 
 
@@ -35,7 +35,7 @@ def read(state: states.ClusterState) -> Notes:
     Raises: errors.StateError if the file is damaged.
     """
     try:
-        return msgspec.json.decode(state.pools.read_bytes(), type=dict[str, Scaled])
+        return msgspec.json.decode(state.pools.read_bytes(), type=dict[str, PoolSize])
     except FileNotFoundError:
         return {}
     except msgspec.DecodeError as error:
@@ -79,7 +79,7 @@ def _scaled(pool: Pool, notes: Notes) -> Pool:
     return msgspec.structs.replace(pool, count=count, without=without)
 
 
-def _size(pool: cloud.NodePool | machines.LocalPool, note: Scaled) -> tuple[int, tuple[str, ...]]:
+def _size(pool: cloud.NodePool | machines.LocalPool, note: PoolSize) -> tuple[int, tuple[str, ...]]:
     count = note.count if note.asked == pool.count else pool.count
     if pool.max is not None:
         count = min(count, pool.max)

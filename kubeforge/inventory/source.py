@@ -59,17 +59,17 @@ def read(path: Path) -> Document:
     try:
         loader = _Loader(content)
     except yaml.YAMLError as error:  # characters that YAML forbids
-        raise fault(path, content, error) from error
+        raise syntax_error(path, content, error) from error
     try:
         node = loader.get_single_node()
         problems: list[str] = []
         if node is not None:
-            _note_lines(loader, node, (), document, problems)
+            _record_lines(loader, node, (), document, problems)
             if problems:
                 raise errors.ConfigError(problems)
             document.value = loader.construct_document(node)
     except yaml.YAMLError as error:
-        raise fault(path, content, error) from error
+        raise syntax_error(path, content, error) from error
     finally:
         loader.dispose()
     return document
@@ -87,7 +87,7 @@ def read_all(path: Path) -> list[Any]:
     try:
         return list(yaml.load_all(content, Loader=_Loader))
     except yaml.YAMLError as error:
-        raise fault(path, content, error) from error
+        raise syntax_error(path, content, error) from error
 
 
 def construct(content: str, check: Callable[[yaml.Node], None]) -> Any:
@@ -106,7 +106,7 @@ def construct(content: str, check: Callable[[yaml.Node], None]) -> Any:
         loader.dispose()
 
 
-def fault(path: Path, content: str, error: yaml.YAMLError) -> errors.ConfigError:
+def syntax_error(path: Path, content: str, error: yaml.YAMLError) -> errors.ConfigError:
     """Build the error for invalid YAML, with its location and cause."""
     mark = getattr(error, "problem_mark", None)
     reason = getattr(error, "problem", None) or str(error) or "cannot be parsed"
@@ -122,7 +122,7 @@ def fault(path: Path, content: str, error: yaml.YAMLError) -> errors.ConfigError
     return errors.ConfigError([f"{path}:{mark.line + 1}: not valid YAML: {reason}"])
 
 
-def _note_lines(
+def _record_lines(
     loader: _Loader, node: yaml.Node, keys: tuple[str, ...], document: Document, problems: list[str]
 ) -> None:
     if not isinstance(node, yaml.MappingNode):
@@ -138,4 +138,4 @@ def _note_lines(
             problems.append(f"{document.shown}:{line}: {'.'.join(here)}: duplicate key; remove one")
         seen.add(key)
         document.lines[here] = line
-        _note_lines(loader, value_node, here, document, problems)
+        _record_lines(loader, value_node, here, document, problems)

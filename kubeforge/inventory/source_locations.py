@@ -18,7 +18,7 @@ Keys = tuple[str, ...]
 SETTINGS = ("all", "vars", "kubeforge")
 
 
-class Places:
+class SourceLocations:
     """Locates keys in the inventory `files`, using positions recorded while they were read."""
 
     def __init__(self, files: Sequence[Path], expand: Callable[[str], Collection[str]]) -> None:

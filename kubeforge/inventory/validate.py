@@ -225,7 +225,9 @@ def _names(inventory: model.Inventory) -> Found:
                     "ending with a letter or digit"
                 ),
             )
-        if hybrid.is_own(machine) and hybrid.is_taken(inventory.settings.cloud, machine.name):
+        if hybrid.is_outside_cloud(machine) and hybrid.is_reserved_name(
+            inventory.settings.cloud, machine.name
+        ):
             provider = inventory.settings.provider
             yield (
                 place,

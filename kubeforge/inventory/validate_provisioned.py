@@ -17,7 +17,7 @@ Found = Iterator[tuple[tuple[str, ...], str]]
 
 def in_cloud(settings: schema.ClusterSettings, where: decode.Where) -> list[str]:
     """Return every error in the cloud settings."""
-    checks = (_cloud, _cloud_own, _cloud_pools, _cloud_network, _cloud_access, _cloud_dns)
+    checks = (_cloud, _provider_specific, _cloud_pools, _cloud_network, _cloud_access, _cloud_dns)
     return [f"{where(path)}: {text}" for check in checks for path, text in check(settings)]
 
 
@@ -63,7 +63,7 @@ def _cloud(settings: schema.ClusterSettings) -> Found:
         )
 
 
-def _cloud_own(settings: schema.ClusterSettings) -> Found:
+def _provider_specific(settings: schema.ClusterSettings) -> Found:
     """Run the provider-specific checks."""
     known = providers.CLOUDS[settings.provider]
     try:

@@ -21,7 +21,7 @@ from kubeforge.operations.backup import locations, quorum
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import changes
 from kubeforge.stages.addons import report
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
 from kubeforge.stages.verify import stage as verify
@@ -47,7 +47,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     inventory: model.Inventory
-    machines: dict[str, machine_status.Services]
+    machines: dict[str, machine_status.MachineStatus]
     api: FromApi
     etcd: tuple[str, ...]
     notes: tuple[str, ...]
@@ -71,14 +71,14 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 def collect(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> Status:
     """Ask all machines and the API server. What does not respond is part of the result, not an error."""
-    reached = provisioning.reached(inventory, state)
+    reached = provisioning.with_connections(inventory, state)
     with futures.ThreadPoolExecutor(max_workers=min(_CONNECTIONS, len(reached.machines))) as pool:
         answers = pool.map(lambda machine: machine_status.read(reached, machine, state), reached.machines)
         found = {machine.name: answer for machine, answer in zip(reached.machines, answers, strict=True)}
     try:
         api = asyncio.run(_ask(inventory, state, now))
     except rest.Unavailable as error:
-        api = FromApi(problem=f"is unavailable: {addons.reason(error)}")
+        api = FromApi(problem=f"is unavailable: {builtin_objects.reason(error)}")
     except api_errors.StatusError as error:
         api = FromApi(problem=f"returns an error: {error.message}")
     differences = list(changes.differences(inventory, members.read(state), (node.name for node in api.nodes)))
@@ -96,7 +96,7 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
 
 
 async def _ask(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> FromApi:
-    async with addons.client(state) as api:
+    async with builtin_objects.client(state) as api:
         credentials = await users.credentials(api, now)
         rows = await report.rows(api, inventory)
         return FromApi(await verify.nodes_now(api), credentials, await backups.last(api), rows)
@@ -152,7 +152,7 @@ def document(status: Status) -> dict[str, Any]:
 
 
 def _machine(
-    machine: model.Machine, found: machine_status.Services, node: verify.NodeInfo | None
+    machine: model.Machine, found: machine_status.MachineStatus, node: verify.NodeInfo | None
 ) -> dict[str, Any]:
     return {
         "name": machine.name,

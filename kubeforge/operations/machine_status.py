@@ -34,20 +34,20 @@ _SESSIONS = (
 """Prints the BGP peers that a node has no session with."""
 
 
-class Services(msgspec.Struct, frozen=True):
+class MachineStatus(msgspec.Struct, frozen=True):
     """A machine's status. `problem` says why it could not be read."""
 
     problem: str = ""
     down: tuple[str, ...] = ()
     count: int = 0
     release: str = ""
-    endings: tuple[expiry.Ending, ...] = ()
+    endings: tuple[expiry.Expiry, ...] = ()
     etcd: quorum.Report | None = None
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
 
 
-def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Services:
+def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
     """Read a machine's status over SSH."""
     roles = checks.roles_of(inventory, machine)
     units = [unit for role in roles for unit in _SERVICES[role]]
@@ -74,10 +74,10 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         with ssh.connect(machine, state.known_hosts) as client:
             lines = machines.as_root(client, machine, script).splitlines()
     except ssh.Unreachable as error:
-        return Services(problem=error.cause)
+        return MachineStatus(problem=error.cause)
     down = tuple(unit for unit, one in zip(units, lines, strict=False) if one != "active")
     told = lines[len(units)] if len(lines) > len(units) else ""
-    return Services(
+    return MachineStatus(
         down=(*down, *(f"BGP to {peer}" for peer in sessions_down(lines))),
         count=len(units) - len(down),
         release=identity.release(told),

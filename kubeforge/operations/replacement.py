@@ -33,7 +33,7 @@ def run(
         times.update(dict(outcome.times))
         if outcome.verify is None or not clouds.is_cloud(inventory.settings):
             break
-        if clouds.note_joined(state) and context.held:
+        if clouds.mark_joined(state) and context.held:
             context.held.publish(inventory.settings.name, new=False)
         names = clouds.replaced(inventory, state)
         if not names or not left:

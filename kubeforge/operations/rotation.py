@@ -84,7 +84,7 @@ async def renew_token_secrets(api: rest.Client) -> int:
     return len(found)
 
 
-async def forget_authority(api: rest.Client, path: str, old: Sequence[x509.Certificate]) -> None:
+async def distrust_ca(api: rest.Client, path: str, old: Sequence[x509.Certificate]) -> None:
     """Remove an old CA from the extension API servers' trust, because API servers only ever add CAs.
 
     Raises: api_errors.StatusError, rest.Unavailable.
@@ -135,11 +135,11 @@ def renew_kubelets(
     deadline = time.monotonic() + DEADLINE
     waiting, said = inventory.cluster, ("",) * len(inventory.cluster)
     while True:
-        found = _on_all(waiting, lambda one: preflight.ask(one, state.known_hosts))
+        found = _on_all(waiting, lambda one: preflight.gather_facts(one, state.known_hosts))
         left = [
             (one, text)
             for one, fact, text in zip(waiting, found, said, strict=True)
-            if not kubelets.are_known(fact, authority, now)
+            if not kubelets.are_signed_by(fact, authority, now)
         ]
         if not left:
             return

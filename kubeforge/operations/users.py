@@ -71,7 +71,7 @@ async def credentials(api: rest.Client, now: datetime.datetime) -> tuple[Credent
     return tuple(sorted((one for one in every if one.expires > now), key=lambda one: (one.user, one.expires)))
 
 
-async def make(
+async def issue(
     inventory: model.Inventory,
     state: states.ClusterState,
     user: str,

@@ -7,7 +7,7 @@ from pathlib import Path
 _DMI = Path("/sys/class/dmi/id")
 
 
-class Missing(Exception):
+class MissingCredentials(Exception):
     """Cloud credentials are missing or misconfigured. `hint` says what to do."""
 
     def __init__(self, problem: str, *, hint: str) -> None:

@@ -49,7 +49,7 @@ class Output(msgspec.Struct, frozen=True):
     stderr: str
 
 
-class _NoteKey(paramiko.MissingHostKeyPolicy):
+class _TrustOnFirstUse(paramiko.MissingHostKeyPolicy):
     """Trust on first use, kept in one file that several threads write."""
 
     def __init__(self, file: Path) -> None:
@@ -75,7 +75,7 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
     with _saving:
         if known_hosts.exists():
             client.load_host_keys(str(known_hosts))
-    client.set_missing_host_key_policy(_NoteKey(known_hosts))
+    client.set_missing_host_key_policy(_TrustOnFirstUse(known_hosts))
     try:
         host, port, user, keys, channel = _route(machine)
     except (OSError, UnicodeDecodeError, ValueError, paramiko.SSHException) as error:

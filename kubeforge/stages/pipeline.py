@@ -24,12 +24,12 @@ from kubeforge.operations.membership import changes, lost_volumes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import changes as rollouts
 from kubeforge.operations.upgrade import etcd, nodes, os_updates, software, upgrade
-from kubeforge.stages.addons import sources as extension_sources
-from kubeforge.stages.addons import stage as extensions
+from kubeforge.stages.addons import sources as addon_sources
+from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhooks
 from kubeforge.stages.addons.webhooks import Webhook
 from kubeforge.stages.builtin_objects import drain
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import scheduler_plugins, wheels
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, backups
@@ -75,14 +75,14 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     pki: pki.Result | None = None
     bundles: dict[str, bundle.Bundle] = {}
     converge: converge.Result | None = None
-    images: tuple[images.Sent, ...] = ()
-    addons: tuple[addons.Change, ...] = ()
+    images: tuple[images.PushResult, ...] = ()
+    addons: tuple[builtin_objects.Change, ...] = ()
     verify: verify.Result | None = None
-    sources: tuple[extension_sources.Addon, ...] = ()
+    sources: tuple[addon_sources.Addon, ...] = ()
     webhooks: tuple[Webhook, ...] = ()
     webhooks_removed: int = 0
     extended: bool = False
-    extensions: extensions.Result = extensions.Result()
+    extensions: addon_stage.Result = addon_stage.Result()
     times: tuple[tuple[str, float], ...] = ()
 
 
@@ -106,7 +106,7 @@ def _with(outcome: Outcome, **results: Any) -> Outcome:
 def read(context: Context, outcome: Outcome) -> Outcome:
     """Load the add-ons and locate the image archives before anything is changed."""
     archives.paths(outcome.inventory)
-    return _with(outcome, sources=extension_sources.read(outcome.inventory))
+    return _with(outcome, sources=addon_sources.read(outcome.inventory))
 
 
 def provision(context: Context, outcome: Outcome) -> Outcome:
@@ -130,7 +130,7 @@ def provision(context: Context, outcome: Outcome) -> Outcome:
     if new or remade:
         ansible.forget_connections(context.state)
     # Delete the Nodes of recreated machines, which would keep the old machine's identity.
-    drain.forget(context.state, [name for name in remade if name in before])
+    drain.delete_nodes(context.state, [name for name in remade if name in before])
     return _with(
         outcome,
         inventory=provisioning.complete(outcome.inventory, machines, context.state),
@@ -147,7 +147,7 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     found = preflight.run(outcome.inventory, context.state.known_hosts, context.reporter.step, own)
     told = next((fact.identity.cluster for fact in found.values() if fact.identity), None)
     identity.ensure(context.state, outcome.inventory.settings.name, context.now, told)
-    if waiting := kubelets.begin(outcome.inventory, found, context.state, context.now):
+    if waiting := kubelets.enable_verification(outcome.inventory, found, context.state, context.now):
         context.reporter.note(
             "warning: the API servers cannot verify the kubelet certificates of "
             f"{', '.join(waiting)} yet, so verification stays off; run kubeforge up once more"
@@ -175,12 +175,12 @@ def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
     return _with(outcome, webhooks_removed=len(removed))
 
 
-def depart(context: Context, outcome: Outcome) -> Outcome:
+def remove_members(context: Context, outcome: Outcome) -> Outcome:
     """Remove machines that were dropped from the inventory, or whose roles or address changed."""
     _leave(context, outcome, outcome.departing)
     # Machines that rejoin have been reset, so their facts are stale.
     again = {
-        member.name: preflight.ask(machine, context.state.known_hosts)
+        member.name: preflight.gather_facts(machine, context.state.known_hosts)
         for member in outcome.departing
         if (machine := outcome.inventory.machine(member.name))
     }
@@ -194,7 +194,9 @@ def _leave(context: Context, outcome: Outcome, leaving: tuple[members.Member, ..
         context.held.leave(*(member.name for member in leaving))
     staying = {machine.name for machine in outcome.inventory.machines}
     step = context.reporter.step
-    for note in membership.leave(outcome.inventory, context.state, leaving, step, rejoining=staying):
+    for note in membership.remove_machines(
+        outcome.inventory, context.state, leaving, step, rejoining=staying
+    ):
         context.reporter.note(f"warning: {note}")
 
 
@@ -202,7 +204,7 @@ def make_pki(context: Context, outcome: Outcome) -> Outcome:
     """Create and renew keys and certificates."""
     if context.state.is_new:
         states.write_atomic(context.state.unborn, "")
-    renewals.take_over(outcome.inventory, context.state, context.now)
+    renewals.import_renewed(outcome.inventory, context.state, context.now)
     joining = kubelets.joining(outcome.inventory, outcome.facts, context.state, context.now)
     result = pki.run(outcome.inventory, context.state, context.now, joining=joining)
     for warning in result.warnings:
@@ -256,11 +258,11 @@ def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
 def run_converge(context: Context, outcome: Outcome) -> Outcome:
     """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
     _publish(context, outcome)
-    _move_data(context, outcome)
+    _migrate_datastore(context, outcome)
     stop = threading.Event()
     token = outcome.pki.bootstrap_token if outcome.pki else ""
     with futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="addons") as pool:
-        early = pool.submit(addons.apply_early, outcome.inventory, context.state, token, stop)
+        early = pool.submit(builtin_objects.apply_early, outcome.inventory, context.state, token, stop)
         try:
             result = _roll_out(context, outcome)
         finally:
@@ -287,7 +289,7 @@ def _roll_out(context: Context, outcome: Outcome) -> converge.Result:
 def _publish(context: Context, outcome: Outcome) -> None:
     """Copy the state to the control plane before its keys are used, so they are never only local."""
     members.join(context.state, outcome.inventory)
-    backups.seal(outcome.inventory.settings, context.state)
+    backups.encrypt_keys(outcome.inventory.settings, context.state)
     if backups.lacks_keys(outcome.inventory.settings, context.state):
         context.reporter.note(
             "warning: scheduled backups do not contain the encryption key of Secrets; set a "
@@ -298,10 +300,10 @@ def _publish(context: Context, outcome: Outcome) -> None:
         context.held.publish(outcome.inventory.settings.name, new=True)
 
 
-def _move_data(context: Context, outcome: Outcome) -> None:
+def _migrate_datastore(context: Context, outcome: Outcome) -> None:
     """Migrate the control-plane machine from SQLite to etcd before other members join."""
     inventory, own = outcome.inventory, identity.own(context.state)
-    if not any(immutable_settings.moves(inventory, fact) for fact in outcome.facts.values()):
+    if not any(immutable_settings.migrates_to_etcd(inventory, fact) for fact in outcome.facts.values()):
         return
     before = tuple(
         machine for machine in inventory.machines if ownership.is_ours(outcome.facts[machine.name], own)
@@ -321,19 +323,19 @@ def update_packages(context: Context, outcome: Outcome) -> Outcome:
     return _with(outcome, updated=os_updates.run(outcome.inventory, context.state, context.reporter.step))
 
 
-def carry_images(context: Context, outcome: Outcome) -> Outcome:
+def load_images(context: Context, outcome: Outcome) -> Outcome:
     """Load the archives' images on the nodes that lack them."""
     return _with(outcome, images=archives.run(outcome.inventory, context.state, context.reporter.step))
 
 
-def apply_addons(context: Context, outcome: Outcome) -> Outcome:
+def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
     """Apply the built-in objects and label the nodes."""
     token = outcome.pki.bootstrap_token if outcome.pki else ""
-    changed = addons.run(outcome.inventory, context.state, token, context.reporter.step)
-    pki.joined(context.state)
-    if emptied := nodes.reopen(context.state):
+    changed = builtin_objects.run(outcome.inventory, context.state, token, context.reporter.step)
+    pki.remove_bootstrap_token(context.state)
+    if emptied := nodes.uncordon_drained(context.state):
         context.reporter.note(f"uncordoned after a failed run: {', '.join(emptied)}")
-    extended = extensions.is_noted(context.state)
+    extended = addon_stage.has_records(context.state)
     return _with(outcome, addons=(*outcome.addons, *changed), extended=extended)
 
 
@@ -369,21 +371,21 @@ def _delete(context: Context, inventory: model.Inventory, leaving: Sequence[str]
         provider.retire(context.reporter.step)
     except interface.ProvisionError as error:
         raise provisioning.failed(error) from error
-    drain.forget(context.state, leaving)
+    drain.delete_nodes(context.state, leaving)
     members.leave(context.state, leaving)
 
 
-def extend(context: Context, outcome: Outcome) -> Outcome:
+def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:
     """Reconcile the configured add-ons."""
-    result = extensions.run(outcome.sources, context.state, context.reporter.step)
+    result = addon_stage.run(outcome.sources, context.state, context.reporter.step)
     for note in result.notes:
         context.reporter.note(f"warning: {note}")
     return _with(outcome, extensions=result)
 
 
-def _has_extensions(outcome: Outcome, *, first: bool) -> bool:
+def _has_addons(outcome: Outcome, *, first: bool) -> bool:
     """Return whether add-ons are due at this point. They go `first` if they provide networking."""
-    comes_first = network_plugins.comes_by_addon(outcome.inventory.settings)
+    comes_first = network_plugins.needs_addons(outcome.inventory.settings)
     return comes_first == first and bool(outcome.sources or outcome.extended)
 
 
@@ -408,7 +410,7 @@ STAGES = (
     Stage("webhooks", clear_webhooks, lambda o: f"{o.webhooks_removed} removed", lambda o: bool(o.webhooks)),
     Stage(
         "leave",
-        depart,
+        remove_members,
         lambda o: ", ".join(member.name for member in o.departing),
         needed=lambda o: bool(o.departing),
     ),
@@ -435,11 +437,11 @@ STAGES = (
     ),
     Stage(
         "images",
-        carry_images,
+        load_images,
         lambda o: f"{_count(sum(len(one.images) for one in o.images), 'image')} sent",
         needed=lambda o: bool(o.inventory.settings.images.archives),
     ),
-    Stage("addons", apply_addons, lambda o: f"{_count(len(o.addons), 'object')} changed"),
+    Stage("addons", apply_builtin_objects, lambda o: f"{_count(len(o.addons), 'object')} changed"),
     Stage(
         "packages",
         update_packages,
@@ -448,9 +450,9 @@ STAGES = (
     ),
     Stage(
         "network",
-        extend,
+        reconcile_addons,
         lambda o: f"add-ons: {_count(len(o.extensions.changes), 'object')} changed",
-        needed=lambda o: _has_extensions(o, first=True),
+        needed=lambda o: _has_addons(o, first=True),
     ),
     Stage("verify", run_verify, lambda o: "; ".join(o.verify.checks) if o.verify else ""),
     Stage(
@@ -461,9 +463,9 @@ STAGES = (
     ),
     Stage(
         "extensions",
-        extend,
+        reconcile_addons,
         lambda o: f"{_count(len(o.extensions.changes), 'object')} changed",
-        needed=lambda o: _has_extensions(o, first=False),
+        needed=lambda o: _has_addons(o, first=False),
     ),
 )
 

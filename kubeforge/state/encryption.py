@@ -42,11 +42,11 @@ def passphrase(environment: Mapping[str, str] = os.environ) -> str:
     return text
 
 
-def is_sealed(data: bytes) -> bool:
+def is_encrypted(data: bytes) -> bool:
     return data.startswith(_HEADER)
 
 
-def seal(data: bytes, passphrase: str) -> bytes:
+def encrypt(data: bytes, passphrase: str) -> bytes:
     """Encrypt data as an Ansible vault.
 
     Raises: errors.StateError without a passphrase.
@@ -56,14 +56,14 @@ def seal(data: bytes, passphrase: str) -> bytes:
     return bytes(_vault(passphrase).encrypt(data, vault.VaultSecret(passphrase.encode())))
 
 
-def unseal(data: bytes, passphrase: str) -> bytes:
+def decrypt(data: bytes, passphrase: str) -> bytes:
     """Decrypt an Ansible vault.
 
     Raises: errors.StateError if the passphrase is wrong or `data` is not a vault.
     """
     from ansible.errors import AnsibleError
 
-    if not is_sealed(data):
+    if not is_encrypted(data):
         raise errors.StateError("the data is not encrypted: it has no Ansible vault header")
     try:
         return bytes(_vault(passphrase).decrypt(data))

@@ -47,14 +47,14 @@ def release(text: str) -> str:
         return ""
 
 
-class Own(msgspec.Struct, frozen=True):
+class Fingerprint(msgspec.Struct, frozen=True):
     """Identifies this cluster's machines: by its ID, or older ones by CA certificate checksums."""
 
     id: str = ""
     authorities: frozenset[str] = frozenset()
 
 
-NOBODY = Own()
+NOBODY = Fingerprint()
 """Matches no machine, for a cluster that has none yet."""
 
 
@@ -85,10 +85,10 @@ def has_portable_containers(state: states.ClusterState) -> bool:
     return cluster is None or cluster.portable_containers
 
 
-def own(state: states.ClusterState) -> Own:
+def own(state: states.ClusterState) -> Fingerprint:
     cluster = read(state)
     certificates = [path for path in (state.pki / "ca.crt", state.pki / "etcd/ca.crt") if path.exists()]
-    return Own(
+    return Fingerprint(
         id=cluster.id if cluster else "",
         authorities=frozenset(hashlib.sha256(path.read_bytes()).hexdigest() for path in certificates),
     )

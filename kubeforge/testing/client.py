@@ -15,7 +15,7 @@ _AGENT = "kubeforge-testing"
 _JSON = "application/json"
 
 
-class Refused(Exception):
+class ApiError(Exception):
     """An error response, with its status `code` and message."""
 
     def __init__(self, code: int, message: str) -> None:
@@ -36,7 +36,7 @@ class Client:
     ) -> Any:
         """Send a request and return the decoded response.
 
-        Raises: Refused, OSError.
+        Raises: ApiError, OSError.
         """
         headers = {"User-Agent": _AGENT, "Accept": accept}
         if body is not None:
@@ -51,7 +51,7 @@ class Client:
         text = answer.read()
         told = json.loads(text) if text.startswith(b"{") else {"message": text.decode(errors="replace")}
         if answer.status >= 300:
-            raise Refused(answer.status, str(told.get("message")))
+            raise ApiError(answer.status, str(told.get("message")))
         return told
 
     def _send(
@@ -68,15 +68,15 @@ class Client:
     def merge(self, path: str, patch: object) -> Any:
         """Apply a JSON merge patch.
 
-        Raises: Refused, OSError.
+        Raises: ApiError, OSError.
         """
         return self("PATCH", path, patch, content="application/merge-patch+json")
 
     def has(self, path: str) -> Any:
-        """The object, or None. Raises: Refused, OSError."""
+        """The object, or None. Raises: ApiError, OSError."""
         try:
             return self("GET", path)
-        except Refused as error:
+        except ApiError as error:
             if error.code != 404:
                 raise
             return None

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from kubeforge.testing.client import Client, Refused
+from kubeforge.testing.client import ApiError, Client
 
 _DOOR = "/debug/faults/"
 _STATE = "simulation.kubeforge.io/state"
 _UNDERSCORE = re.compile("_([a-z])")
 
 
-class Order:
+class FaultRule:
     """An active fault injection rule."""
 
     def __init__(self, client: Client, name: str) -> None:
@@ -28,12 +28,12 @@ class Order:
         """Remove the rule. Repeated calls do nothing."""
         try:
             self._client("DELETE", _DOOR + self._name)
-        except Refused as error:
+        except ApiError as error:
             if error.code != 404:
                 raise
 
 
-class Accidents:
+class FaultInjector:
     """Injects faults into the requests of `user` for one test.
 
     The name `test` seeds the random choices, so a test gets the same faults on every run.
@@ -44,10 +44,10 @@ class Accidents:
         self._prefix = prefix
         self._seed = int.from_bytes(test.encode()[-64:], "big") % (1 << 31)
         self._user = user
-        self._orders: list[Order] = []
+        self._orders: list[FaultRule] = []
         self._lost: list[str] = []
 
-    def __call__(self, *, seed: int | None = None, **rule: Any) -> Order:
+    def __call__(self, *, seed: int | None = None, **rule: Any) -> FaultRule:
         """Add a fault rule until the test ends. Its fields are in snake case.
 
         For example: `kube_faults(refuse=429, retry_after=2, verbs=["update"], count=3)`.
@@ -64,9 +64,9 @@ class Accidents:
         }
         try:
             self._client("PUT", _DOOR + name, document)
-        except Refused as error:
+        except ApiError as error:
             raise ValueError(str(error).removeprefix(f"{name}: ")) from None
-        order = Order(self._client, name)
+        order = FaultRule(self._client, name)
         self._orders.append(order)
         return order
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kubeforge.testing import removal
-from kubeforge.testing.client import Client, Refused
+from kubeforge.testing.client import ApiError, Client
 
 NAMESPACE = "kubeforge-tests"
 _WRITES = ["create", "update", "patch", "delete", "deletecollection"]
@@ -90,7 +90,7 @@ class Journal:
     def put_back(self) -> None:
         """Undo the writes since `begin`, in reverse order.
 
-        Raises: Refused, OSError, TimeoutError.
+        Raises: ApiError, OSError, TimeoutError.
         """
         made: dict[Touched, None] = {}
         changed: dict[Touched, Any] = {}
@@ -113,7 +113,7 @@ class Journal:
                 try:
                     self._restore(one, before)
                     break
-                except Refused as error:  # controllers write it too
+                except ApiError as error:  # controllers write it too
                     if error.code != 409 or not left:
                         raise
 

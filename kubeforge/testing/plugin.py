@@ -12,7 +12,7 @@ import pytest
 
 if TYPE_CHECKING:
     from kubeforge.dev.launch import Options
-    from kubeforge.testing.fault_injection import Accidents
+    from kubeforge.testing.fault_injection import FaultInjector
     from kubeforge.testing.session import Session
 
 #: Official clients look at KUBECONFIG when they are imported, and never again.
@@ -73,13 +73,13 @@ def kubeconfig(
 @pytest.fixture
 def kube_faults(
     kube_cluster: Session, kube_namespace: str, request: pytest.FixtureRequest
-) -> Iterator[Accidents]:
+) -> Iterator[FaultInjector]:
     """Injects faults into this test's requests: `kube_faults(refuse=429, count=3)`."""
     with kube_cluster.accidents(kube_namespace, request.node.nodeid) as ordered:
         yield ordered
 
 
 @pytest.fixture
-def kube_accidents(kube_faults: Accidents) -> Accidents:
+def kube_accidents(kube_faults: FaultInjector) -> FaultInjector:
     """An older name for `kube_faults`."""
     return kube_faults

@@ -7,7 +7,7 @@ import re
 import threading
 import time
 
-from kubeforge.testing.client import Client, Refused
+from kubeforge.testing.client import ApiError, Client
 
 #: Deleting a namespace takes dozens of requests, so it waits until no test has started or finished for this
 #: many seconds.
@@ -22,11 +22,11 @@ _SERVED = re.compile(r"^(orphan|foregroundDeletion|([\w.-]+\.)?(k8s|kubernetes)\
 def remove(client: Client, path: str) -> None:
     """Delete an object and remove all finalizers except those of built-in controllers.
 
-    Raises: Refused, OSError.
+    Raises: ApiError, OSError.
     """
     try:
         left = client("DELETE", path, _AT_ONCE)
-    except Refused as error:
+    except ApiError as error:
         if error.code != 404:
             raise
         return
@@ -35,7 +35,7 @@ def remove(client: Client, path: str) -> None:
     if served != finalizers:
         try:
             client.merge(path, {"metadata": {"finalizers": served}})
-        except Refused as error:
+        except ApiError as error:
             if error.code != 404:  # already deleted
                 raise
 
@@ -43,7 +43,7 @@ def remove(client: Client, path: str) -> None:
 def wait_gone(client: Client, path: str) -> None:
     """Wait until an object no longer exists.
 
-    Raises: Refused, OSError, TimeoutError.
+    Raises: ApiError, OSError, TimeoutError.
     """
     deadline = time.monotonic() + _GONE
     while client.has(path) is not None:
@@ -82,5 +82,5 @@ class Namespaces:
             except queue.Empty:
                 try:
                     remove(self._client, f"/api/v1/namespaces/{waiting.pop()}")
-                except (Refused, OSError):
+                except (ApiError, OSError):
                     return  # the cluster has stopped, which the tests report

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge.testing import fault_injection as accidents
-from kubeforge.testing.client import Client, Refused
+from kubeforge.testing.client import ApiError, Client
 from kubeforge.testing.journal import NAMESPACE, Journal
 from kubeforge.testing.removal import Namespaces
 from kubeforge.testing.shared import Cluster
@@ -56,7 +56,7 @@ class Session:
     def _make(self, collection: str, name: str, **more: Any) -> None:
         try:
             self._client("POST", collection, {"metadata": {"name": name}, **more})
-        except Refused as error:
+        except ApiError as error:
             if error.code != 409:  # already exists
                 raise
 
@@ -93,7 +93,7 @@ class Session:
     @contextlib.contextmanager
     def accidents(self, namespace: str, test: str) -> Any:
         """Yield a test's fault injector, and cancel its faults afterwards."""
-        ordered = accidents.Accidents(self._client, namespace, test, self.user)
+        ordered = accidents.FaultInjector(self._client, namespace, test, self.user)
         try:
             yield ordered
         finally:

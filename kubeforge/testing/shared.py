@@ -39,9 +39,9 @@ def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
     running: launch.Running | None = None
     users = os.open(folder / "users", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        with _alone(folder):
+        with _exclusive_lock(folder):
             fcntl.flock(users, fcntl.LOCK_SH)  # waits for a cluster that is shutting down
-            cluster = _found(ready)
+            cluster = _running_cluster(ready)
             if cluster is None:
                 running, cluster = _start(folder, options)
                 ready.write_bytes(msgspec.json.encode(cluster))
@@ -55,13 +55,13 @@ def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
-def _alone(folder: Path) -> Iterator[None]:
+def _exclusive_lock(folder: Path) -> Iterator[None]:
     with (folder / "lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
-def _found(ready: Path) -> Cluster | None:
+def _running_cluster(ready: Path) -> Cluster | None:
     """The cluster that runs; None when there is none, or its starter has died."""
     try:
         cluster = msgspec.json.decode(ready.read_bytes(), type=Cluster)

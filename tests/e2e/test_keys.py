@@ -41,11 +41,11 @@ def test_machines_renew_by_themselves_and_up_takes_it_over(cluster: Cluster) -> 
     assert eventually(lambda: cluster.try_kubectl("get", "--raw", "/readyz").stdout, what="the API") == "ok"
 
     state = states.ClusterState(cluster.state)
-    inventory = provisioning.reached(load.load(cluster.inventory), state)
+    inventory = provisioning.with_connections(load.load(cluster.inventory), state)
     # Just before the new ones are due, all that were there before are.
     new = x509.load_pem_x509_certificate(cluster.on("cp1", "cat", paths["cp1"]).encode())
     before_due = inventory.settings.pki.renew_before + datetime.timedelta(seconds=1)
-    renewals.take_over(inventory, state, new.not_valid_after_utc - before_due)
+    renewals.import_renewed(inventory, state, new.not_valid_after_utc - before_due)
     told = cluster.kubeforge("plan", seconds=300).stdout
     assert "pki/" not in told and ".conf" not in told, told
 

@@ -18,7 +18,7 @@ import yaml
 
 from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.bundle import wheels
 from kubeforge.stages.converge import variables
@@ -80,7 +80,7 @@ def main() -> None:
         create(inventory, folder, target)
     elif verb == "join":
         token = pki.run(inventory, folder, datetime.datetime.now(datetime.UTC)).bootstrap_token
-        addons.apply_early(inventory, folder, token, threading.Event())
+        builtin_objects.apply_early(inventory, folder, token, threading.Event())
     else:
         provider_of(inventory, folder).destroy(say)
         egress("release", path)

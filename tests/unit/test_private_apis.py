@@ -72,7 +72,7 @@ def test_openssl_is_found_behind_a_context():
 
 
 def test_the_object_behind_a_tls_connection_reads_writes_and_has_the_chain():
-    certificate, key = client_verification._stranger()
+    certificate, key = client_verification._untrusted_certificate()
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls_chain.load(server, key + certificate.encode())
     client.check_hostname, client.verify_mode, client.sslobject_class = False, ssl.CERT_NONE, tls._Direct

@@ -178,7 +178,7 @@ def go_plain(value: Any) -> str:
     if value is None:
         return "<nil>"
     if isinstance(value, float):
-        return go_numbers.shown(value)
+        return go_numbers.format_float(value)
     return value if isinstance(value, str) else _encode(value).decode()
 
 

@@ -20,8 +20,8 @@ _INLINE_COST: Final = 20_000
 async def evaluate(
     user: str,
     run: Callable[[], T],
-    answers: authz.Answers,
-    authorize: Callable[[authz.Check], Awaitable[authz.Answer]],
+    answers: authz.CheckCache,
+    authorize: Callable[[authz.Check], Awaitable[authz.CheckResult]],
 ) -> T:
     """Calls `run` until the authorizer has answered all its questions, in a worker if it is expensive."""
     # CEL is loaded when the first policy or match condition needs it.
@@ -35,9 +35,9 @@ async def evaluate(
                 with program.quota(_INLINE_COST):
                     return run()
 
-            return await authz.answering(inline, answers, authorize)
+            return await authz.run_with_checks(inline, answers, authorize)
     while True:
         try:
             return await budget.offload(user, run)
-        except authz.Unanswered as question:
+        except authz.CheckPending as question:
             answers.known[question.check] = await authorize(question.check)

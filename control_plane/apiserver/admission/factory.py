@@ -56,7 +56,7 @@ class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
     default_unreachable_toleration_seconds: int = 300
 
 
-class Parts(msgspec.Struct, frozen=True):
+class PluginDependencies(msgspec.Struct, frozen=True):
     """The dependencies that admission plugins are built from."""
 
     objects: objects.Objects
@@ -65,7 +65,7 @@ class Parts(msgspec.Struct, frozen=True):
     options: AdmissionOptions
     versions: matching.Versions
     services: ServiceResolver
-    folders: manifests.Folders
+    folders: manifests.ManifestDirectories
     configurations: Mapping[str, Object] = {}
     find_kind: owner_references.FindKind = scheme.for_kind
 
@@ -74,7 +74,7 @@ class Parts(msgspec.Struct, frozen=True):
         return self.configurations.get(name)
 
 
-Builder = Callable[[Parts], plugin.Plugin]
+Builder = Callable[[PluginDependencies], plugin.Plugin]
 
 #: All plugins in the order in which they run.
 PLUGINS: Mapping[str, Builder] = {
@@ -238,7 +238,7 @@ def build_admission(
     authorizer: Authorization,
     versions: matching.Versions,
     services: ServiceResolver,
-    folders: manifests.Folders,
+    folders: manifests.ManifestDirectories,
     clock: Clock | None = None,
     find_kind: owner_references.FindKind = scheme.for_kind,
 ) -> chain.Chain:
@@ -247,7 +247,7 @@ def build_admission(
     Raises: ValueError for an invalid plugin name, UsageError for an invalid file.
     """
     configurations = configuration.load(options.admission_control_config_file, {*PLUGINS, *UNSUPPORTED})
-    parts = Parts(
+    parts = PluginDependencies(
         objects.Objects(store),
         authorizer,
         clock or RealClock(),

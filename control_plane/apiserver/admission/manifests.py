@@ -77,14 +77,14 @@ KINDS: Mapping[str, Mapping[str, Callable[[Object], None]]] = {
 }
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class LoadedManifests(msgspec.Struct, frozen=True):
     """The objects of a manifest directory and the digest of its files, which is empty without files."""
 
     objects: Found
     digest: str
 
 
-def load(folder: str, plugin: str, check: Check) -> Loaded:
+def load(folder: str, plugin: str, check: Check) -> LoadedManifests:
     """Loads the manifests in a directory, without descending into subdirectories.
 
     Raises: UsageError for an unreadable file or the first invalid document.
@@ -108,7 +108,7 @@ def load(folder: str, plugin: str, check: Check) -> Loaded:
             raise UsageError(f"error loading {path}: {' '.join(text.split())}") from error
     _check_references(folder, plugin, found)
     objects = {kind: [obj for _, obj in sorted(named.items())] for kind, named in found.items()}
-    return Loaded(objects, f"sha256:{hashed.hexdigest()}" if any_data else "")
+    return LoadedManifests(objects, f"sha256:{hashed.hexdigest()}" if any_data else "")
 
 
 def _files(folder: str) -> Iterator[tuple[str, bytes]]:
@@ -177,7 +177,7 @@ def _check_references(folder: str, plugin: str, found: Mapping[str, Mapping[str,
             )
 
 
-def check_folder(folder: str, plugin: str) -> None:
+def check_directory(folder: str, plugin: str) -> None:
     """Checks that the path is an absolute path to a directory.
 
     Raises: UsageError.
@@ -193,7 +193,7 @@ def check_folder(folder: str, plugin: str) -> None:
         raise UsageError(f'{plugin}: {FIELD}: Invalid value: "{folder}": {problem}')
 
 
-class _Folder:
+class _ManifestDirectory:
     def __init__(self, path: str, plugin: str, check: Check, changed: Callable[[Found], None]) -> None:
         self.path, self._plugin, self._check, self._changed = path, plugin, check, changed
         self.since = config_reload.stamps(path)
@@ -220,12 +220,12 @@ class _Folder:
         metrics.applied(loaded.digest, self._plugin)
 
 
-class Folders:
+class ManifestDirectories:
     """Watches the static manifest directories and reloads them when a file changes."""
 
     def __init__(self, check: Check) -> None:
         self._check = check
-        self._folders: list[_Folder] = []
+        self._folders: list[_ManifestDirectory] = []
 
     def add(self, path: str, plugin: str, changed: Callable[[Found], None]) -> None:
         """Calls ``changed`` with the manifests now and after each change. An empty path is ignored.
@@ -233,8 +233,8 @@ class Folders:
         Raises: UsageError.
         """
         if path:
-            check_folder(path, plugin)
-            self._folders.append(_Folder(path, plugin, self._check, changed))
+            check_directory(path, plugin)
+            self._folders.append(_ManifestDirectory(path, plugin, self._check, changed))
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:

@@ -51,7 +51,7 @@ def is_exempt(attributes: AdmissionAttributes) -> bool:
     return attributes.group == _REGISTRATION and attributes.kind.kind in _EXEMPT
 
 
-class Matched(msgspec.Struct, frozen=True):
+class MatchedResource(msgspec.Struct, frozen=True):
     """The resource that matched: the requested one, or an equivalent one with the same storage."""
 
     group: str
@@ -64,22 +64,24 @@ class Matched(msgspec.Struct, frozen=True):
 class Versions(Protocol):
     """Finds the equivalent versions of a resource and converts objects between them."""
 
-    def equivalents(self, group: str, version: str, resource: str, subresource: str) -> Sequence[Matched]:
+    def equivalents(
+        self, group: str, version: str, resource: str, subresource: str
+    ) -> Sequence[MatchedResource]:
         """Returns the other versions of a resource in order of preference. Most have none."""
 
-    async def convert(self, obj: Object, source: Matched, target: Matched) -> Object:
+    async def convert(self, obj: Object, source: MatchedResource, target: MatchedResource) -> Object:
         """Converts ``obj`` from ``source`` to ``target``.
 
         Raises: StatusError.
         """
 
-    def check(self, obj: Object, matched: Matched) -> Object:
+    def check(self, obj: Object, matched: MatchedResource) -> Object:
         """Type-checks a mutated object and drops its unknown fields.
 
         Raises: StatusError 400.
         """
 
-    def default(self, obj: Object, matched: Matched) -> None:
+    def default(self, obj: Object, matched: MatchedResource) -> None:
         """Applies the kind's defaults in place."""
 
 
@@ -181,9 +183,9 @@ def policy_criteria(resources: Object | None) -> Criteria:
     )
 
 
-def own(attributes: AdmissionAttributes) -> Matched:
+def requested_resource(attributes: AdmissionAttributes) -> MatchedResource:
     """Returns the resource and kind that the client requested."""
-    return Matched(
+    return MatchedResource(
         attributes.group, attributes.version, attributes.resource, attributes.subresource, attributes.kind
     )
 
@@ -195,7 +197,7 @@ class Matcher:
         self._objects = objects
         self._versions = versions
 
-    async def match(self, criteria: Criteria, attributes: AdmissionAttributes) -> Matched | None:
+    async def match(self, criteria: Criteria, attributes: AdmissionAttributes) -> MatchedResource | None:
         """Returns the resource version in which the request matches, or None.
 
         Raises: StatusError 404 if the selector needs a namespace that does not exist.
@@ -207,7 +209,7 @@ class Matcher:
         if criteria.rules or not criteria.without_rules:
             matched = self._by_rules(criteria.rules, criteria, attributes)
         else:
-            matched = own(attributes)
+            matched = requested_resource(attributes)
         if matched is None:
             return None
         if not criteria.object_selector.empty and not self._by_object(criteria.object_selector, attributes):
@@ -218,13 +220,13 @@ class Matcher:
 
     def _by_rules(
         self, rules: tuple[Rule, ...], criteria: Criteria, attributes: AdmissionAttributes
-    ) -> Matched | None:
+    ) -> MatchedResource | None:
         group, version, resource = attributes.group, attributes.version, attributes.resource
         for rule in rules:
             if rule.matches(attributes, group, version, resource) and (
                 not rule.names or attributes.name in rule.names
             ):
-                return own(attributes)
+                return requested_resource(attributes)
         if not criteria.equivalent:
             return None
         others = self._versions.equivalents(group, version, resource, attributes.subresource)

@@ -38,7 +38,7 @@ _ACCEPT = ", ".join(
 )
 
 
-class Known(msgspec.Struct, frozen=True):
+class RemoteResources(msgspec.Struct, frozen=True):
     """The resources of a remote group version, in the aggregated discovery format."""
 
     resources: tuple[Object, ...] = ()
@@ -103,7 +103,7 @@ class Discovery:
         self._services = known
         self._transport = connections
         self._clock = clock
-        self._known: dict[tuple[str, str], Known] = {}
+        self._known: dict[tuple[str, str], RemoteResources] = {}
         self._generation = 0
         self._made: dict[str, tuple[tuple[int, int, int], Any]] = {}
 
@@ -119,12 +119,12 @@ class Discovery:
     async def _refresh(self) -> None:
         remotes = dict(self._services.remote)
         found = await asyncio.gather(*(self._ask(remote) for remote in remotes.values()))
-        known: dict[tuple[str, str], Known] = {}
+        known: dict[tuple[str, str], RemoteResources] = {}
         for key, resources in zip(remotes, found, strict=True):
             if resources is not None:
-                known[key] = Known(resources, False)
+                known[key] = RemoteResources(resources, False)
             else:
-                known[key] = Known(self._known.get(key, Known()).resources, True)
+                known[key] = RemoteResources(self._known.get(key, RemoteResources()).resources, True)
         if known != self._known:
             self._known = known
             self._generation += 1
@@ -216,7 +216,7 @@ class Discovery:
     def _entry(self, group: str, version: str, own: dict[tuple[str, str], Object]) -> Object:
         if (group, version) not in self._services.remote:
             return own[group, version]
-        known = self._known.get((group, version), Known())
+        known = self._known.get((group, version), RemoteResources())
         entry: Object = {"version": version}
         if known.resources:
             entry["resources"] = list(known.resources)

@@ -44,7 +44,7 @@ class Version2(msgspec.Struct, omit_defaults=True):
     security: list[msgspec.Raw] = []
 
 
-class Found(msgspec.Struct, frozen=True):
+class RemoteDocuments(msgspec.Struct, frozen=True):
     """The OpenAPI data of a remote group version.
 
     ``v3`` is the URL of its v3 document. If it has none, ``made`` is a compressed conversion of ``v2``.
@@ -158,7 +158,7 @@ class Documents:
         self._services = known
         self._transport = connections
         self._clock = clock
-        self._found: dict[str, Found] = {}
+        self._found: dict[str, RemoteDocuments] = {}
         self._merged: dict[str, tuple[str, bytes]] = {}
 
     async def run(self) -> None:
@@ -173,9 +173,9 @@ class Documents:
         found = await asyncio.gather(*(self._ask(remote) for remote in remotes))
         self._found = {remote.name: item for remote, item in zip(remotes, found, strict=True)}
 
-    async def _ask(self, remote: Remote) -> Found:
+    async def _ask(self, remote: Remote) -> RemoteDocuments:
         """Fetches a server's documents, or keeps the cached ones while it is unavailable."""
-        before = self._found.get(remote.name, Found())
+        before = self._found.get(remote.name, RemoteDocuments())
         if not remote.available:
             return before
         try:
@@ -184,17 +184,17 @@ class Documents:
             log.warning("the OpenAPI documents of APIService %s are unusable: %r", remote.name, error)
             return before
 
-    async def _asked(self, remote: Remote, before: Found) -> Found:
+    async def _asked(self, remote: Remote, before: RemoteDocuments) -> RemoteDocuments:
         v3 = await self._index(remote, before.v3 if not before.made else "")
         v2, etag = await self._document(remote, "/openapi/v2", before.v2, before.v2_etag)
         if v3 or not v2:
-            return Found(v3, v2, etag)
+            return RemoteDocuments(v3, v2, etag)
         if before.made and before.v2 == v2:
             return before
         made = await asyncio.to_thread(openapi_conversion.version_3, v2, remote.root)
         digest = hashlib.sha512(made).hexdigest().upper()
         address = f"/openapi/v3{remote.root}?hash={digest}"
-        return Found(address, v2, etag, compression.compress(made))
+        return RemoteDocuments(address, v2, etag, compression.compress(made))
 
     async def _index(self, remote: Remote, before: str) -> str:
         data, _ = await self._document(remote, "/openapi/v3", b"", "")

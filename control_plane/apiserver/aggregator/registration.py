@@ -26,7 +26,7 @@ ALWAYS = "true"
 RETRY = 1.0
 
 
-def wanted(group: str, version: str) -> Object | None:
+def desired_api_service(group: str, version: str) -> Object | None:
     """Returns the desired APIService of a local group version, or None if it needs none."""
     if group == priorities.OWN_GROUP:
         return None
@@ -69,12 +69,12 @@ class Registration:
             obj["metadata"]["name"]
             for group, version in priorities.BUILTIN
             if self._catalog.in_group_version(group, version)
-            and (obj := wanted(group, version)) is not None
+            and (obj := desired_api_service(group, version)) is not None
             and obj["metadata"]["name"] not in self._synced
         )
 
     def _everything(self) -> dict[str, Object]:
-        found = (wanted(group, version) for group, version in self._catalog.group_versions())
+        found = (desired_api_service(group, version) for group, version in self._catalog.group_versions())
         return {obj["metadata"]["name"]: obj for obj in found if obj is not None}
 
     async def start(self) -> None:

@@ -42,7 +42,7 @@ class NoService(Exception):
     """The APIService's Service cannot be resolved to an address."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A fully read response, with lower-case header names."""
 
     status: int
@@ -249,7 +249,7 @@ class Transport:
 
     async def get(
         self, remote: Remote, target: str, headers: Mapping[str, str], *, timeout: float, limit: int
-    ) -> Answer:
+    ) -> Response:
         """Sends a GET request as the aggregator and reads the whole response.
 
         Raises: NoService, Unreachable, TimeoutError, or OSError if the connection breaks.
@@ -266,6 +266,6 @@ class Transport:
                 if connection.broken:
                     raise ConnectionError("unexpected EOF")
                 found = {name.lower(): value for name, value in connection.headers}
-                return Answer(connection.status, found, body)
+                return Response(connection.status, found, body)
             finally:
                 self.release(remote, connection)

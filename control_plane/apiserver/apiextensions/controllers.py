@@ -204,7 +204,7 @@ class Controllers:
         await self._remove_finalizer(name)
         return 0.0
 
-    async def _delete_instances(self, parsed: crd_info.Definition, version: str) -> int:
+    async def _delete_instances(self, parsed: crd_info.CrdInfo, version: str) -> int:
         """Deletes the custom resources and returns how many are still held by finalizers."""
         registry = self._catalog.lookup(parsed.group, version, parsed.plural)
         if registry is None:
@@ -217,7 +217,7 @@ class Controllers:
         await registry.delete_collection(context, "", DeleteOptions(), ListOptions(), validating)
         return self._store.count(parsed.prefix) if self._store.registered(parsed.prefix) else 0
 
-    async def _remove_unserved(self, parsed: crd_info.Definition) -> int:
+    async def _remove_unserved(self, parsed: crd_info.CrdInfo) -> int:
         """Deletes objects directly when no version is served, because no client can finalize them."""
         if not self._store.registered(parsed.prefix):
             return 0

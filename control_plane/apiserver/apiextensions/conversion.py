@@ -21,7 +21,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.crd_info import Definition
+from control_plane.apiserver.apiextensions.crd_info import CrdInfo
 from control_plane.apiserver.webhook import client
 from control_plane.apiserver.webhook.failure import CallFailed
 
@@ -88,7 +88,7 @@ def rename(obj: Object, api_version: str, compiled: Compiled) -> None:
 class NoneConverter:
     """Implements the ``None`` conversion strategy."""
 
-    def __init__(self, definition: Definition, compiled: Mapping[str, Compiled]) -> None:
+    def __init__(self, definition: CrdInfo, compiled: Mapping[str, Compiled]) -> None:
         self._definition = definition
         self._compiled = compiled
 
@@ -108,7 +108,7 @@ class WebhookConverter:
 
     def __init__(
         self,
-        definition: Definition,
+        definition: CrdInfo,
         compiled: Mapping[str, Compiled],
         clients: Callable[[client.ClientConfig], client.WebhookClient],
     ) -> None:

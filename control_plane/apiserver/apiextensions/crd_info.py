@@ -42,7 +42,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     deprecation: str
 
 
-class Definition(msgspec.Struct, frozen=True, kw_only=True):
+class CrdInfo(msgspec.Struct, frozen=True, kw_only=True):
     """A CRD without its schemas. ``fingerprint`` changes when anything relevant to serving does."""
 
     name: str
@@ -154,14 +154,14 @@ def without_schemas(data: bytes) -> Object:
     return {"metadata": stored.metadata, "spec": spec, "status": stored.status}
 
 
-def read(data: bytes) -> Definition:
+def read(data: bytes) -> CrdInfo:
     """Parses a CRD from its stored bytes."""
     stored = _stored(data)
     spec = msgspec.to_builtins(_spec(stored.spec))
     return parse({"metadata": stored.metadata, "spec": spec, "status": stored.status}, bytes(stored.spec))
 
 
-def parse(obj: Object, source: bytes = b"") -> Definition:
+def parse(obj: Object, source: bytes = b"") -> CrdInfo:
     """Parses a CRD. ``source`` is the encoded spec, for the fingerprint.
 
     Raises: KeyError, TypeError, ValueError or StopIteration for an invalid CRD.
@@ -173,7 +173,7 @@ def parse(obj: Object, source: bytes = b"") -> Definition:
     if not names.get("plural"):
         names = spec["names"]
     conversion = spec.get("conversion") or {"strategy": "None"}
-    return Definition(
+    return CrdInfo(
         name=obj["metadata"]["name"],
         uid=obj["metadata"].get("uid") or "",
         group=spec["group"],

@@ -112,7 +112,7 @@ _SMALL = 32 * 1024
 _deferred: ContextVar[bool] = ContextVar("definition_validation_deferred", default=False)
 
 
-class DefinitionRegistry(GenericRegistry):
+class CrdRegistry(GenericRegistry):
     """Stores CRDs. Deletion only marks a CRD, so that its custom resources are removed first."""
 
     def _in_a_thread(self, context: RequestContext, validating: Validating) -> Validating:
@@ -164,7 +164,7 @@ class DefinitionRegistry(GenericRegistry):
             _deferred.reset(token)
 
     @classmethod
-    def over(cls, inner: GenericRegistry) -> DefinitionRegistry:
+    def over(cls, inner: GenericRegistry) -> CrdRegistry:
         """Builds a CRD registry from the generic one."""
         strategy: Strategy = msgspec.structs.replace(
             inner.strategy,
@@ -217,5 +217,5 @@ class DefinitionRegistry(GenericRegistry):
 
 
 def registries(inner: GenericRegistry) -> dict[str, Registry]:
-    main = DefinitionRegistry.over(inner)
+    main = CrdRegistry.over(inner)
     return {"": main, "status": StatusRegistry(main)}

@@ -57,7 +57,7 @@ def _validate_one(schema: Object, path: str, pruned: bool) -> Iterator[FieldErro
     unique = listtypes.compile_root(schema)
     if unique is not None:
         unique(default, path, found)
-    if not found and schemas.spine_has(schema, lambda inner: bool(inner.get(schemas.VALIDATIONS))):
+    if not found and schemas.has_outside_junctors(schema, lambda inner: bool(inner.get(schemas.VALIDATIONS))):
         from control_plane.apiserver.apiextensions import rules
 
         found += rules.compile_inner(schema).validate(default, None, path)

@@ -25,7 +25,7 @@ def copy_json(value: Any) -> Any:
 
 
 def has_defaults(schema: Object) -> bool:
-    return schemas.spine_has(schema, lambda found: found.get("default") is not None)
+    return schemas.has_outside_junctors(schema, lambda found: found.get("default") is not None)
 
 
 def compile_root(schema: Object) -> Defaulter | None:

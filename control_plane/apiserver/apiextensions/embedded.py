@@ -29,7 +29,7 @@ def _is_embedded(found: Object) -> bool:
 
 def _for_each(found: Object, visit: Callable[[Object, str], None]) -> Callable[[Any, str], None] | None:
     """Calls ``visit`` for every embedded object in a value."""
-    if not schemas.spine_has(found, _is_embedded):
+    if not schemas.has_outside_junctors(found, _is_embedded):
         return None
     fields = {
         name: inner
@@ -59,7 +59,7 @@ def _for_each(found: Object, visit: Callable[[Object, str], None]) -> Callable[[
 
 def compile_check(root: Object) -> Callable[[Any, list[FieldError]], None] | None:
     """Checks all embedded objects of an object; None where the schema has none."""
-    if not schemas.spine_has(root, _is_embedded):
+    if not schemas.has_outside_junctors(root, _is_embedded):
         return None
 
     def check(obj: Any, found: list[FieldError]) -> None:
@@ -100,7 +100,7 @@ def compile_coercion(root: Object, *, drop: bool = False) -> Callable[[Any, list
 
     With ``drop``, used for stored objects, malformed fields are removed instead of rejected.
     """
-    if not schemas.spine_has(root, _is_embedded):
+    if not schemas.has_outside_junctors(root, _is_embedded):
         return None
 
     def coerce(obj: Any, unknown: list[str]) -> None:

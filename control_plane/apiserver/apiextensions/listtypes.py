@@ -27,7 +27,7 @@ def _is_unique(schema: Object) -> bool:
 
 def compile_root(schema: Object) -> Check | None:
     """Compiles the uniqueness check, or returns None if no list needs one."""
-    return _compile(schema) if schemas.spine_has(schema, _is_unique) else None
+    return _compile(schema) if schemas.has_outside_junctors(schema, _is_unique) else None
 
 
 def _identity(value: Any) -> bytes:
@@ -41,13 +41,19 @@ def _compile(schema: Object) -> Check:
     fields = {
         name: _compile(field)
         for name, field in schemas.properties(schema).items()
-        if schemas.spine_has(field, _is_unique)
+        if schemas.has_outside_junctors(field, _is_unique)
     }
     value_schema, item_schema = schemas.additional(schema), schemas.items(schema)
     of_value = (
-        _compile(value_schema) if value_schema and schemas.spine_has(value_schema, _is_unique) else None
+        _compile(value_schema)
+        if value_schema and schemas.has_outside_junctors(value_schema, _is_unique)
+        else None
     )
-    of_item = _compile(item_schema) if item_schema and schemas.spine_has(item_schema, _is_unique) else None
+    of_item = (
+        _compile(item_schema)
+        if item_schema and schemas.has_outside_junctors(item_schema, _is_unique)
+        else None
+    )
     kind = schema.get(schemas.LIST_TYPE)
     keys: tuple[str, ...] = tuple(schema.get(schemas.LIST_MAP_KEYS) or ())
 

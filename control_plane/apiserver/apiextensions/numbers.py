@@ -78,7 +78,7 @@ def _compile_bounds(schema: Object) -> Check | None:
 
 def _bound(path: str, value: Any, word: str, bound: float) -> FieldError:
     return errors.field_invalid(
-        _path(path), value, f"{path} in body should be {word} {go_numbers.shown(bound)}"
+        _path(path), value, f"{path} in body should be {word} {go_numbers.format_float(bound)}"
     )
 
 
@@ -88,7 +88,7 @@ def _path(path: str) -> str:
 
 def _check_factor(value: Any, factor: float, path: str, found: list[FieldError]) -> None:
     if factor <= 0:
-        detail = f"factor MultipleOf declared for {path} must be positive: {go_numbers.shown(factor)}"
+        detail = f"factor MultipleOf declared for {path} must be positive: {go_numbers.format_float(factor)}"
         shown = int(factor) if factor == int(factor) else factor
         found.append(errors.field_invalid(_path(path), shown, detail))
         return
@@ -99,5 +99,5 @@ def _check_factor(value: Any, factor: float, path: str, found: list[FieldError])
         # Allow for floating-point rounding.
         fits = abs(ratio - round(ratio)) < 1e-9 * max(abs(ratio), 1.0) if abs(ratio) < 1e300 else True
     if not fits:
-        detail = f"{path} in body should be a multiple of {go_numbers.shown(factor)}"
+        detail = f"{path} in body should be a multiple of {go_numbers.format_float(factor)}"
         found.append(errors.field_invalid(_path(path), value, detail))

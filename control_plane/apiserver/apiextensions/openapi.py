@@ -11,7 +11,7 @@ from functools import cache
 from control_plane.api.meta import Object
 from control_plane.apiserver import descriptions
 from control_plane.apiserver.apiextensions import schemas
-from control_plane.apiserver.apiextensions.crd_info import Definition, Version
+from control_plane.apiserver.apiextensions.crd_info import CrdInfo, Version
 
 _META = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1."
 #: Increase this when the generated schemas change. Clients cache documents by fingerprint.
@@ -29,11 +29,11 @@ def _texts(definition: str) -> dict[str, str]:
     return {name: texts[name] for name in ("apiVersion", "kind", "metadata", "items") if name in texts}
 
 
-def fingerprint(found: Definition, version: Version) -> str:
+def fingerprint(found: CrdInfo, version: Version) -> str:
     return hashlib.sha256(_FORM + found.fingerprint + version.name.encode()).hexdigest()
 
 
-def definitions(found: Definition, version: Version, schema: Object) -> dict[str, Object]:
+def definitions(found: CrdInfo, version: Version, schema: Object) -> dict[str, Object]:
     """The definitions of the kind and of its list, by name."""
     base = ".".join((*reversed(found.group.split(".")), version.name))
     name = f"{base}.{found.kind}"
@@ -60,7 +60,7 @@ def definitions(found: Definition, version: Version, schema: Object) -> dict[str
     return {name: own, f"{base}.{found.list_kind}": listed}
 
 
-def _kind(found: Definition, version: Version, kind: str) -> Object:
+def _kind(found: CrdInfo, version: Version, kind: str) -> Object:
     return {"group": found.group, "version": version.name, "kind": kind}
 
 

@@ -40,7 +40,7 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Attributes, Entry
 
 
-class Family(msgspec.Struct, frozen=True):
+class CrdVersions(msgspec.Struct, frozen=True):
     """The schemas of all versions of a CRD, and the converter between them."""
 
     group: str
@@ -54,7 +54,7 @@ class _Custom:
 
     kind: GroupVersionKind
     compiled: Compiled
-    family: Family
+    family: CrdVersions
 
     def decode(self, data: bytes, content_type: str, *, check_duplicates: bool) -> codec.Decoded:
         return self.compiled.decode(data, content_type, self.kind, check_duplicates=check_duplicates)
@@ -78,7 +78,7 @@ class _Custom:
         return (await budget.on_loop(self.family.converter.convert([copied], name)))[0], of
 
 
-class _Ruled(_Custom, GenericRegistry):
+class _RuleValidatingRegistry(_Custom, GenericRegistry):
     """A registry that evaluates CEL rules inline, or in a thread if they are expensive."""
 
     def _with_rules(self, context: RequestContext, validating: Validating) -> Validating:
@@ -132,7 +132,7 @@ class _Ruled(_Custom, GenericRegistry):
             context.warnings += dict.fromkeys(warned)
 
 
-class CustomRegistry(_Ruled):
+class CustomRegistry(_RuleValidatingRegistry):
     """Serves one version of a custom resource. Creation is rejected while it is ``terminating``."""
 
     #: Set where objects may have to be converted.
@@ -250,7 +250,7 @@ class CustomRegistry(_Ruled):
         return completed
 
 
-class CustomStatusRegistry(_Ruled, StatusRegistry):
+class CustomStatusRegistry(_RuleValidatingRegistry, StatusRegistry):
     """The status subresource of a custom resource. It ignores all other changes, even to labels."""
 
     def __init__(self, main: CustomRegistry) -> None:

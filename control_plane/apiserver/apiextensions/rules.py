@@ -132,7 +132,7 @@ class _Node:
         self.fields = {
             name: _Node(field, is_root=bool(field.get(schemas.EMBEDDED)))
             for name, field in schemas.properties(schema).items()
-            if schemas.spine_has(field, _has_rules)
+            if schemas.has_outside_junctors(field, _has_rules)
         }
         value, item = schemas.additional(schema), schemas.items(schema)
         self.value = _inner(value)
@@ -313,7 +313,7 @@ class _Node:
 
 
 def _inner(schema: Object | None) -> _Node | None:
-    if schema is None or not schemas.spine_has(schema, _has_rules):
+    if schema is None or not schemas.has_outside_junctors(schema, _has_rules):
         return None
     return _Node(schema, is_root=bool(schema.get(schemas.EMBEDDED)))
 

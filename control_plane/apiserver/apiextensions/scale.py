@@ -13,11 +13,11 @@ from control_plane.apiserver.apiextensions.registry import CustomRegistry
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
 from control_plane.apiserver.registry.subresources import scale as scales
-from control_plane.apiserver.registry.subresources.base import Refusing
+from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext
 
 
-class CustomScaleRegistry(Refusing):
+class CustomScaleRegistry(BaseRegistry):
     """Reads and writes the replica count at the paths that the CRD specifies."""
 
     verbs = frozenset(("get", "update", "patch"))

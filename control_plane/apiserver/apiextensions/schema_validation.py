@@ -152,7 +152,7 @@ def validate(schema: Object, path: str, has_status: bool, options: Options) -> l
         problems = list(default_validation.validate(resource, where, pruned=options.require_pruned_defaults))
     found += problems
     walker.with_rules = convertible and not problems
-    walker.walk(schema, where, _Place(is_root=True, cardinality=1))
+    walker.walk(schema, where, _SchemaContext(is_root=True, cardinality=1))
     found += walker.found + walker.rule_errors
     if walker.rules is not None:
         found += walker.rules.total(where)
@@ -182,7 +182,7 @@ def _depth(schema: Any) -> int:
     return depth // 2
 
 
-class _Place(msgspec.Struct, frozen=True, kw_only=True):
+class _SchemaContext(msgspec.Struct, frozen=True, kw_only=True):
     """The context of a schema node.
 
     ``cardinality`` is the maximum number of its values, or None if unbounded. ``uncorrelated`` is the first
@@ -207,7 +207,7 @@ class _Walker:
         self.with_rules = False
         self.rules: Any = None
 
-    def walk(self, schema: Any, path: str, place: _Place) -> None:
+    def walk(self, schema: Any, path: str, place: _SchemaContext) -> None:
         if not isinstance(schema, dict):
             return
         start = len(self.found)
@@ -241,7 +241,7 @@ class _Walker:
                 schema, f"{path}.{schemas.VALIDATIONS}", is_root, place.cardinality, place.uncorrelated
             )
 
-    def _additional(self, schema: Object, path: str, place: _Place) -> None:
+    def _additional(self, schema: Object, path: str, place: _SchemaContext) -> None:
         given = schema.get("additionalProperties")
         if given is None:
             return
@@ -258,7 +258,7 @@ class _Walker:
         )
         self.walk(given, f"{path}.additionalProperties", inner)
 
-    def _properties(self, schema: Object, path: str, place: _Place) -> None:
+    def _properties(self, schema: Object, path: str, place: _SchemaContext) -> None:
         is_resource = place.is_root or bool(schema.get(schemas.EMBEDDED))
         for name, field in schemas.properties(schema).items():
             inner = _inside(place, with_rules=place.with_rules)
@@ -267,7 +267,7 @@ class _Walker:
                 inner = msgspec.structs.replace(inner, in_meta=True, no_defaults=reason)
             self.walk(field, f"{path}.properties[{name}]", inner)
 
-    def _items(self, schema: Object, path: str, place: _Place) -> None:
+    def _items(self, schema: Object, path: str, place: _SchemaContext) -> None:
         given = schema.get("items")
         inner = _inside(place, with_rules=place.with_rules)
         if schema.get(schemas.LIST_TYPE) != "map" and not inner.uncorrelated:
@@ -280,7 +280,7 @@ class _Walker:
             self.walk(given, f"{path}.items", inner)
 
 
-def _inside(place: _Place, *, with_rules: bool = False) -> _Place:
+def _inside(place: _SchemaContext, *, with_rules: bool = False) -> _SchemaContext:
     return msgspec.structs.replace(place, is_root=False, with_rules=with_rules)
 
 
@@ -290,7 +290,7 @@ def _times(cardinality: int | None, most: int | None) -> int | None:
     return cardinality * max(most, 0)
 
 
-def _own(schema: Object, path: str, place: _Place) -> Iterable[FieldError]:
+def _own(schema: Object, path: str, place: _SchemaContext) -> Iterable[FieldError]:
     kind = schema.get("type") or ""
     if schema.get("default") is not None and place.no_defaults is not None:
         yield errors.field_forbidden(f"{path}.default", f"must not be set {place.no_defaults}")

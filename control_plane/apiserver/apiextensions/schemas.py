@@ -68,7 +68,7 @@ def has(schema: Any, predicate: Callable[[Object], bool]) -> bool:
     return any(predicate(found) for found in walk(schema))
 
 
-def spine_has(schema: Object | None, predicate: Callable[[Object], bool]) -> bool:
+def has_outside_junctors(schema: Object | None, predicate: Callable[[Object], bool]) -> bool:
     """Like ``has``, but skips allOf, anyOf, oneOf and not."""
     if schema is None:
         return False

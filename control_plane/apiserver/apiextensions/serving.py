@@ -27,7 +27,7 @@ from control_plane.apiserver.apiextensions import (
     version_store,
 )
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.crd_info import Definition, Version
+from control_plane.apiserver.apiextensions.crd_info import CrdInfo, Version
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.catalog import Catalog, Served
 from control_plane.apiserver.registry.interface import Registry
@@ -56,7 +56,7 @@ class Serving:
         self._catalog = catalog
         self._options = options
         #: The published CRDs by name.
-        self._known: dict[str, Definition] = {}
+        self._known: dict[str, CrdInfo] = {}
         self._clients = client.ClientManager(options.services, credentials.Authenticator())
         store.subscribe(crd_info.PREFIX, self._on_event)
 
@@ -101,7 +101,7 @@ class Serving:
             self._catalog.withdraw(name)
             self._store.unregister(known.prefix)
 
-    def _served(self, found: Definition, compiled: Mapping[str, Compiled]) -> list[Served]:
+    def _served(self, found: CrdInfo, compiled: Mapping[str, Compiled]) -> list[Served]:
         converter: conversion.Converter
         webhook = found.conversion.get("strategy") == "Webhook"
         if webhook:
@@ -113,7 +113,7 @@ class Serving:
 
     def _version(
         self,
-        found: Definition,
+        found: CrdInfo,
         version: Version,
         compiled: Mapping[str, Compiled],
         converter: conversion.Converter,
@@ -141,7 +141,7 @@ class Serving:
         # finalizers.
         main.verbs = frozenset(crd_info.VERBS)
         main.compiled = own
-        main.family = registry.Family(
+        main.family = registry.CrdVersions(
             found.group, compiled, frozenset(item.name for item in found.versions if item.served), converter
         )
         main.versions = versions
@@ -168,7 +168,7 @@ class Serving:
         )
 
 
-def normalizer(found: Definition, compiled: Mapping[str, Compiled]) -> Normalize:
+def normalizer(found: CrdInfo, compiled: Mapping[str, Compiled]) -> Normalize:
     """Returns a function that prunes and defaults a stored object for readers.
 
     Without a conversion webhook, it also converts the object to the storage version.

@@ -13,7 +13,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.api.structured.values import go_plain, go_type
 from control_plane.apiserver.apiextensions.compiled import Compiled
-from control_plane.apiserver.apiextensions.crd_info import Definition, ScalePaths, Version
+from control_plane.apiserver.apiextensions.crd_info import CrdInfo, ScalePaths, Version
 from control_plane.apiserver.apiextensions.values import quoted
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
@@ -130,7 +130,7 @@ def check_scale(obj: Object, paths: ScalePaths) -> list[FieldError]:
     return found
 
 
-def attributes(definition: Definition) -> Attributes:
+def attributes(definition: CrdInfo) -> Attributes:
     """Returns a function that extracts the labels and the selectable fields of all versions."""
     paths = tuple(dict.fromkeys(path for version in definition.versions for path in version.selectable))
     none: Mapping[str, str] = {}

@@ -250,14 +250,14 @@ def _list(schema: Object) -> Check | None:
             found.append(invalid(path, len(value), f"should have at least {fewest} items"))
         if most is not None and len(value) > most:
             found.append(errors.field_too_many(field_path(path), len(value), most))
-        if unique and _has_twins(value):
+        if unique and _has_duplicates(value):
             found.append(invalid(path, "", "shouldn't contain duplicates"))
         return passed
 
     return check
 
 
-def _has_twins(value: list[Any]) -> bool:
+def _has_duplicates(value: list[Any]) -> bool:
     return any(schemas.same(one, other) for index, one in enumerate(value) for other in value[:index])
 
 

@@ -30,7 +30,7 @@ from control_plane.apiserver.storage.interface import Store
 
 if TYPE_CHECKING:
     from control_plane.apiserver.authentication import configuration
-    from control_plane.apiserver.authentication.remote import JWTAuthenticators
+    from control_plane.apiserver.authentication.jwt_authenticators import JWTAuthenticators
 
 #: The cache lifetime in seconds for tokens that are slow to verify.
 _SUCCESS_TTL = 10.0
@@ -182,9 +182,11 @@ def _jwt(options: AuthenticationOptions) -> tuple[JWTAuthenticators | None, bool
     Raises: OSError, ValueError, UsageError.
     """
     if options.authentication_config:
-        from control_plane.apiserver.authentication import remote
+        from control_plane.apiserver.authentication import jwt_authenticators
 
-        made, anonymous = remote.load(options.authentication_config, options.service_account_issuers)
+        made, anonymous = jwt_authenticators.load(
+            options.authentication_config, options.service_account_issuers
+        )
         if anonymous is None:
             return made, options.anonymous_auth
         if "anonymous-auth" in options.given:
@@ -196,7 +198,7 @@ def _jwt(options: AuthenticationOptions) -> tuple[JWTAuthenticators | None, bool
         return made, paths if paths and anonymous.enabled else anonymous.enabled
     if not options.oidc_issuer_url:
         return None, options.anonymous_auth
-    from control_plane.apiserver.authentication import configuration, remote
+    from control_plane.apiserver.authentication import configuration, jwt_authenticators
     from control_plane.apiserver.authentication.openid_provider import ALGORITHMS
 
     for algorithm in options.oidc_signing_algs:
@@ -205,7 +207,9 @@ def _jwt(options: AuthenticationOptions) -> tuple[JWTAuthenticators | None, bool
     settings = _issuer_of_flags(options)
     problems = list(configuration.validate_jwt(settings, "oidc", options.service_account_issuers))
     configuration.refuse(problems, "--oidc-issuer-url")
-    return remote.JWTAuthenticators([settings], algorithms=options.oidc_signing_algs), options.anonymous_auth
+    return jwt_authenticators.JWTAuthenticators(
+        [settings], algorithms=options.oidc_signing_algs
+    ), options.anonymous_auth
 
 
 def _issuer_of_flags(options: AuthenticationOptions) -> configuration.JWTAuthenticator:

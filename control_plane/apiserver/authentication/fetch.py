@@ -24,7 +24,7 @@ class Fetcher:
     def __init__(self, context: ssl.SSLContext) -> None:
         self._context = context
 
-    async def get(self, url: str, *, token: str = "") -> connection.Answer:
+    async def get(self, url: str, *, token: str = "") -> connection.Response:
         """Follows redirects and returns a 2xx response.
 
         Raises: FetchError.
@@ -47,7 +47,7 @@ class Fetcher:
             raise FetchError(f'Get "{url}": unexpected status {answer.status}')
         return answer
 
-    async def _once(self, url: str, token: str) -> connection.Answer:
+    async def _once(self, url: str, token: str) -> connection.Response:
         parts = urlsplit(url)
         if parts.scheme != "https" or not parts.hostname:
             raise ValueError(f"unsupported protocol scheme {parts.scheme!r}")

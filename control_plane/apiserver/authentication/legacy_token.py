@@ -29,7 +29,7 @@ WARNING = (
 )
 
 
-class Uses:
+class TokenUseMetrics:
     """Counts service account token uses by token type for Prometheus."""
 
     _HELP = {
@@ -48,7 +48,7 @@ class Uses:
             yield CounterMetricFamily(f"serviceaccount_{name}", text, value=self.total[name])
 
 
-USES = Uses()
+USES = TokenUseMetrics()
 REGISTRY.register(USES)
 
 

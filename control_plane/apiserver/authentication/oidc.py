@@ -16,8 +16,8 @@ from control_plane.apiserver.authentication import configuration, fetch, interfa
 from control_plane.apiserver.authentication.openid_provider import (
     ALGORITHMS,
     Claims,
+    InvalidToken,
     Provider,
-    TokenRefused,
     metrics,
     untrusted_issuer,
 )
@@ -119,7 +119,7 @@ class OidcAuthenticator:
                 raise errors.unauthorized("oidc: authenticator not initialized")
             try:
                 found = await self._provider.verify(token)
-            except TokenRefused as error:
+            except InvalidToken as error:
                 raise errors.unauthorized(f"oidc: verify token: {error}") from error
             try:
                 await self._expand(found)
@@ -221,20 +221,20 @@ class OidcAuthenticator:
         if source.get("endpoint"):
             try:
                 claims[claim] = await self._resolve(claim, source)
-            except (fetch.FetchError, TokenRefused) as error:
+            except (fetch.FetchError, InvalidToken) as error:
                 raise ValueError(f"{trouble}while getting distributed claim {claim!r}: {error}") from error
 
     async def _resolve(self, claim: str, source: Mapping[str, Any]) -> Any:
         """Fetches and verifies one distributed claim.
 
-        Raises: FetchError, TokenRefused.
+        Raises: FetchError, InvalidToken.
         """
         endpoint = str(source["endpoint"])
         answer = await self._fetcher.get(endpoint, token=str(source.get("access_token") or ""))
         token = answer.body.decode("utf-8", "replace").strip()
         issuer = untrusted_issuer(token)
         if not issuer:
-            raise TokenRefused(
+            raise InvalidToken(
                 f"getting untrusted issuer from endpoint {endpoint} failed for claim {claim!r}"
             )
         provider = self._provider if issuer == self._provider.issuer else self._others.get(issuer)
@@ -242,10 +242,10 @@ class OidcAuthenticator:
             provider = self._others[issuer] = self._make_provider(issuer)
             provider.start()
         if not provider.ready:
-            raise TokenRefused(f'verifier not initialized for issuer: "{issuer}"')
+            raise InvalidToken(f'verifier not initialized for issuer: "{issuer}"')
         found = await provider.verify(token)
         if claim not in found:
-            raise TokenRefused(
+            raise InvalidToken(
                 f'jwt returned by distributed claim endpoint "{endpoint}" did not contain claim: {claim}'
             )
         return found[claim]

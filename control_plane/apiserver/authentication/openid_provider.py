@@ -38,7 +38,7 @@ _GOOGLE = "https://accounts.google.com"
 Claims = dict[str, Any]
 
 
-class TokenRefused(Exception):
+class InvalidToken(Exception):
     """A token from this issuer is invalid. The message is upstream's."""
 
 
@@ -134,36 +134,36 @@ class Provider:
     async def verify(self, token: str) -> Claims:
         """Verifies the signature, issuer, audience and validity period, and returns the claims.
 
-        Raises: TokenRefused.
+        Raises: InvalidToken.
         """
         header, payload = decode(token)
         if payload.get("iss") != self.issuer and not (
             self.issuer == _GOOGLE and payload.get("iss") == "accounts.google.com"
         ):
-            raise TokenRefused(
+            raise InvalidToken(
                 f'oidc: id token issued by a different provider, expected "{self.issuer}" got '
                 f'"{payload.get("iss")}"'
             )
         expires = _seconds(payload.get("exp"))
         now = self._now()
         if expires is None or now > expires:
-            raise TokenRefused(f"oidc: token is expired (Token Expiry: {_shown(expires)})")
+            raise InvalidToken(f"oidc: token is expired (Token Expiry: {_shown(expires)})")
         before = _seconds(payload.get("nbf"))
         if before is not None and now + _NOT_BEFORE_LEEWAY < before:
-            raise TokenRefused(
+            raise InvalidToken(
                 f"oidc: current time {_shown(now)} before the nbf (not before) time: {_shown(before)}"
             )
         algorithm = str(header.get("alg") or "")
         if algorithm not in self._algorithms:
             wanted = " ".join(f'"{name}"' for name in self._algorithms)
-            raise TokenRefused(
+            raise InvalidToken(
                 f'oidc: id token signed with unsupported algorithm, expected [{wanted}] got "{algorithm}"'
             )
         await self._check_signature(token, algorithm, str(header.get("kid") or ""))
         audience = payload.get("aud")
         found = [audience] if isinstance(audience, str) else audience if isinstance(audience, list) else []
         if self._audiences.isdisjoint(item for item in found if isinstance(item, str)):
-            raise TokenRefused(f"oidc: expected audience in {sorted(self._audiences)} got {found}")
+            raise InvalidToken(f"oidc: expected audience in {sorted(self._audiences)} got {found}")
         return payload
 
     async def _check_signature(self, token: str, algorithm: str, key_id: str) -> None:
@@ -172,9 +172,9 @@ class Provider:
         try:
             await self._refresh()
         except fetch.FetchError as error:
-            raise TokenRefused(f"failed to verify signature: fetching keys {error}") from error
+            raise InvalidToken(f"failed to verify signature: fetching keys {error}") from error
         if not self._matches(token, algorithm, key_id):
-            raise TokenRefused("failed to verify signature: failed to verify id token signature")
+            raise InvalidToken("failed to verify signature: failed to verify id token signature")
 
     def _matches(self, token: str, algorithm: str, key_id: str) -> bool:
         for entry in self._keys:
@@ -235,7 +235,7 @@ def untrusted_issuer(token: str) -> str:
         return ""
     try:
         issuer = _part(parts[1]).get("iss")
-    except TokenRefused:
+    except InvalidToken:
         return ""
     if issuer == "accounts.google.com":
         return _GOOGLE
@@ -243,10 +243,10 @@ def untrusted_issuer(token: str) -> str:
 
 
 def decode(token: str) -> tuple[Claims, Claims]:
-    """Header and claims, unverified. Raises: TokenRefused."""
+    """Header and claims, unverified. Raises: InvalidToken."""
     parts = token.split(".")
     if len(parts) != 3:
-        raise TokenRefused(f"oidc: malformed jwt: oidc: malformed jwt, expected 3 parts got {len(parts)}")
+        raise InvalidToken(f"oidc: malformed jwt: oidc: malformed jwt, expected 3 parts got {len(parts)}")
     return _part(parts[0]), _part(parts[1])
 
 
@@ -255,7 +255,7 @@ def _part(text: str) -> Claims:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         return msgspec.json.decode(data, type=dict)
     except (binascii.Error, ValueError, msgspec.DecodeError, RecursionError) as error:
-        raise TokenRefused(f"oidc: malformed jwt: {error}") from error
+        raise InvalidToken(f"oidc: malformed jwt: {error}") from error
 
 
 def _seconds(value: Any) -> float | None:

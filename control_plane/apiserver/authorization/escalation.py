@@ -45,7 +45,7 @@ class EscalationCheck:
 
         Raises: StatusError 403 (or 404: a binding refers to no role).
         """
-        if request.MASTERS_GROUP in user.groups or (old is not None and only_for_collector(obj, old)):
+        if request.MASTERS_GROUP in user.groups or (old is not None and only_gc_fields_changed(obj, old)):
             return
         if resource in ROLES:
             await self._check_role(user, resource, namespace, obj, old)
@@ -128,7 +128,7 @@ class EscalationCheck:
         return text
 
 
-def only_for_collector(obj: Object, old: Object) -> bool:
+def only_gc_fields_changed(obj: Object, old: Object) -> bool:
     """Whether only garbage collection fields change, which needs no escalation check.
 
     Source: kubernetes/pkg/registry/rbac/helpers.go (IsOnlyMutatingGCFields).

@@ -73,7 +73,7 @@ class RuleResolver(Protocol):
     def rules_for(self, user: UserInfo, namespace: str) -> Rules: ...
 
 
-def refused(attributes: AuthorizationAttributes, reason: str) -> errors.StatusError:
+def forbidden_error(attributes: AuthorizationAttributes, reason: str) -> errors.StatusError:
     """Builds the 403 error with upstream's message.
 
     Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/errors.go (forbiddenMessage).

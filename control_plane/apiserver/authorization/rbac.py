@@ -52,7 +52,7 @@ class Granted(msgspec.Struct, frozen=True):
     reason: str
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _CachedDecisions(msgspec.Struct, frozen=True):
     """The cached decisions for a user, namespace, verb and resource: for all objects, or by name."""
 
     always: interface.Decision | None
@@ -71,7 +71,7 @@ class RBACAuthorizer:
         self._known: dict[tuple[str, str], Binding] = {}
         self._granted: memo.Memo[tuple[Any, ...], tuple[tuple[Granted, ...], tuple[str, ...]]]
         self._granted = memo.Memo(CACHE_SIZE)
-        self._answers: memo.Memo[tuple[Any, ...], _Answer] = memo.Memo(CACHE_SIZE)
+        self._answers: memo.Memo[tuple[Any, ...], _CachedDecisions] = memo.Memo(CACHE_SIZE)
         self._unsubscribe: tuple[Callable[[], None], ...] = (
             store.subscribe("clusterroles", self._on_cluster_role),
             store.subscribe("roles", self._on_role),
@@ -150,7 +150,7 @@ class RBACAuthorizer:
             return answer.always
         return answer.by_name.get(attributes.name, answer.otherwise)
 
-    def _answer(self, attributes: interface.AuthorizationAttributes) -> _Answer:
+    def _answer(self, attributes: interface.AuthorizationAttributes) -> _CachedDecisions:
         verb, subresource = attributes.verb, attributes.subresource
         namespace = attributes.namespace if attributes.is_resource_request else ""
         granted, problems = self.granted(attributes.user, namespace)
@@ -160,17 +160,17 @@ class RBACAuthorizer:
             rule = grant.rule
             if not attributes.is_resource_request:
                 if rule.matches_url(verb, attributes.path):
-                    return _Answer(interface.Decision("allow", grant.reason), {}, NO_OPINION)
+                    return _CachedDecisions(interface.Decision("allow", grant.reason), {}, NO_OPINION)
             elif rule.matches_resource(verb, attributes.group, combined, subresource):
                 decision = interface.Decision("allow", grant.reason)
                 if not rule.resource_names:
-                    return _Answer(decision if not by_name else None, by_name, decision)
+                    return _CachedDecisions(decision if not by_name else None, by_name, decision)
                 for name in rule.resource_names:
                     by_name.setdefault(name, decision)
         otherwise = NO_OPINION
         if problems:
             otherwise = interface.Decision("no-opinion", f"RBAC: {aggregate(problems)}")
-        return _Answer(None, by_name, otherwise)
+        return _CachedDecisions(None, by_name, otherwise)
 
     def granted(self, user: UserInfo, namespace: str) -> tuple[tuple[Granted, ...], tuple[str, ...]]:
         """Every rule that ``user`` has in ``namespace`` ("": cluster-wide), and what could not be

@@ -84,7 +84,7 @@ class PostStartHooks:
         )
         own = identity.Identity(store, write, self._clock)
         flow_objects = flow_control.FlowControlObjects(store, write, self._clock)
-        recount = quota_status.Recount(store, self._clock)
+        recount = quota_status.QuotaStatusController(store, self._clock)
         tracking = legacy_tokens.LegacyTokenTracking(write, self._clock)
         self.hooks: tuple[Hook, ...] = (
             Hook(

@@ -69,7 +69,7 @@ def _has_many_items(text: bytes) -> bool:
     return marks.count(b",") > _LIGHT_ITEMS or marks.count(b"{") - marks.count(b":{") > _LIGHT_LISTED_OBJECTS
 
 
-async def weigh(context: RequestContext, data: bytes, decoded: Object) -> None:
+async def mark_heavy_if_expanded(context: RequestContext, data: bytes, decoded: Object) -> None:
     """Makes the request heavy if a small body in protobuf became a large object."""
     # An empty message has two bytes, one of them zero. Any other message has at least four.
     if budget.is_heavy() or (len(data) < 4 * _LIGHT_ITEMS and data.count(0) < _LIGHT_ITEMS // 2):

@@ -98,7 +98,7 @@ class HealthChecks:
         return http.text(200, "ok", _NOSNIFF)
 
 
-def seldom(check: Check, seconds: float, *, clock: Callable[[], float] = time.monotonic) -> Check:
+def cache_success(check: Check, seconds: float, *, clock: Callable[[], float] = time.monotonic) -> Check:
     """Caches a check's success for ``seconds``. Failures are not cached, so recovery shows at once.
 
     Source: newETCD3Check in k8s.io/apiserver/pkg/storage/storagebackend/factory/etcd3.go.

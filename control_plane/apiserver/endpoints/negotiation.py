@@ -67,7 +67,7 @@ class _Clause(msgspec.Struct, frozen=True):
         return -self.quality, self.media == "*/*", self.media.endswith("/*")
 
 
-@memo.remembered(1024)
+@memo.bounded_cache(1024)
 def negotiate(
     accept: str,
     is_list: bool = False,
@@ -94,7 +94,7 @@ def negotiate(
     raise errors.not_acceptable((*MEDIA_TYPES, PROTOBUF) if protobuf else MEDIA_TYPES)
 
 
-@memo.remembered(512)
+@memo.bounded_cache(512)
 def check_representations(accept: str, collection: bool) -> None:
     """Applies the Accept check that upstream's router runs on built-in resources before negotiation.
 
@@ -111,7 +111,7 @@ def check_representations(accept: str, collection: bool) -> None:
     )
 
 
-@memo.remembered(512)
+@memo.bounded_cache(512)
 def status_media(accept: str) -> str:
     """Returns the media type for a Status, falling back to JSON.
 

@@ -150,7 +150,7 @@ def _transform(
         if old is None:
             raise errors.not_found(context.info.resource, context.info.name, context.info.group)
         obj = await budget.run(apply_to, old)
-        await write.own(target, context, old, obj, manager)
+        await write.update_managed_fields(target, context, old, obj, manager)
         return await write.admit(target, context, obj, old, chosen, "PatchOptions")
 
     return transform

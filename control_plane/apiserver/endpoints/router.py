@@ -197,7 +197,7 @@ def aggregated_version(request: http.Request) -> discovery.AggregatedVersion | N
     return _aggregated_version(request.headers.get("accept", ""))
 
 
-@memo.remembered(64)
+@memo.bounded_cache(64)
 def _aggregated_version(accept: str) -> discovery.AggregatedVersion | None:
     for media_range in negotiation.media_ranges(accept):
         media, *parameters = (part.strip() for part in media_range.split(";"))

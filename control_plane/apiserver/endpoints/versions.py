@@ -14,7 +14,7 @@ from control_plane.api import codec, conversion, scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
-from control_plane.apiserver.admission.matching import Matched
+from control_plane.apiserver.admission.matching import MatchedResource
 from control_plane.apiserver.registry.catalog import Catalog
 
 Key = tuple[str, str, str, str]
@@ -26,9 +26,11 @@ class Versions:
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
         self._generation = 0
-        self._found: dict[Key, tuple[Matched, ...]] = {}
+        self._found: dict[Key, tuple[MatchedResource, ...]] = {}
 
-    def equivalents(self, group: str, version: str, resource: str, subresource: str) -> Sequence[Matched]:
+    def equivalents(
+        self, group: str, version: str, resource: str, subresource: str
+    ) -> Sequence[MatchedResource]:
         if self._generation != self._catalog.generation:
             self._generation = self._catalog.generation
             self._found.clear()
@@ -38,7 +40,9 @@ class Versions:
             found = self._found[key] = self._equivalents(*key)
         return found
 
-    def _equivalents(self, group: str, version: str, resource: str, subresource: str) -> tuple[Matched, ...]:
+    def _equivalents(
+        self, group: str, version: str, resource: str, subresource: str
+    ) -> tuple[MatchedResource, ...]:
         own = self._catalog.resource(group, version, resource)
         if own is None or not own.stored:
             return ()
@@ -53,10 +57,10 @@ class Versions:
                     if entry is None:
                         continue
                     kind = entry.kind
-                result.append(Matched(other.group, other.version, other.resource, subresource, kind))
+                result.append(MatchedResource(other.group, other.version, other.resource, subresource, kind))
         return tuple(result)
 
-    async def convert(self, obj: Object, source: Matched, target: Matched) -> Object:
+    async def convert(self, obj: Object, source: MatchedResource, target: MatchedResource) -> Object:
         if source.kind == target.kind:
             return obj
         before = self._resource(source)
@@ -69,20 +73,20 @@ class Versions:
             return found[0]
         return conversion.from_storage(conversion.to_storage(obj, before), after)
 
-    def _resource(self, matched: Matched) -> scheme.Resource:
+    def _resource(self, matched: MatchedResource) -> scheme.Resource:
         found = self._catalog.resource(matched.group, matched.version, matched.resource)
         if found is None:
             raise _unknown(matched.kind)
         return found
 
-    def check(self, obj: Object, matched: Matched) -> Object:
+    def check(self, obj: Object, matched: MatchedResource) -> Object:
         registry = self._catalog.lookup(matched.group, matched.version, matched.resource, matched.subresource)
         if registry is None:
             # Connect options have no registry.
             return codec.check(obj, matched.kind).obj
         return registry.check(obj).obj
 
-    def default(self, obj: Object, matched: Matched) -> None:
+    def default(self, obj: Object, matched: MatchedResource) -> None:
         registry = self._catalog.lookup(matched.group, matched.version, matched.resource, matched.subresource)
         if registry is not None:
             registry.default(obj)
@@ -104,7 +108,7 @@ class Versions:
             raise _unknown(resource.gvk)
         return found[0]
 
-    def field_type(self, matched: Matched) -> structured.Type | None:
+    def field_type(self, matched: MatchedResource) -> structured.Type | None:
         """How the fields of such objects are merged; None where that is not known."""
         registry = self._catalog.lookup(matched.group, matched.version, matched.resource, matched.subresource)
         return structured.builtin(matched.kind) if registry is None else registry.field_type

@@ -74,7 +74,7 @@ async def watch(
         else:
             deadline = time.monotonic() + seconds
             phase = request.connection.phase
-            pump = _Pump(
+            pump = _EventSender(
                 opened, rendering, out, deadline, asked.allow_bookmarks, counters, phase, context.user.name
             )
             try:
@@ -92,7 +92,7 @@ async def watch(
             opened.watch.close()
 
 
-class _Pump:
+class _EventSender:
     """One watcher's loop."""
 
     def __init__(

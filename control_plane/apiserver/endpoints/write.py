@@ -92,7 +92,7 @@ async def read_object(
         await bodies.expect_aliases(context, data)
     obj = await bodies.decode(context, target, decode, request, context, data, target, field_validation)
     if "protobuf" in media:
-        await bodies.weigh(context, data, obj)
+        await bodies.mark_heavy_if_expanded(context, data, obj)
     return obj
 
 
@@ -142,7 +142,7 @@ async def create(
             obj["metadata"].pop(field, None)
     await budget.run(_complete, context, target, obj)
     manager = managed_fields.manager_of(chosen.field_manager, context.user_agent)
-    await own(target, context, None, obj, manager)
+    await update_managed_fields(target, context, None, obj, manager)
     attributes = target.attributes("CREATE", context, obj, None, _shown(chosen, "CreateOptions"))
     await mutate(target, attributes)
     assert attributes.object is not None
@@ -164,7 +164,9 @@ async def create(
     return await respond(request, context, reply, form, target, 201)
 
 
-async def own(target: Target, context: RequestContext, old: Object | None, obj: Object, manager: str) -> None:
+async def update_managed_fields(
+    target: Target, context: RequestContext, old: Object | None, obj: Object, manager: str
+) -> None:
     """Updates the managed fields, including fields of disabled features."""
     if target.fields is None:
         return
@@ -201,7 +203,7 @@ def _shown(chosen: options.WriteOptions, kind: str) -> Object:
     return shown
 
 
-def answer(
+def build_response(
     request: http.Request, reply: Reply, form: negotiation.Form, target: Target, status: int
 ) -> http.Response:
     if isinstance(reply, Entry) and form.plain:
@@ -223,8 +225,8 @@ async def respond(
 ) -> http.Response:
     """Builds the response, in a worker if the object is expensive to convert."""
     if responses.is_costly(request, form, len(reply.data)) if isinstance(reply, Entry) else budget.is_heavy():
-        return await budget.offload(context.user.name, answer, request, reply, form, target, status)
-    return answer(request, reply, form, target, status)
+        return await budget.offload(context.user.name, build_response, request, reply, form, target, status)
+    return build_response(request, reply, form, target, status)
 
 
 def check_name(context: RequestContext, target: Target, obj: Object) -> None:
@@ -276,7 +278,7 @@ async def update(
         if context.may_deepen:
             await budget.run(bodies.check_depth, obj, old)
         await budget.run(_complete, context, target, obj)
-        await own(target, context, old, obj, manager)
+        await update_managed_fields(target, context, old, obj, manager)
         return await admit(target, context, obj, old, chosen, "UpdateOptions")
 
     validating = validating_update(target, context, chosen, "UpdateOptions")

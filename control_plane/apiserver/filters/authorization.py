@@ -16,7 +16,7 @@ from control_plane.apiserver.authorization.interface import (
     AuthorizationAttributes,
     Authorizer,
     Decision,
-    refused,
+    forbidden_error,
 )
 from control_plane.apiserver.filters.auth_metrics import Outcomes
 from control_plane.apiserver.filters.exchange import Exchange
@@ -56,7 +56,7 @@ class Authorize:
         self._outcomes.observe("denied", taken)
         annotations[_DECISION] = "forbid"
         annotations[_REASON] = decision.reason
-        raise refused(attributes, decision.reason)
+        raise forbidden_error(attributes, decision.reason)
 
     def collect(self) -> Iterable[Metric]:
         """Yields the authorization metrics."""

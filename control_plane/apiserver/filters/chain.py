@@ -22,7 +22,7 @@ from control_plane.api import errors, limits, selectors
 from control_plane.apiserver import budget, http
 from control_plane.apiserver.endpoints import responses
 from control_plane.apiserver.filters import cors, request_info
-from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.metrics import RequestMetrics
 from control_plane.apiserver.request import RequestContext, RequestInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, NotRegistered
@@ -150,7 +150,7 @@ class Chain:
         except errors.StatusError as raised:
             # The traceback holds this frame, which holds the error: a cycle for each refused request.
             error = raised.with_traceback(None)
-        except Answered as answered:
+        except EarlyResponse as answered:
             response = answered.response
         except http.Disconnected:
             pass

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from control_plane.api.meta import Object
 from control_plane.apiserver import http
-from control_plane.apiserver.request import Accidents, RequestContext, RequestInfo, UserInfo
+from control_plane.apiserver.request import FaultHooks, RequestContext, RequestInfo, UserInfo
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 _NOBODY = UserInfo("")
 
 
-class Answered(Exception):
+class EarlyResponse(Exception):
     """A filter ends the request with a response that is not a Status."""
 
     def __init__(self, response: http.Response) -> None:
@@ -76,7 +76,7 @@ class Exchange:
         #: Seconds spent in a flow control queue.
         self.waited = 0.0
         self.audit_annotations: dict[str, str] = {}
-        self.accidents: Accidents | None = None
+        self.accidents: FaultHooks | None = None
         self.context: RequestContext | None = None
         self.release: list[Callable[[], None]] = []
 

@@ -22,7 +22,7 @@ from control_plane.apiserver.authorization.interface import (
     AuthorizationAttributes,
     Authorizer,
     Decision,
-    refused,
+    forbidden_error,
 )
 from control_plane.apiserver.filters import authorization
 from control_plane.apiserver.filters.exchange import Exchange
@@ -147,7 +147,7 @@ class _Mode:
         decision = await self._decide(attributes)
         if not decision.allowed:
             reason = ": ".join(filter(None, (decision.error, decision.reason)))
-            raise refused(attributes, reason)
+            raise forbidden_error(attributes, reason)
 
     def _question(
         self, user: UserInfo, group: str, resource: str, name: str, subresource: str = "", namespace: str = ""
@@ -181,10 +181,10 @@ class _Mode:
         if self._name:
             question = self._question(requestor, self._group, "groups", "")
             if "" in groups:
-                raise refused(question, "impersonating the empty string group is not allowed")
+                raise forbidden_error(question, "impersonating the empty string group is not allowed")
             if MASTERS_GROUP in groups:
                 question = self._question(requestor, self._group, "groups", MASTERS_GROUP)
-                raise refused(question, "impersonating the system:masters group is not allowed")
+                raise forbidden_error(question, "impersonating the system:masters group is not allowed")
             if len(groups) >= _MANY and await self._may(
                 self._question(requestor, self._group, "groups", "*")
             ):
@@ -197,7 +197,7 @@ class _Mode:
             problem = next(_extra_problems(wanted), "")
             if problem:
                 question = self._question(requestor, _AUTHENTICATION, "userextras", "")
-                raise refused(question, problem)
+                raise forbidden_error(question, problem)
             many = len(wanted.extra) >= _MANY or sum(map(len, wanted.extra.values())) >= _MANY
             everything = self._question(requestor, _AUTHENTICATION, "userextras", "*", "*")
             if many and await self._may(everything):

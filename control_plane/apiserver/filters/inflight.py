@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from control_plane.apiserver import http
-from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.shared_limits import Usage
 from control_plane.apiserver.request import MASTERS_GROUP
 
@@ -35,7 +35,7 @@ class MaxInFlight:
             limit = self._shared[kind].available(limit)
         if limit and self.current[kind] >= limit and MASTERS_GROUP not in exchange.user.groups:
             self.rejected[kind] += 1
-            raise Answered(http.text(429, MESSAGE, (("Retry-After", "1"), NOSNIFF)))
+            raise EarlyResponse(http.text(429, MESSAGE, (("Retry-After", "1"), NOSNIFF)))
         self._add(kind, 1)
         exchange.release.append(self._leave_read_only if kind == "readOnly" else self._leave_mutating)
 

@@ -13,7 +13,7 @@ import httptools
 from control_plane.api import limits
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.http import carrier, framing, http2
-from control_plane.apiserver.http.header_cache import UsualHead
+from control_plane.apiserver.http.header_cache import HeaderCache
 from control_plane.apiserver.http.messages import (
     HEADER_LIMIT,
     HEADER_LINES_LIMIT,
@@ -26,7 +26,7 @@ from control_plane.apiserver.http.messages import (
 )
 from control_plane.apiserver.http.request import Request, Server
 from control_plane.apiserver.http.streams import RawStream, Stream
-from control_plane.apiserver.http.write_buffer import Outlet
+from control_plane.apiserver.http.write_buffer import WriteBuffer
 from control_plane.lib import sockets
 
 LINGER = 0.5
@@ -48,7 +48,7 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: Server) -> None:
         self.server = server
         self.transport: asyncio.Transport | None = None
-        self._outlet: Outlet | None = None
+        self._outlet: WriteBuffer | None = None
         self.certificate: PeerCertificate | None = None
         self.remote_address = ""
         self.phase = random.random()
@@ -72,7 +72,7 @@ class HttpConnection(asyncio.Protocol):
         self._upgrade_tail = b""
         self._reading = True
         self._closing = False
-        self._usual = UsualHead()
+        self._usual = HeaderCache()
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
 
     # -- transport callbacks
@@ -89,7 +89,7 @@ class HttpConnection(asyncio.Protocol):
             if ssl_object.selected_alpn_protocol() == "h2":
                 http2.take_over(self, self.transport)
                 return
-        self._outlet = Outlet(self.transport, self.server)
+        self._outlet = WriteBuffer(self.transport, self.server)
         self.server.connections.add(self)
 
     def data_received(self, data: bytes) -> None:

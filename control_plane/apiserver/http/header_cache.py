@@ -17,7 +17,7 @@ _BODY = frozenset(("content-length", "transfer-encoding", "expect"))
 _TARGET = re.compile(rb"/[!-~]*")
 
 
-class UsualHead:
+class HeaderCache:
     """The raw and parsed headers of a connection's last GET request."""
 
     __slots__ = ("_headers", "_tail")

@@ -13,11 +13,11 @@ import struct
 
 from control_plane.api import limits
 from control_plane.apiserver.http.http2_head import read_fields, read_head
-from control_plane.apiserver.http.http2_reader import Broken, FrameReader, unpadded
+from control_plane.apiserver.http.http2_reader import FrameReader, Http2ConnectionError, unpadded
 from control_plane.apiserver.http.http2_stream import Http2Stream
 from control_plane.apiserver.http.messages import READ_AHEAD, Pairs
 from control_plane.apiserver.http.request import Carrier, Request, Server
-from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, Outlet
+from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, WriteBuffer
 from control_plane.lib.grpc import frames, hpack
 
 HEAD_LIMIT = limits.HTTP2_HEADER_BYTES
@@ -54,7 +54,7 @@ class Http2Connection(asyncio.Protocol):
         self.lost = False
         self._reader = FrameReader(self.server, transport, self)
         self._transport = transport
-        self._outlet = Outlet(transport, self.server)
+        self._outlet = WriteBuffer(transport, self.server)
         self._idle_since = self.head_since
         self._streams: dict[int, Http2Stream] = {}
         self._blocked: dict[int, Http2Stream] = {}
@@ -167,7 +167,7 @@ class Http2Connection(asyncio.Protocol):
             return
         self._unread += 1
         if self._unread > UNREAD_LIMIT or self.unsent > limits.HTTP2_UNREAD_BYTES:
-            raise Broken(frames.ENHANCE_YOUR_CALM, "responses are not being read")
+            raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "responses are not being read")
 
     def _flush(self) -> None:
         out, self._out, self._out_size = self._out, [], 0
@@ -267,7 +267,7 @@ class Http2Connection(asyncio.Protocol):
             del self._recent_resets[next(iter(self._recent_resets))]
 
     def _reject(self, number: int, code: int) -> None:
-        """A stream error that the client caused. Raises: Broken if there are too many."""
+        """A stream error that the client caused. Raises: Http2ConnectionError if there are too many."""
         self._demanded()
         self._reader.count_overhead()
         if number in self._streams:
@@ -309,10 +309,10 @@ class Http2Connection(asyncio.Protocol):
                 self.write(frames.frame(frames.PING, frames.ACK, 0, payload))
 
     def _stream(self, number: int) -> Http2Stream | None:
-        """Returns None if the stream is closed. Raises: Broken if it was never opened."""
+        """Returns None if the stream is closed. Raises: Http2ConnectionError if it was never opened."""
         stream = self._streams.get(number)
         if stream is None and (not number % 2 or (number > self._last and not self._leaving)):
-            raise Broken(frames.PROTOCOL_ERROR, f"stream {number} is idle")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"stream {number} is idle")
         return stream
 
     def _on_reset(self, number: int) -> None:
@@ -325,7 +325,7 @@ class Http2Connection(asyncio.Protocol):
 
     def on_headers(self, number: int, flags: int, headers: hpack.Headers, size: int) -> None:
         if not number % 2:
-            raise Broken(frames.PROTOCOL_ERROR, "a client's stream must have an odd number")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a client's stream must have an odd number")
         if number > self._last and not self._leaving:
             if number > self._last + 2:
                 self._skipped = range(self._last + 1, number)
@@ -341,15 +341,15 @@ class Http2Connection(asyncio.Protocol):
         elif number > self._last or number in self._recent_resets:
             self._reader.count_overhead()
         elif number in self._skipped:
-            raise Broken(frames.PROTOCOL_ERROR, "stream numbers must increase")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "stream numbers must increase")
         else:
-            raise Broken(frames.STREAM_CLOSED, f"stream {number} is closed")
+            raise Http2ConnectionError(frames.STREAM_CLOSED, f"stream {number} is closed")
 
     def _begin(self, number: int, flags: int, headers: hpack.Headers, size: int) -> None:
         self._demanded()
         limit = self.server.stream_limit
         if self._running >= RUNNING_FACTOR * limit:
-            raise Broken(frames.ENHANCE_YOUR_CALM, "too many requests were reset")
+            raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "too many requests were reset")
         excess = size - limits.HTTP2_FREE_HEADER_BYTES
         if len(self._streams) >= limit or (
             excess > 0 and self._header_bytes() + excess > limits.HTTP2_OPEN_HEADER_BYTES
@@ -446,7 +446,7 @@ class Http2Connection(asyncio.Protocol):
         if number == 0:
             self._window += size
             if self._window > frames.MAX_WINDOW:
-                raise Broken(frames.FLOW_CONTROL_ERROR, "the window is too large")
+                raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
         elif (stream := self._stream(number)) is not None:
             stream.window += size
             if stream.window > frames.MAX_WINDOW:
@@ -460,18 +460,18 @@ class Http2Connection(asyncio.Protocol):
         for key, value in struct.iter_unpack(">HL", payload):
             if key == frames.INITIAL_WINDOW_SIZE:
                 if value > frames.MAX_WINDOW:
-                    raise Broken(frames.FLOW_CONTROL_ERROR, "the window is too large")
+                    raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
                 self._stream_window = value
             elif key == frames.MAX_FRAME_SIZE:
                 if not frames.DEFAULT_FRAME_SIZE <= value < 1 << 24:
-                    raise Broken(frames.PROTOCOL_ERROR, "the frame size is out of range")
+                    raise Http2ConnectionError(frames.PROTOCOL_ERROR, "the frame size is out of range")
                 self._frame_size = min(value, READ_AHEAD)
             elif key == frames.ENABLE_PUSH and value > 1:
-                raise Broken(frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1")
+                raise Http2ConnectionError(frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1")
         for stream in self._streams.values():
             stream.window += self._stream_window - before
             if stream.window > frames.MAX_WINDOW:
-                raise Broken(frames.FLOW_CONTROL_ERROR, "the window is too large")
+                raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
         self._reader.work += len(self._streams) + len(payload) // 32
         self._demanded()
         self.write(frames.frame(frames.SETTINGS, frames.ACK, 0))

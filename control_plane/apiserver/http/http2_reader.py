@@ -33,7 +33,7 @@ _NEED_STREAM = frozenset((frames.DATA, frames.HEADERS, frames.PRIORITY_FRAME, fr
 _NEED_NO_STREAM = frozenset((frames.SETTINGS, frames.PING, frames.GOAWAY))
 
 
-class Broken(Exception):
+class Http2ConnectionError(Exception):
     """A connection error. ``code`` and ``reason`` are sent to the client in GOAWAY."""
 
     def __init__(self, code: int, reason: str) -> None:
@@ -43,7 +43,7 @@ class Broken(Exception):
 
 
 class Receiver(Protocol):
-    """Receives parsed frames. All methods except ``on_error`` may raise ``Broken``."""
+    """Receives parsed frames. All methods except ``on_error`` may raise ``Http2ConnectionError``."""
 
     def on_data(self, number: int, flags: int, payload: bytes) -> None: ...
 
@@ -108,13 +108,15 @@ class FrameReader:
         self._end_block()
 
     def count_overhead(self) -> None:
-        """Counts a frame that leads to no response. Raises: Broken."""
+        """Counts a frame that leads to no response. Raises: Http2ConnectionError."""
         now = self._server.clock()
         if now - self._overhead_since >= 1:
             self._overhead, self._overhead_since = 0, now
         self._overhead += 1
         if self._overhead > limits.HTTP2_OVERHEAD_FRAMES + self._server.stream_limit:
-            raise Broken(frames.ENHANCE_YOUR_CALM, "too many control frames, empty frames or reset streams")
+            raise Http2ConnectionError(
+                frames.ENHANCE_YOUR_CALM, "too many control frames, empty frames or reset streams"
+            )
 
     def _next_turn(self) -> None:
         self._deferred, self.work = False, 0
@@ -138,14 +140,14 @@ class FrameReader:
                 high, low, kind, flags, number = frames.HEAD.unpack_from(data, at)
                 length = high << 8 | low
                 if length > limits.HTTP2_FRAME_BYTES:
-                    raise Broken(frames.FRAME_SIZE_ERROR, "a frame is too large")
+                    raise Http2ConnectionError(frames.FRAME_SIZE_ERROR, "a frame is too large")
                 if size - at - 9 < length:
                     self._needed = 9 + length
                     break
                 at += 9 + length
                 self.work += 1
                 self._frame(receiver, kind, flags, number & frames.MAX_STREAM, data[at - length : at])
-        except Broken as broken:
+        except Http2ConnectionError as broken:
             receiver.on_error(broken.code, broken.reason)
         except hpack.DecodeError as error:
             receiver.on_error(frames.COMPRESSION_ERROR, str(error))
@@ -159,18 +161,18 @@ class FrameReader:
     def _preface(self, data: bytes) -> int:
         """Returns the number of bytes consumed."""
         if not data.startswith(frames.PREFACE[: len(data)]):
-            raise Broken(frames.PROTOCOL_ERROR, "the connection preface is wrong")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "the connection preface is wrong")
         self._has_preface = len(data) >= len(frames.PREFACE)
         return len(frames.PREFACE) if self._has_preface else 0
 
     def _frame(self, receiver: Receiver, kind: int, flags: int, number: int, payload: bytes) -> None:
         if not self._has_settings:
             if kind != frames.SETTINGS:
-                raise Broken(frames.PROTOCOL_ERROR, "the first frame must be SETTINGS")
+                raise Http2ConnectionError(frames.PROTOCOL_ERROR, "the first frame must be SETTINGS")
             self._has_settings, self.head_since = True, 0.0
         if self._block is not None:
             if kind != frames.CONTINUATION or number != self._block.number:
-                raise Broken(frames.PROTOCOL_ERROR, "a header block was interrupted")
+                raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a header block was interrupted")
             self._add_fragment(receiver, self._block, flags, payload)
         elif kind == frames.DATA and number:
             receiver.on_data(number, flags, payload)
@@ -191,12 +193,16 @@ class FrameReader:
         block.data += fragment
         block.frames += 1
         if len(block.data) > limits.HTTP2_HEADER_BYTES or block.frames > limits.HTTP2_HEADER_FRAMES:
-            raise Broken(frames.ENHANCE_YOUR_CALM, "a header block is too large or has too many frames")
+            raise Http2ConnectionError(
+                frames.ENHANCE_YOUR_CALM, "a header block is too large or has too many frames"
+            )
         if len(block.data) > limits.LARGE_HEADER_BYTES and not block.large:
             block.large = True
             self._server.large_heads += 1
             if self._server.large_heads > limits.LARGE_HEADERS:
-                raise Broken(frames.ENHANCE_YOUR_CALM, "too many clients are sending large headers")
+                raise Http2ConnectionError(
+                    frames.ENHANCE_YOUR_CALM, "too many clients are sending large headers"
+                )
         if flags & frames.END_HEADERS:
             block.steps = self._decoder.steps(bytes(block.data), block.fields)
             block.data.clear()
@@ -225,12 +231,12 @@ class FrameReader:
 def unpadded(flags: int, payload: bytes) -> bytes:
     """Strips a frame's padding.
 
-    Raises: Broken.
+    Raises: Http2ConnectionError.
     """
     try:
         return frames.unpadded(flags, payload)
     except (ValueError, IndexError):
-        raise Broken(frames.PROTOCOL_ERROR, "a frame has more padding than payload") from None
+        raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a frame has more padding than payload") from None
 
 
 def _fragment(flags: int, number: int, payload: bytes) -> bytes:
@@ -243,24 +249,28 @@ def _fragment(flags: int, number: int, payload: bytes) -> bytes:
 
 
 def _check(kind: int, flags: int, number: int, payload: bytes) -> None:
-    """The rules for a frame that do not depend on the state of its stream. Raises: Broken."""
+    """The rules for a frame that do not depend on the state of its stream. Raises: Http2ConnectionError."""
     size = len(payload)
     if kind in (_NEED_NO_STREAM if number else _NEED_STREAM):
-        raise Broken(frames.PROTOCOL_ERROR, f"a frame of type {kind} is not allowed on stream {number}")
+        raise Http2ConnectionError(
+            frames.PROTOCOL_ERROR, f"a frame of type {kind} is not allowed on stream {number}"
+        )
     if (
         size != _FIXED_SIZES.get(kind, size)
         or (kind == frames.GOAWAY and size < 8)
         or (kind == frames.SETTINGS and (size if flags & frames.ACK else size % _SETTING_BYTES))
     ):
-        raise Broken(frames.FRAME_SIZE_ERROR, f"a frame of type {kind} cannot have {size} bytes")
+        raise Http2ConnectionError(
+            frames.FRAME_SIZE_ERROR, f"a frame of type {kind} cannot have {size} bytes"
+        )
     if kind == frames.WINDOW_UPDATE:
         if not frames.U32.unpack(payload)[0] & frames.MAX_WINDOW:
-            raise Broken(frames.PROTOCOL_ERROR, "a window increment is zero")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a window increment is zero")
     elif kind == frames.SETTINGS:
         if size > limits.HTTP2_SETTINGS * _SETTING_BYTES:
-            raise Broken(frames.PROTOCOL_ERROR, "too many settings in one frame")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "too many settings in one frame")
     elif kind == frames.PRIORITY_FRAME:
         if frames.U32.unpack_from(payload)[0] & frames.MAX_STREAM == number:
-            raise Broken(frames.PROTOCOL_ERROR, "a stream depends on itself")
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a stream depends on itself")
     elif kind in (frames.CONTINUATION, frames.PUSH_PROMISE):
-        raise Broken(frames.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
+        raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"unexpected frame of type {kind}")

@@ -23,7 +23,7 @@ _FOR_ALL = 1 << 24
 _LOW_WATER = WRITE_HIGH_WATER // 4
 
 
-class Outlet:
+class WriteBuffer:
     """A connection's write buffer. Call ``stop`` on pause_writing and ``go_on`` on resume_writing."""
 
     __slots__ = ("_full", "_server", "_size", "_transport", "_waiting", "stopped")

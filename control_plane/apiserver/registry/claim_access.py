@@ -16,7 +16,11 @@ import msgspec
 from control_plane.api import errors, meta, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer, refused
+from control_plane.apiserver.authorization.interface import (
+    AuthorizationAttributes,
+    Authorizer,
+    forbidden_error,
+)
 from control_plane.apiserver.registry.generic import Finish
 from control_plane.apiserver.request import RequestContext, UserInfo
 from control_plane.apiserver.storage.interface import Store
@@ -137,7 +141,7 @@ class StatusAccess:
         decision = await self._authorizer.authorize(attributes)
         if decision.allowed:
             return ""
-        return refused(attributes, ": ".join(filter(None, (decision.error, decision.reason)))).message
+        return forbidden_error(attributes, ": ".join(filter(None, (decision.error, decision.reason)))).message
 
 
 def _refuse(obj: Object, found: list[FieldError]) -> None:

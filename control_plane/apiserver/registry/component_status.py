@@ -18,7 +18,7 @@ import msgspec
 from control_plane.api import errors, selectors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.interface import ListOptions, ListResult, Reply
-from control_plane.apiserver.registry.subresources.base import Refusing
+from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Page, Store
 
@@ -84,7 +84,7 @@ def probes(store: Store) -> dict[str, Probe]:
     return {**{name: local(port) for name, port in PORTS.items()}, _STORE: stored}
 
 
-class ComponentStatusRegistry(Refusing):
+class ComponentStatusRegistry(BaseRegistry):
     """A read-only registry that runs the probes on each get or list."""
 
     verbs = frozenset(("get", "list"))

@@ -73,7 +73,7 @@ class _Mark(Exception):
     """Aborts a removal because the object must be marked as terminating instead."""
 
 
-class GenericRegistry(write_validation.CheckingRegistry):
+class GenericRegistry(write_validation.ValidatingRegistry):
     """Implements all verbs for one stored resource."""
 
     def __init__(

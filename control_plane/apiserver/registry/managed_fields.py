@@ -50,7 +50,7 @@ _NOTHING: Final[Object] = {}
 _NEW: Final[Object] = {"metadata": {}}
 
 
-@memo.remembered(1024)
+@memo.bounded_cache(1024)
 def manager_of(field_manager: str, user_agent: str) -> str:
     """Returns the ``fieldManager`` option, or else the user agent up to its first slash."""
     if field_manager:

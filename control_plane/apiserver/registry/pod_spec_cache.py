@@ -20,7 +20,7 @@ _encode: Final = msgspec.json.Encoder().encode
 _last: tuple[Object, bytes] = {}, b""
 
 
-def mark(spec: Object, *more: object) -> int:
+def spec_hash(spec: Object, *more: object) -> int:
     """Hashes the spec and ``more``, ignoring the name of the token volume."""
     global _last
     text = _encode(spec)
@@ -34,13 +34,13 @@ def mark(spec: Object, *more: object) -> int:
     return hash((text, *more))
 
 
-def mark_again(spec: Object, *more: object) -> int:
-    """Like ``mark``, but reuses the last encoding. The spec must not have changed since."""
+def reuse_spec_hash(spec: Object, *more: object) -> int:
+    """Like ``spec_hash``, but reuses the last encoding. The spec must not have changed since."""
     marked, text = _last
-    return hash((text, *more)) if marked is spec else mark(spec, *more)
+    return hash((text, *more)) if marked is spec else spec_hash(spec, *more)
 
 
-class Sound:
+class PassedSpecs:
     """The hashes of the specs that passed one check."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ from control_plane.apiserver.registry import body_decoding, selection
 from control_plane.apiserver.registry.interface import ListOptions, ListResult, OpenWatch, Reply, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage import watch_index as interests
+from control_plane.apiserver.storage import watch_index
 from control_plane.apiserver.storage.interface import Entry, Page, Store
 from control_plane.lib.clock import Clock
 
@@ -132,8 +132,8 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         if not options.resource_version:
             await self.store.fresh()
         interest = chosen.interest
-        if options.skip_routine and interest == interests.EVERYTHING:
-            interest = interests.NO_ROUTINE
+        if options.skip_routine and interest == watch_index.EVERYTHING:
+            interest = watch_index.NO_ROUTINE
         if not with_initial:
             watch = self.store.watch(self.prefix, namespace, start=revision, interest=interest)
             return OpenWatch([], watch.revision, False, watch, chosen.matches)

@@ -17,7 +17,7 @@ from control_plane.apiserver.authentication.interface import TokenAuthenticator
 from control_plane.apiserver.authorization import selector_requirements
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer, RuleResolver
 from control_plane.apiserver.registry.interface import Registry, Reply, Validating
-from control_plane.apiserver.registry.subresources.base import Refusing
+from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext, UserInfo
 
 _AUTHENTICATION = "authentication.k8s.io"
@@ -42,7 +42,7 @@ def show_user(user: UserInfo) -> Object:
     return shown
 
 
-class _Review(Refusing):
+class _Review(BaseRegistry):
     verbs = frozenset(("create",))
 
     def __init__(self, group: str, kind: str, resource: str) -> None:

@@ -18,7 +18,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry import strategy as strategies
 from control_plane.apiserver.registry.interface import ListOptions, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
-from control_plane.apiserver.storage import watch_index as interests
+from control_plane.apiserver.storage import watch_index
 from control_plane.apiserver.storage.interface import Entry, Interest
 from control_plane.apiserver.storage.watch_index import Property
 
@@ -77,7 +77,7 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
         raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
         found = msgspec.json.decode(raw, type=ContinueToken)
     except (binascii.Error, ValueError, msgspec.DecodeError) as error:
-        why = jsontext.fault(raw) if raw else error
+        why = jsontext.syntax_error(raw) if raw else error
         raise errors.bad_request(
             f"invalid continue token: continue key is not valid: {why or error}"
         ) from error
@@ -142,7 +142,7 @@ class Selection(msgspec.Struct, frozen=True):
     matches: Callable[[Entry], bool] | None
     name: str | None = None
     node: str = ""
-    interest: Interest = interests.EVERYTHING
+    interest: Interest = watch_index.EVERYTHING
 
 
 _EVERYTHING = Selection(None)
@@ -164,7 +164,7 @@ def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
     if problem:
         raise errors.bad_request(problem)
     name = fields.exact_match("metadata.name")
-    node = fields.exact_match(interests.NODE_NAME) or ""
+    node = fields.exact_match(watch_index.NODE_NAME) or ""
     if labels.empty and fields.empty:
         return _EVERYTHING
     interest = _interest(name, node, labels)
@@ -182,10 +182,10 @@ def _interest(name: str | None, node: str, labels: selectors.LabelSelector) -> I
     if name is not None:
         return Interest(Property("name"), name)
     if node:
-        return Interest(Property("field", interests.NODE_NAME), node)
+        return Interest(Property("field", watch_index.NODE_NAME), node)
     if (exact := labels.first_exact_match) is not None:
         return Interest(Property("label", exact[0]), exact[1])
-    return interests.EVERYTHING
+    return watch_index.EVERYTHING
 
 
 def _field_matcher(fields: selectors.FieldSelector) -> Callable[[Entry], bool]:

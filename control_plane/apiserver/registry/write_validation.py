@@ -17,7 +17,7 @@ from control_plane.apiserver.request import RequestContext
 _INLINE_BYTES = 128 * 1024
 
 
-class CheckingRegistry(reading.ReadingRegistry):
+class ValidatingRegistry(reading.ReadingRegistry):
     """Runs the strategy's validation and collects its warnings."""
 
     async def _validated(

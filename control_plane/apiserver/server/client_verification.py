@@ -88,7 +88,7 @@ def _self_test() -> None:
 
     Raises: Unavailable, OSError, MemoryError, AttributeError.
     """
-    certificate, key = _stranger()
+    certificate, key = _untrusted_certificate()
     der = ssl.PEM_cert_to_DER_cert(certificate)
     if _shown(certificate, key, leave_to_us=False) is not None:
         raise Unavailable("an untrusted certificate is accepted without the callback")
@@ -96,7 +96,7 @@ def _self_test() -> None:
         raise Unavailable("the callback has no effect")
 
 
-def _stranger() -> tuple[str, bytes]:
+def _untrusted_certificate() -> tuple[str, bytes]:
     """A self-signed certificate nobody trusts, and its key, in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "self-test")])

@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.apiserver import http
 from control_plane.apiserver.endpoints import options
 from control_plane.apiserver.filters.flowcontrol import dump
-from control_plane.apiserver.server.overload_protection import Guards
+from control_plane.apiserver.server.overload_protection import ConfiguredFilters
 from control_plane.component_base import debug
 
 _NOT_FOUND = "404 page not found\n"
@@ -21,7 +21,7 @@ _BODY_LIMIT = 1024
 class Debug:
     """Routes ``/debug/`` requests. ``profiling`` is the value of ``--profiling``."""
 
-    def __init__(self, guards: Guards, *, profiling: bool) -> None:
+    def __init__(self, guards: ConfiguredFilters, *, profiling: bool) -> None:
         self._guards = guards
         self._profiling = profiling
         self._debug = debug.Debug()

@@ -13,7 +13,7 @@ _A_TURN = 8
 _HTTP2 = b"\x02h2"
 
 
-class Turns:
+class HandshakeQueue:
     """A handshake queue that prefers HTTP/1.1 clients.
 
     Delayed health checks and node Leases cause failures, whereas delayed HTTP/2 watches only lag.

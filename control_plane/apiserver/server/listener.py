@@ -16,7 +16,7 @@ import ssl
 from collections.abc import Callable
 
 from control_plane.api import limits
-from control_plane.apiserver.server.handshake_queue import Turns
+from control_plane.apiserver.server.handshake_queue import HandshakeQueue
 from control_plane.component_base import logs
 from control_plane.component_base.flags import UsageError
 from control_plane.lib import sockets
@@ -72,7 +72,7 @@ class Acceptor:
         self._listener = listener
         self._protocol = protocol
         self._context = context
-        self._turns = Turns()
+        self._turns = HandshakeQueue()
         # In order of arrival, or of their turn.
         self._pending: dict[asyncio.Task[None], None] = {}
         self._loop = asyncio.get_running_loop()
@@ -136,7 +136,7 @@ class Acceptor:
                 await self._turns.wait(first)
             if (task := asyncio.current_task()) in self._pending:
                 self._pending[task] = self._pending.pop(task)
-            if sockets.has_left(connection):
+            if sockets.peer_has_closed(connection):
                 raise ConnectionResetError("the client disconnected while its handshake was queued")
             await self._loop.connect_accepted_socket(
                 self._protocol,

@@ -26,13 +26,13 @@ from control_plane.lib.clock import RealClock
 
 if TYPE_CHECKING:
     from control_plane.apiserver.filters.audit.auditor import Auditor
-    from control_plane.apiserver.filters.fault_injection.stage import Accidents
+    from control_plane.apiserver.filters.fault_injection.stage import FaultInjector
     from control_plane.apiserver.filters.tracing import Tracing
 
 Check = Callable[[], Awaitable[None]]
 
 
-class Guards:
+class ConfiguredFilters:
     """Owns the configurable filters. ``limit`` admits requests, and ``current`` counts running ones."""
 
     limit: Stage
@@ -61,7 +61,7 @@ class Guards:
             from control_plane.apiserver.filters.audit import factory
 
             self.auditor = factory.build(values, self._clock)
-        self.accidents: Accidents | None = None
+        self.accidents: FaultInjector | None = None
         if fault_rules := values.string("faults") or values.string("accidents"):
             from control_plane.apiserver.filters.fault_injection import stage
 

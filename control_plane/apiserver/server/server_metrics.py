@@ -139,7 +139,10 @@ class Documents:
         Raises: UsageError for label lists that cannot be read.
         """
         self._workers = workers
-        self.own = {"metrics": metrics.Shown(values).collect, "slis": HealthMetrics(checks).collect}
+        self.own = {
+            "metrics": metrics.FilteredRegistry(values).collect,
+            "slis": HealthMetrics(checks).collect,
+        }
 
     async def metrics(self) -> tuple[str, bytes]:
         return await self._document("metrics")

@@ -126,7 +126,7 @@ class ResourceCache:
                 obj = None
         obj = obj or value.decode(key, stored)
         try:
-            renewed = value.renewed(stored, obj)
+            renewed = value.normalized(stored, obj)
             if renewed is not obj:
                 obj, stored = renewed, value.encode(renewed)
             if self.normalize is not None:

@@ -18,7 +18,7 @@ from typing import Any
 from control_plane.api import errors
 from control_plane.apiserver.storage import etcd_quota, etcd_watch
 from control_plane.apiserver.storage.etcd_leases import REUSE_SECONDS, Leases
-from control_plane.apiserver.storage.etcd_members import BUDGET, QUORUM_READ, Answer, Members, Rejected
+from control_plane.apiserver.storage.etcd_members import BUDGET, QUORUM_READ, Members, Rejected, Response
 from control_plane.apiserver.storage.interface import (
     PAGE_BYTES,
     BackendEvent,
@@ -172,7 +172,7 @@ class EtcdBackend:
                 return revision
         raise RevisionMismatch(_found(answer))
 
-    def _acknowledge(self, answer: Answer) -> int:
+    def _acknowledge(self, answer: Response) -> int:
         revision = int(answer.message.header.revision)
         self._acknowledged = max(self._acknowledged, revision)
         return revision
@@ -183,13 +183,13 @@ class EtcdBackend:
         )
 
     async def relieve(self) -> str:
-        return await etcd_quota.relieve(self._members, self._backoff)
+        return await etcd_quota.recover_space(self._members, self._backoff)
 
     def refused(self) -> bool:
         refused, self._refused = self._refused, False
         return refused
 
-    async def _write(self, key: bytes, expected: int, value: bytes, ttl: int) -> Answer:
+    async def _write(self, key: bytes, expected: int, value: bytes, ttl: int) -> Response:
         """Puts ``value`` if the key's mod revision is ``expected`` (0: there is no such key)."""
         if not ttl:
             return await self._call("txn", _put(key, expected, value, 0))
@@ -201,7 +201,7 @@ class EtcdBackend:
 
     async def _call(
         self, method: str, request: Any, *, budget: float = BUDGET, patient: bool = False, max_size: int = 0
-    ) -> Answer:
+    ) -> Response:
         try:
             return await self._members.call(
                 method, request, budget=budget, patient=patient, max_size=max_size
@@ -222,7 +222,7 @@ class EtcdBackend:
         answer = await self._call("range", pb.RangeRequest(key=key, revision=revision))
         return _key_value(answer.message.kvs[0]) if answer.message.kvs else None
 
-    async def _created(self, answer: Answer, key: bytes) -> KeyValue | None:
+    async def _created(self, answer: Response, key: bytes) -> KeyValue | None:
         """The key as it was when it was created."""
         found = _found(answer)
         if found is None or found.revision == found.create_revision:
@@ -272,7 +272,7 @@ def _key_value(kv: Any) -> KeyValue:
     return KeyValue(kv.key.decode(), kv.value, kv.mod_revision, kv.create_revision)
 
 
-def _found(answer: Answer) -> KeyValue | None:
+def _found(answer: Response) -> KeyValue | None:
     """What the failed Txn read."""
     kvs = answer.message.responses[0].response_range.kvs
     return _key_value(kvs[0]) if kvs else None

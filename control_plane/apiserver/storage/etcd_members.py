@@ -2,7 +2,7 @@
 
 All calls go to one member. A failed or slow call starts a race in which every member gets a linearizable
 read, and the first to respond wins. The current member has a head start if it was only slow. Its pending
-calls are resent to the winner, and their first outcome is unknown (``Answer.doubtful``).
+calls are resent to the winner, and their first outcome is unknown (``Response.doubtful``).
 
 Failover takes at most 0.7 s for a silent member and is immediate for a broken connection. Reads serve as
 probes because etcd rejects gRPC pings that are less than 5 s apart.
@@ -67,7 +67,7 @@ _RETRIED = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, 
 _OVERLOADED = "etcdserver: too many requests"
 
 
-class Answer(msgspec.Struct, frozen=True, gc=False):
+class Response(msgspec.Struct, frozen=True, gc=False):
     """A response. ``doubtful`` means that an earlier attempt may also have been applied."""
 
     message: Any
@@ -153,7 +153,7 @@ class Members:
 
     async def call(
         self, method: str, request: Any, *, budget: float = BUDGET, patient: bool = False, max_size: int = 0
-    ) -> Answer:
+    ) -> Response:
         """Retries a call until it gets a response. A slow ``patient`` call does not trigger failover.
 
         Raises: Rejected, BackendUnavailable after ``budget`` seconds, or MessageTooLarge above ``max_size``
@@ -178,7 +178,7 @@ class Members:
             try:
                 data = await call
                 self._heard = self._loop.time()
-                return Answer(decode(data), doubtful)
+                return Response(decode(data), doubtful)
             except MessageTooLarge:
                 raise
             except RpcError as error:

@@ -60,7 +60,7 @@ class Backoff:
         return True
 
 
-async def relieve(members: Members, backoff: Backoff | None = None) -> str:
+async def recover_space(members: Members, backoff: Backoff | None = None) -> str:
     """Tries to free space, and returns why etcd is still full, or an empty string.
 
     Raises: BackendUnavailable.

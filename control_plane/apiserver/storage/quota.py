@@ -17,7 +17,7 @@ _SOON: Final = 10.0
 _CALM: Final = 6
 
 
-class RoomKeeper:
+class QuotaMonitor:
     """Runs the space checks. ``problem`` is reported by /readyz."""
 
     def __init__(self, backend: Backend, clock: clocks.Clock | None = None) -> None:

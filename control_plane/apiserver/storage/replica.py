@@ -50,7 +50,7 @@ _ROUNDS = 5
 _PREFIX_DEPTH = 3
 
 
-class OwnChange(msgspec.Struct, frozen=True):
+class LocalChange(msgspec.Struct, frozen=True):
     """An acknowledged local write. ``entry`` is None for a deletion."""
 
     resource: Resource
@@ -60,7 +60,7 @@ class OwnChange(msgspec.Struct, frozen=True):
     entry: Entry | None
 
 
-class OwnWrite(msgspec.Struct, frozen=True, gc=False):
+class PendingWrite(msgspec.Struct, frozen=True, gc=False):
     """A local write in progress, in encrypted and plain form."""
 
     sealed: bytes
@@ -92,10 +92,10 @@ class Replica:
         self._subscribers: dict[str, list[Subscriber]] = {}
         #: Values below /registry/ whose resource is not registered (yet), by key.
         self._unclaimed: dict[str, KeyValue] = {}
-        self._held: dict[int, OwnChange] = {}
+        self._held: dict[int, LocalChange] = {}
         #: Writes in progress by key. The watch often reports one before its response, and can then skip
         #: decoding.
-        self.writing: dict[str, OwnWrite] = {}
+        self.writing: dict[str, PendingWrite] = {}
         self._follower: asyncio.Task[None] | None = None
         self._forgetter: asyncio.Task[None] | None = None
         self._mender: asyncio.Task[None] | None = None
@@ -354,12 +354,12 @@ class Replica:
             self.gate.advance(batch[-1].revision)
             self._drain()
 
-    def wrote(self, key: str, own: OwnWrite) -> None:
+    def wrote(self, key: str, own: PendingWrite) -> None:
         """Forgets a local write that has succeeded or failed."""
         if self.writing.get(key) is own:
             del self.writing[key]
 
-    async def settle(self, own: OwnChange, timeout: float) -> None:
+    async def settle(self, own: LocalChange, timeout: float) -> None:
         """Waits until the cache has a local write, for at most ``timeout`` seconds."""
         reached = self.gate.revision
         if own.revision <= reached:
@@ -384,7 +384,7 @@ class Replica:
         else:
             self._unclaimed[change.key] = KeyValue(change.key, change.value, change.revision)
 
-    def _apply_own(self, own: OwnChange) -> Event | None:
+    def _apply_own(self, own: LocalChange) -> Event | None:
         if own.entry is None:
             return self._remove(own.resource, own.namespace, own.name, own.revision)
         return self._store(own.resource, own.entry)

@@ -37,7 +37,7 @@ from control_plane.apiserver.storage.interface import (
     Validate,
     Watch,
 )
-from control_plane.apiserver.storage.replica import OwnChange, OwnWrite, Replica, Resource
+from control_plane.apiserver.storage.replica import LocalChange, PendingWrite, Replica, Resource
 from control_plane.apiserver.storage.watch_index import EVERYTHING
 
 log = logging.getLogger(__name__)
@@ -211,7 +211,7 @@ class CachedStore:
         attributes = resource.attributes_of(obj)
         key = resource.key(namespace, name)
         sealed = await self._to_storage(key, stored)
-        own = self._replica.writing[key] = OwnWrite(sealed, stored, attributes)
+        own = self._replica.writing[key] = PendingWrite(sealed, stored, attributes)
         try:
             revision = await self._backend.create(key, sealed, ttl=ttl)
         finally:
@@ -283,7 +283,7 @@ class CachedStore:
     ) -> int:
         key = resource.key(namespace, name)
         sealed = await self._to_storage(key, stored)
-        own = self._replica.writing[key] = OwnWrite(sealed, stored, attributes)
+        own = self._replica.writing[key] = PendingWrite(sealed, stored, attributes)
         try:
             if current is None:
                 return await self._backend.create(key, sealed, ttl=ttl)
@@ -316,7 +316,9 @@ class CachedStore:
             except RevisionMismatch as mismatch:
                 current, certain = await self._entry(resource, mismatch.current), True
                 continue
-            await self._replica.settle(OwnChange(resource, namespace, name, revision, None), _SETTLE_SECONDS)
+            await self._replica.settle(
+                LocalChange(resource, namespace, name, revision, None), _SETTLE_SECONDS
+            )
             return Entry(
                 current.key,
                 namespace,
@@ -401,7 +403,7 @@ class CachedStore:
             return told
         data = value.splice(stored, revision)
         entry = Entry(resource.key(namespace, name), namespace, name, revision, data, *attributes)
-        await self._replica.settle(OwnChange(resource, namespace, name, revision, entry), _SETTLE_SECONDS)
+        await self._replica.settle(LocalChange(resource, namespace, name, revision, entry), _SETTLE_SECONDS)
         return entry
 
     # -- followers

@@ -109,7 +109,7 @@ def at_rest(value: bytes) -> bytes:
     return value + b"\n"
 
 
-def renewed(value: bytes, obj: Object) -> Object:
+def normalized(value: bytes, obj: Object) -> Object:
     """Normalizes an object from an earlier release or API version, or returns it unchanged."""
     if obj.get("apiVersion") in stored_versions.CONVERTED:
         return stored_versions.to_v1(obj)

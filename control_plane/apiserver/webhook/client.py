@@ -149,7 +149,7 @@ class WebhookClient:
             await asyncio.sleep(failed.retry_after or 0)
         raise AssertionError("the loop ends by itself")
 
-    async def _exchange(self, target: str, url: str, data: bytes, content_type: str) -> connection.Answer:
+    async def _exchange(self, target: str, url: str, data: bytes, content_type: str) -> connection.Response:
         try:
             host, port = self._place()
             head = connection.head_of(

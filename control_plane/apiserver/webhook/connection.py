@@ -23,7 +23,7 @@ IDLE = 90.0
 MAX_IDLE = 25
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A fully read response, with lower-case header names."""
 
     status: int
@@ -51,7 +51,7 @@ class Connection(protocol.ClientProtocol):
             return Stale("EOF")
         return cause or ConnectionError("unexpected EOF" if self.status or self.fields else "EOF")
 
-    async def exchange(self, head: bytes, body: bytes, limit: int) -> Answer:
+    async def exchange(self, head: bytes, body: bytes, limit: int) -> Response:
         """Sends a request and reads a response of at most ``limit`` body bytes.
 
         Raises: OSError, or its subclass ``Stale`` if the request can be retried immediately.
@@ -64,7 +64,7 @@ class Connection(protocol.ClientProtocol):
                 raise TooLarge(f"the response body is larger than {limit} bytes")
             if self._error is not None:
                 raise self._error
-            return Answer(self.status, {name.lower(): value for name, value in self.fields}, data)
+            return Response(self.status, {name.lower(): value for name, value in self.fields}, data)
         finally:
             self.used = True
             if not self.finished:
@@ -79,7 +79,7 @@ class Pool:
         self._server_name = server_name
         self._idle: deque[tuple[tuple[str, int], Connection]] = deque()
 
-    async def exchange(self, host: str, port: int, head: bytes, body: bytes, limit: int) -> Answer:
+    async def exchange(self, host: str, port: int, head: bytes, body: bytes, limit: int) -> Response:
         """Sends a request and returns the response. The caller sets the deadline.
 
         Raises: OSError, including ssl.SSLError.

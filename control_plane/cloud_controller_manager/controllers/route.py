@@ -24,7 +24,7 @@ def pod_networks(node: Object) -> list[str]:
     return list(spec.get("podCIDRs") or ([spec["podCIDR"]] if spec.get("podCIDR") else []))
 
 
-def is_ours(route: Route, *cluster_networks: str) -> bool:
+def is_pod_route(route: Route, *cluster_networks: str) -> bool:
     """Whether a route's destination is in the cluster CIDRs. Other routes are never changed."""
     inside = ipaddress.ip_network(route.destination)
     return any(
@@ -64,7 +64,7 @@ class RouteController:
         present = await self._routes.list(self._cluster, list(nodes.values()))
         kept = set()
         for route in present:
-            if not is_ours(route, *self._networks):
+            if not is_pod_route(route, *self._networks):
                 continue
             if (route.node, route.destination) in wanted and not route.blackhole:
                 kept.add((route.node, route.destination))

@@ -103,18 +103,18 @@ def change_of(old: Object, new: Object, classes: Sequence[str]) -> tuple[str, st
             if len(was) != len(now):
                 return reason, f"Count: {len(was)} -> {len(now)}"
             return reason, f"Added: {next(one for one, other in zip(now, was, strict=True) if one != other)}"
-        return reason, f"{_shown(was, field)} -> {_shown(now, field)}"
+        return reason, f"{_format_value(was, field)} -> {_format_value(now, field)}"
     return None
 
 
-def _shown(value: object, field: str) -> str:
+def _format_value(value: object, field: str) -> str:
     """Formats a field's value as Go prints it."""
     if field == "loadBalancerSourceRanges":
         return f"[{' '.join(value or ())}]"  # type: ignore[arg-type]
     return str(value or (0 if field == "healthCheckNodePort" else ""))
 
 
-class _Known(msgspec.Struct, frozen=True):
+class _LastSynced(msgspec.Struct, frozen=True):
     """The spec, annotations and nodes with which a load balancer was last synced."""
 
     service: bytes
@@ -131,7 +131,7 @@ class ServiceController:
         self._cluster = context.options.cluster_name
         self._machines = context.cloud.instances is not None
         self._cloud = context.cloud.name
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _LastSynced] = {}
         self._encode = msgspec.json.Encoder(order="deterministic").encode
         self._services = context.informers.informer(SERVICES)
         self._nodes = context.informers.informer(NODES)
@@ -200,7 +200,7 @@ class ServiceController:
     async def _ensure(self, service: Object) -> None:
         nodes = self._eligible(self._nodes.lister.list())
         known = self._known.get(meta.uid_of(service))
-        now = _Known(self._essence(service), tuple(sorted(map(_identity, nodes), key=repr)))
+        now = _LastSynced(self._essence(service), tuple(sorted(map(_identity, nodes), key=repr)))
         if known == now:
             return
         if not nodes:

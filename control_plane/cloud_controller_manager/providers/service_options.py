@@ -63,7 +63,7 @@ def is_sticky(service: Object) -> bool:
     return bool(affinity == "ClientIP")
 
 
-def needs_ipv4(service: Object, cloud: str) -> None:
+def require_ipv4(service: Object, cloud: str) -> None:
     """Rejects an IPv6-only Service. Raises: CloudError."""
     families = (service.get("spec") or {}).get("ipFamilies") or ["IPv4"]
     if "IPv4" not in families:
@@ -93,7 +93,7 @@ def listed(text: str) -> list[str]:
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
-def truth(annotations: Mapping[str, str], name: str) -> bool:
+def boolean_annotation(annotations: Mapping[str, str], name: str) -> bool:
     """Parses a boolean annotation, which defaults to false.
 
     Raises: CloudError.

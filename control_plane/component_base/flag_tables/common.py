@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from control_plane.component_base import zpages
-from control_plane.component_base.flags import Flag, group, idle, refused
+from control_plane.component_base.flags import Flag, default_only, group, no_effect
 
 TLS_VERSIONS: Final = ("VersionTLS12", "VersionTLS13")
 
@@ -18,10 +18,10 @@ HTTP1: Final = "only HTTP/1.1 is served"
 _LOOKUP: Final = "only the CAs in the flags are used"
 _NOT_EMULATED: Final = "version emulation is not supported"
 
-CURVES: Final = refused("OpenSSL's default curves are used", Flag("tls-curve-preferences", "strings"))
+CURVES: Final = default_only("OpenSSL's default curves are used", Flag("tls-curve-preferences", "strings"))
 CLIENT: Final = (
-    *idle(PACED, Flag("kube-api-qps", "float", 50.0), Flag("kube-api-burst", "int", 100)),
-    *idle("this client always uses JSON", Flag("kube-api-content-type", "string", "application/json")),
+    *no_effect(PACED, Flag("kube-api-qps", "float", 50.0), Flag("kube-api-burst", "int", 100)),
+    *no_effect("this client always uses JSON", Flag("kube-api-content-type", "string", "application/json")),
 )
 MIN_TLS: Final = Flag(
     "tls-min-version",
@@ -42,13 +42,13 @@ METRICS: Final = group(
         "metric,label=v1,v2: other values of the label are reported as unexpected",
     ),
     Flag("allow-metric-labels-manifest", help="file with the allowed label values as a mapping"),
-    *idle("no metrics are hidden", Flag("show-hidden-metrics-for-version")),
+    *no_effect("no metrics are hidden", Flag("show-hidden-metrics-for-version")),
 )
 
 GATES: Final = (
     Flag("feature-gates", "map", {}, "gate=true|false"),
     Flag("emulated-version", "strings", (), "only this release's version is supported"),
-    *idle(
+    *no_effect(
         _NOT_EMULATED,
         Flag("min-compatibility-version", "strings"),
         Flag("emulation-forward-compatible", "bool"),
@@ -69,9 +69,11 @@ def secure_port(port: int) -> tuple[Flag, ...]:
         MIN_TLS,
         Flag("tls-cipher-suites", "strings", (), "cipher suites for TLS 1.2, by their IANA names"),
         *CURVES,
-        *idle("the port serves one certificate, --tls-cert-file", Flag("tls-sni-cert-key", "pairs")),
-        *idle(HTTP1, Flag("http2-max-streams-per-connection", "int"), Flag("disable-http2-serving", "bool")),
-        *idle("the address is always bound with SO_REUSEADDR", Flag("permit-address-sharing", "bool")),
+        *no_effect("the port serves one certificate, --tls-cert-file", Flag("tls-sni-cert-key", "pairs")),
+        *no_effect(
+            HTTP1, Flag("http2-max-streams-per-connection", "int"), Flag("disable-http2-serving", "bool")
+        ),
+        *no_effect("the address is always bound with SO_REUSEADDR", Flag("permit-address-sharing", "bool")),
     )
     authentication = group(
         "Authentication",
@@ -83,7 +85,7 @@ def secure_port(port: int) -> tuple[Flag, ...]:
             10.0,
             "how long to cache TokenReview responses",
         ),
-        *idle(
+        *no_effect(
             _LOOKUP,
             Flag("authentication-skip-lookup", "bool", True),
             Flag("authentication-tolerate-lookup-failure", "bool", True),
@@ -98,7 +100,7 @@ def secure_port(port: int) -> tuple[Flag, ...]:
         Flag("requestheader-username-headers", "strings", ("x-remote-user",), "headers with the user name"),
         Flag("requestheader-uid-headers", "strings", ("x-remote-uid",), "headers with the user's UID"),
         Flag("requestheader-group-headers", "strings", ("x-remote-group",), "headers with groups"),
-        *idle(
+        *no_effect(
             "access to these endpoints does not depend on extra attributes",
             Flag("requestheader-extra-headers-prefix", "strings", ("x-remote-extra-",)),
         ),
@@ -150,7 +152,9 @@ def leader_election(lease: str) -> tuple[Flag, ...]:
 
 PROFILING: Final = (
     Flag("profiling", "bool", False, "serve /debug/pprof/ and /debug/flags/v"),
-    *idle("a single thread does the work, so there is no contention", Flag("contention-profiling", "bool")),
+    *no_effect(
+        "a single thread does the work, so there is no contention", Flag("contention-profiling", "bool")
+    ),
 )
 
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from control_plane.component_base.feature_gates import SWITCHES, Gates
 from control_plane.component_base.flag_tables import common
-from control_plane.component_base.flags import Flag, FlagSet, group, idle, refused
+from control_plane.component_base.flags import Flag, FlagSet, default_only, group, no_effect
 
 COMMAND: Final = "kube-apiserver"
 _PEERS: Final = "all API servers of a cluster serve the same resources"
@@ -61,7 +61,7 @@ _AUDITING: Final = group(
         10.0,
         "time to wait before retrying a failed call for the first time",
     ),
-    *refused(
+    *default_only(
         "use --audit-webhook-initial-backoff instead",
         Flag("audit-webhook-batch-initial-backoff", "duration", 10.0),
     ),
@@ -116,18 +116,18 @@ _GENERIC: Final = group(
         "gate=true|false; gates can only be set to the values that they already have",
     ),
     Flag("emulated-version", "strings", (), "only this release's version is supported"),
-    *idle(
+    *no_effect(
         "version emulation is not supported",
         Flag("emulation-forward-compatible", "bool"),
         Flag("runtime-config-emulation-forward-compatible", "bool"),
         Flag("min-compatibility-version", "strings"),
     ),
-    *refused(_PEERS, Flag("peer-advertise-ip"), Flag("peer-advertise-port"), Flag("peer-ca-file")),
-    *refused(
+    *default_only(_PEERS, Flag("peer-advertise-ip"), Flag("peer-advertise-port"), Flag("peer-ca-file")),
+    *default_only(
         "use --enable-admission-plugins and --disable-admission-plugins instead",
         Flag("admission-control", "strings"),
     ),
-    *idle("the caches hold all objects", Flag("target-ram-mb", "int")),
+    *no_effect("the caches hold all objects", Flag("target-ram-mb", "int")),
 )
 
 _ETCD: Final = group(
@@ -159,27 +159,29 @@ _ETCD: Final = group(
         False,
         "reload the EncryptionConfiguration when it changes",
     ),
-    *idle(
+    *no_effect(
         "the cache holds all objects",
         Flag("default-watch-cache-size", "int", 100),
         Flag("watch-cache-sizes", "strings"),
     ),
-    *idle("deleting a collection does not use worker threads", Flag("delete-collection-workers", "int", 1)),
-    *idle(
+    *no_effect(
+        "deleting a collection does not use worker threads", Flag("delete-collection-workers", "int", 1)
+    ),
+    *no_effect(
         "objects are counted when metrics are read", Flag("etcd-count-metric-poll-period", "duration", 60.0)
     ),
-    *idle(
+    *no_effect(
         "no request is served until the datastore is loaded",
         Flag("storage-initialization-timeout", "duration", 60.0),
     ),
-    *refused("there is no other storage backend", Flag("storage-backend", "string", "etcd3")),
-    *refused("the key layout is fixed", Flag("etcd-prefix", "string", "/registry")),
-    *refused("every read is served from the cache", Flag("watch-cache", "bool", True)),
-    *refused(
+    *default_only("there is no other storage backend", Flag("storage-backend", "string", "etcd3")),
+    *default_only("the key layout is fixed", Flag("etcd-prefix", "string", "/registry")),
+    *default_only("every read is served from the cache", Flag("watch-cache", "bool", True)),
+    *default_only(
         "garbage collection by the controller manager is always supported",
         Flag("enable-garbage-collector", "bool", True),
     ),
-    *refused(
+    *default_only(
         "all objects are stored in one etcd cluster, because they share one watch",
         Flag("etcd-servers-overrides", "strings"),
     ),
@@ -214,16 +216,18 @@ _SECURE_SERVING: Final = group(
         "maximum number of concurrent requests on a connection; 0 means 100",
     ),
     *common.CURVES,
-    *idle("the address is always bound with SO_REUSEADDR", Flag("permit-address-sharing", "bool")),
+    *no_effect("the address is always bound with SO_REUSEADDR", Flag("permit-address-sharing", "bool")),
 )
 
 _FEATURES: Final = group(
     "Features",
     Flag("profiling", "bool", True, "serve /debug/pprof/ and /debug/flags/v"),
-    *idle(
+    *no_effect(
         "a single thread runs the requests, so there is no contention", Flag("contention-profiling", "bool")
     ),
-    *refused("profiles are only served under /debug/pprof/, to authorized users", Flag("debug-socket-path")),
+    *default_only(
+        "profiles are only served under /debug/pprof/, to authorized users", Flag("debug-socket-path")
+    ),
 )
 
 _AUTHENTICATION: Final = group(
@@ -327,7 +331,7 @@ _API_ENABLEMENT: Final = group(
 
 _EGRESS_SELECTOR: Final = group(
     "Egress selector",
-    *refused("kubelets and webhooks are called directly", Flag("egress-selector-config-file")),
+    *default_only("kubelets and webhooks are called directly", Flag("egress-selector-config-file")),
 )
 
 _ADMISSION: Final = group(
@@ -410,23 +414,23 @@ _MISC: Final = group(
         True,
         "same as --aggregator-reject-forwarding-redirect",
     ),
-    *idle("the lease reconciler counts the servers itself", Flag("apiserver-count", "int", 1)),
-    *idle(
+    *no_effect("the lease reconciler counts the servers itself", Flag("apiserver-count", "int", 1)),
+    *no_effect(
         "each Node reports its kubelet's port",
         Flag("kubelet-port", "int", 10250),
         Flag("kubelet-read-only-port", "int", 10255),
     ),
-    *refused("the kubernetes Service is a ClusterIP", Flag("kubernetes-service-node-port", "int")),
-    *refused("connections are not throttled", Flag("max-connection-bytes-per-sec", "int")),
-    *refused("log files are not served", Flag("enable-logs-handler", "bool")),
-    *refused(
+    *default_only("the kubernetes Service is a ClusterIP", Flag("kubernetes-service-node-port", "int")),
+    *default_only("connections are not throttled", Flag("max-connection-bytes-per-sec", "int")),
+    *default_only("log files are not served", Flag("enable-logs-handler", "bool")),
+    *default_only(
         "the kubernetes Service is always in the default namespace",
         Flag("master-service-namespace", "string", "default"),
     ),
-    *refused(
+    *default_only(
         "tokens are signed with --service-account-signing-key-file", Flag("service-account-signing-endpoint")
     ),
-    *refused(
+    *default_only(
         "coordinated leader election is not supported",
         Flag("coordinated-leadership-lease-duration", "duration", 15.0),
         Flag("coordinated-leadership-renew-deadline", "duration", 10.0),

@@ -6,7 +6,7 @@ from typing import Final
 
 from control_plane.component_base.feature_gates import Gates
 from control_plane.component_base.flag_tables import common
-from control_plane.component_base.flags import Flag, FlagSet, group, idle, refused
+from control_plane.component_base.flags import Flag, FlagSet, default_only, group, no_effect
 
 COMMAND: Final = "kube-controller-manager"
 #: Specific to KubeForge: gateways are disabled, use the node addresses, or use a LoadBalancer Service.
@@ -33,7 +33,7 @@ def _workers(name: str, usual: int, what: str) -> Flag:
 
 _CLOUDS: Final = (
     Flag("cloud-provider", "string", "", "external, or empty", only=("", "external"), why=_CLOUD),
-    *idle(
+    *no_effect(
         _CLOUD,
         Flag("cloud-config"),
         Flag("external-cloud-volume-plugin"),
@@ -71,8 +71,8 @@ _GENERIC: Final = (
     ),
     Flag("node-monitor-period", "duration", 5.0, "how often nodes are checked"),
     Flag("controller-start-interval", "duration", 0.0, "interval between starting controllers"),
-    *idle("controllers stop immediately", Flag("controller-shutdown-timeout", "duration", 10.0)),
-    *idle(_AT_ONCE, Flag("min-resync-period", "duration", 43200.0)),
+    *no_effect("controllers stop immediately", Flag("controller-shutdown-timeout", "duration", 10.0)),
+    *no_effect(_AT_ONCE, Flag("min-resync-period", "duration", 43200.0)),
     *_CLOUDS,
 )
 
@@ -101,7 +101,7 @@ _ACCESS: Final = (
     ),
     *group(
         "Legacy-serviceaccount-token-cleaner-controller",
-        *idle(
+        *no_effect(
             "legacy tokens are not cleaned up",
             Flag("legacy-service-account-token-clean-up-period", "duration", 8760 * 3600.0),
         ),
@@ -208,7 +208,7 @@ _VOLUMES: Final = (
                 "node.kubernetes.io/out-of-service"
             ),
         ),
-        *idle(
+        *no_effect(
             _AT_ONCE,
             Flag("attach-detach-reconcile-sync-period", "duration", 60.0),
             Flag("disable-attach-detach-reconcile-sync", "bool"),
@@ -217,14 +217,14 @@ _VOLUMES: Final = (
     *group("Ephemeral-volume-controller", _workers("ephemeralvolume", 5, "claims")),
     *group(
         "Persistentvolume-binder-controller",
-        *refused(
+        *default_only(
             "use StorageClasses without a provisioner to disable dynamic provisioning",
             Flag("enable-dynamic-provisioning", "bool", True),
         ),
-        *idle("volumes are provisioned by CSI drivers", Flag("enable-hostpath-provisioner", "bool")),
-        *idle("FlexVolume is not supported", Flag("flex-volume-plugin-dir")),
-        *idle(_AT_ONCE, Flag("pvclaimbinder-sync-period", "duration", 15.0)),
-        *idle(
+        *no_effect("volumes are provisioned by CSI drivers", Flag("enable-hostpath-provisioner", "bool")),
+        *no_effect("FlexVolume is not supported", Flag("flex-volume-plugin-dir")),
+        *no_effect(_AT_ONCE, Flag("pvclaimbinder-sync-period", "duration", 15.0)),
+        *no_effect(
             _RECYCLER,
             Flag("pv-recycler-increment-timeout-nfs", "int", 30),
             Flag("pv-recycler-minimum-timeout-hostpath", "int", 60),
@@ -288,7 +288,7 @@ _LIFECYCLE: Final = (
     *group("Device-taint-eviction-controller", _workers("device-taint-eviction", 8, "pods")),
     *group(
         "Evictionrequest-controller",
-        *idle(
+        *no_effect(
             _EVICTION_REQUESTS,
             Flag("concurrent-eviction-request-syncs", "int", 5),
             Flag("concurrent-imperative-eviction-responder-syncs", "int", 5),
@@ -297,7 +297,7 @@ _LIFECYCLE: Final = (
     *group(
         "Garbage-collector-controller",
         _workers("gc", 10, "objects"),
-        *refused(
+        *default_only(
             "use --controllers=*,-garbage-collector-controller to disable it",
             Flag("enable-garbage-collector", "bool", True),
         ),
@@ -305,7 +305,7 @@ _LIFECYCLE: Final = (
     *group(
         "Namespace-controller",
         _workers("namespace", 10, "namespaces"),
-        *idle(_AT_ONCE, Flag("namespace-sync-period", "duration", 300.0)),
+        *no_effect(_AT_ONCE, Flag("namespace-sync-period", "duration", 300.0)),
     ),
     *group(
         "Pod-garbage-collector-controller",
@@ -318,7 +318,7 @@ _LIFECYCLE: Final = (
     ),
     *group(
         "Resourcequota-controller",
-        *idle(
+        *no_effect(
             _QUOTAS,
             Flag("concurrent-resource-quota-syncs", "int", 5),
             Flag("resource-quota-sync-period", "duration", 300.0),
@@ -333,7 +333,9 @@ FLAG_SET: Final = FlagSet(
         *group("Generic", *_GENERIC),
         *group(
             "Leader migration",
-            *refused(_MIGRATION, Flag("enable-leader-migration", "bool"), Flag("leader-migration-config")),
+            *default_only(
+                _MIGRATION, Flag("enable-leader-migration", "bool"), Flag("leader-migration-config")
+            ),
         ),
         *_ACCESS,
         *_NODES,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from control_plane.component_base.flag_tables import common
-from control_plane.component_base.flags import Flag, FlagSet, idle, refused
+from control_plane.component_base.flags import Flag, FlagSet, default_only, no_effect
 
 COMMAND: Final = "kube-proxy"
 #: The proxy modes.
@@ -30,19 +30,19 @@ FLAG_SET: Final = FlagSet(
         Flag("kubeconfig", help="path to the kubeconfig"),
         Flag("master", help="address of the API server, overrides the kubeconfig's"),
         *common.CLIENT,
-        *idle("changes are handled immediately", Flag("config-sync-period", "duration", 900.0)),
+        *no_effect("changes are handled immediately", Flag("config-sync-period", "duration", 900.0)),
         Flag("hostname-override", help="name of this node (default: the host name)"),
         Flag("proxy-mode", "string", NFTABLES, "the proxy mode", only=("", *MODES), why=_WHY),
         Flag("feature-gates", "map", {}, "gate=true|false"),
         # Addresses
         Flag("bind-address", "string", "0.0.0.0", "default address of the health server"),
-        *idle("failing to bind a port is always fatal", Flag("bind-address-hard-fail", "bool")),
+        *no_effect("failing to bind a port is always fatal", Flag("bind-address-hard-fail", "bool")),
         Flag("healthz-bind-address", "string", "0.0.0.0:10256", "address of the health server"),
         Flag("metrics-bind-address", "string", "127.0.0.1:10249", "address of the metrics server"),
-        *refused("use --healthz-bind-address instead", Flag("healthz-port", "int", 10256)),
-        *refused("use --metrics-bind-address instead", Flag("metrics-port", "int", 10249)),
+        *default_only("use --healthz-bind-address instead", Flag("healthz-port", "int", 10256)),
+        *default_only("use --metrics-bind-address instead", Flag("metrics-port", "int", 10249)),
         Flag("profiling", "bool", False, "serve /debug/pprof/ at the metrics address"),
-        *idle("no metrics are hidden", Flag("show-hidden-metrics-for-version")),
+        *no_effect("no metrics are hidden", Flag("show-hidden-metrics-for-version")),
         # Traffic
         Flag("cluster-cidr", help="CIDR of all pods; traffic from elsewhere is masqueraded"),
         Flag("detect-local-mode", help="ClusterCIDR, NodeCIDR, BridgeInterface or InterfaceNamePrefix"),

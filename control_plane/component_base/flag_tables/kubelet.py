@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from control_plane.component_base.flag_tables import common
-from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, idle, refused
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values, default_only, no_effect
 from control_plane.lib.duration import format_duration
 
 COMMAND: Final = "kubelet"
@@ -365,15 +365,15 @@ KEYS: Final[tuple[tuple[str, Flag], ...]] = (
 )
 
 _IDLE: Final = (
-    *idle("the runtime configures its own sandbox image", Flag("pod-infra-container-image")),
-    *idle("systemd units have their own cgroups", Flag("runtime-cgroups")),
-    *idle(
+    *no_effect("the runtime configures its own sandbox image", Flag("pod-infra-container-image")),
+    *no_effect("systemd units have their own cgroups", Flag("runtime-cgroups")),
+    *no_effect(
         "dead containers are removed when their pods no longer need them",
         Flag("minimum-container-ttl-duration", "duration"),
         Flag("maximum-dead-containers-per-container", "int", 1),
         Flag("maximum-dead-containers", "int", -1),
     ),
-    *idle(
+    *no_effect(
         "there is no cAdvisor: the kubelet measures containers itself",
         Flag("application-metrics-count-limit", "int", 100),
         Flag("boot-id-file"),
@@ -396,12 +396,14 @@ _IDLE: Final = (
         Flag("storage-driver-table"),
         Flag("storage-driver-user"),
     ),
-    *refused("systemd keeps one kubelet running", Flag("lock-file"), Flag("exit-on-lock-contention", "bool")),
-    *refused(
+    *default_only(
+        "systemd keeps one kubelet running", Flag("lock-file"), Flag("exit-on-lock-contention", "bool")
+    ),
+    *default_only(
         "eviction thresholds are always subtracted from allocatable resources",
         Flag("experimental-allocatable-ignore-eviction", "bool"),
     ),
-    *refused("volumes are mounted with the system's mount command", Flag("experimental-mounter-path")),
+    *default_only("volumes are mounted with the system's mount command", Flag("experimental-mounter-path")),
 )
 
 _LEGACY_HASH: Final = Flag(

@@ -152,7 +152,7 @@ def why_not_kubelet_serving(request: x509.CertificateSigningRequest, usages: set
     return "" if usages in _SERVING_USAGES else "usages did not match"
 
 
-def is_of_own_service(request: x509.CertificateSigningRequest, spec: Object) -> bool:
+def is_node_service_request(request: x509.CertificateSigningRequest, spec: Object) -> bool:
     """Returns whether a node is requesting the client identity of one of its own services."""
     node = str(spec.get("username") or "").removeprefix("system:node:")
     if spec.get("username") != f"system:node:{node}" or "system:nodes" not in (spec.get("groups") or ()):
@@ -215,7 +215,7 @@ class CsrApprover:
                 await self._approve(
                     csr, "Auto approving kubelet client certificate after SubjectAccessReview."
                 )
-        elif spec["signerName"] == CLIENT and is_of_own_service(request, spec):
+        elif spec["signerName"] == CLIENT and is_node_service_request(request, spec):
             await self._approve(csr, "Auto approving client certificate of a service of the node.")
         elif spec["signerName"] == KUBELET_SERVING and not why_not_kubelet_serving(request, usages):
             if await self._names_only_its_node(spec, request):

@@ -141,7 +141,7 @@ def by_utilization(
 
     Raises: NoProposal.
     """
-    values = _judged(samples, groups)
+    values = _usable_values(samples, groups)
 
     def ratio(of: Mapping[str, int]) -> tuple[float, int]:
         used = {name: value for name, value in of.items() if name in requests}
@@ -154,7 +154,7 @@ def by_utilization(
     first, percent = ratio(values)
     # If the target is above 100%, a fully used pod is one that is at the target.
     full = {name: request * max(100, target) // 100 for name, request in requests.items()}
-    replicas = _settled(current, first, values, full, groups, settings, lambda of: ratio(of)[0])
+    replicas = _conservative_replicas(current, first, values, full, groups, settings, lambda of: ratio(of)[0])
     return Proposal(replicas, sum(values.values()) // len(values), percent)
 
 
@@ -165,17 +165,17 @@ def by_value(
 
     Raises: NoProposal.
     """
-    values = _judged(samples, groups)
+    values = _usable_values(samples, groups)
 
     def ratio(of: Mapping[str, int]) -> float:
         return sum(of.values()) // len(of) / target
 
     full = dict.fromkeys(groups.missing, target)
-    replicas = _settled(current, ratio(values), values, full, groups, settings, ratio)
+    replicas = _conservative_replicas(current, ratio(values), values, full, groups, settings, ratio)
     return Proposal(replicas, sum(values.values()) // len(values))
 
 
-def _judged(samples: Mapping[str, Sample], groups: Groups) -> dict[str, int]:
+def _usable_values(samples: Mapping[str, Sample], groups: Groups) -> dict[str, int]:
     without = groups.ignored | groups.ending
     values = {name: sample.value for name, sample in samples.items() if name not in without}
     if not values:
@@ -183,7 +183,7 @@ def _judged(samples: Mapping[str, Sample], groups: Groups) -> dict[str, int]:
     return values
 
 
-def _settled(
+def _conservative_replicas(
     current: int,
     ratio: float,
     values: Mapping[str, int],

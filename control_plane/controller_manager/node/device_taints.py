@@ -66,7 +66,7 @@ def _added(taint: Object, owner: Object) -> datetime:
     return parse_time(str(taint.get("timeAdded") or metadata(owner)["creationTimestamp"]))
 
 
-def _end(taint: Object, owner: Object, tolerations: Iterable[Object]) -> datetime | None:
+def _toleration_expiry(taint: Object, owner: Object, tolerations: Iterable[Object]) -> datetime | None:
     """Returns when the toleration of a taint expires, or None for never."""
     limits = [
         item.get("tolerationSeconds")
@@ -102,7 +102,7 @@ def eviction(
         for taint, owner, rule_uid in taints:
             if taint.get("effect") != "NoExecute":
                 continue
-            end = _end(taint, owner, result.get("tolerations") or ())
+            end = _toleration_expiry(taint, owner, result.get("tolerations") or ())
             if end is not None:
                 ends.append(end)
                 wanted_by.add(rule_uid)

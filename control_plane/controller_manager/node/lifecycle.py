@@ -362,7 +362,7 @@ def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
     return shortest
 
 
-def endures_since(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
+def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
     """Returns when the pod's toleration period started.
 
     A pod that is bound to an already tainted node gets the full period. The result is None if no taint has
@@ -431,7 +431,7 @@ class TaintEvictionController:
                 )
             return None
         noticed = self._noticed.setdefault(key, self._clock.now())
-        since = endures_since(pod, taints) or noticed
+        since = toleration_start(pod, taints) or noticed
         left = seconds - (self._clock.now() - since).total_seconds()
         if left > 0:
             return left

@@ -74,7 +74,7 @@ async def known_kinds(client: Client, policy: Object) -> policy_check.Kinds:
     from control_plane.lib.cel import policy_check, schemas
 
     documents: dict[tuple[str, str], Object] = {}
-    kinds: dict[policy_check.Named, GroupVersionKind] = {}
+    kinds: dict[policy_check.RuleResource, GroupVersionKind] = {}
     for named in policy_check.resources(policy):
         resource = scheme.lookup(named.group, named.version, named.resource)
         if resource is not None:
@@ -107,7 +107,7 @@ async def _json(client: Client, path: str) -> Object:
     return decoded if isinstance(decoded, dict) else {}
 
 
-async def _discovered(client: Client, named: policy_check.Named) -> GroupVersionKind | None:
+async def _discovered(client: Client, named: policy_check.RuleResource) -> GroupVersionKind | None:
     listed = await _json(client, f"/apis/{named.group}/{named.version}")
     for item in listed.get("resources") or ():
         if item.get("name") == named.resource:

@@ -13,7 +13,7 @@ from control_plane.client.rest import Client
 LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 
 
-def rights(
+def role_and_binding(
     namespace: str, secrets: Iterable[str], name: str, config_maps: Iterable[str] = ()
 ) -> tuple[Object, Object]:
     """Builds a Role for the named objects and a RoleBinding for the gateways."""
@@ -40,7 +40,7 @@ def rights(
     return role, binding
 
 
-class CertificateRights:
+class CertificateAccess:
     """Maintains a Role and RoleBinding called ``name`` in each namespace. ``roles`` must be synced."""
 
     def __init__(self, client: Client, roles: Informer, name: str) -> None:
@@ -62,7 +62,7 @@ class CertificateRights:
             if current is not None:
                 await self._withdraw(namespace)
             return
-        role, binding = rights(namespace, secrets, self._name, config_maps)
+        role, binding = role_and_binding(namespace, secrets, self._name, config_maps)
         if current is None:
             self._roles.learn(await self._client.create(ROLES, role))
         elif current.get("rules") != role["rules"]:

@@ -26,8 +26,7 @@ from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import index_by_node, is_namespace_terminating
-from control_plane.controller_manager.service import endpoints_util as util
-from control_plane.controller_manager.service import slice_plan, topology
+from control_plane.controller_manager.service import pod_endpoints, slice_plan, topology
 from control_plane.controller_manager.service.members import ServiceController
 from control_plane.controller_manager.service.topology import Slot
 
@@ -38,7 +37,7 @@ class _Member(NamedTuple):
     """One pod of a Service, with its endpoints by address family."""
 
     uid: str
-    ports: tuple[util.Port, ...]
+    ports: tuple[pod_endpoints.Port, ...]
     endpoints: dict[str, v1.Endpoint]
 
 
@@ -76,8 +75,8 @@ class EndpointSliceController(ServiceController[_Member]):
         await self._controller.run()
 
     def _on_slice(self, item: v1.EndpointSlice) -> None:
-        service = labels_of(item).get(util.SERVICE_NAME)
-        if service and labels_of(item).get(util.MANAGED_BY) == util.CONTROLLER_NAME:
+        service = labels_of(item).get(pod_endpoints.SERVICE_NAME)
+        if service and labels_of(item).get(pod_endpoints.MANAGED_BY) == pod_endpoints.CONTROLLER_NAME:
             self._controller.enqueue(ObjectKey(namespace_of(item), service))
 
     def _on_slice_updated(self, old: v1.EndpointSlice, new: v1.EndpointSlice) -> None:
@@ -119,10 +118,11 @@ class EndpointSliceController(ServiceController[_Member]):
         existing = [
             item
             for item in self._slices.lister.by_index("service", str(key))
-            if labels_of(item).get(util.MANAGED_BY) == util.CONTROLLER_NAME and not is_deleting(item)
+            if labels_of(item).get(pod_endpoints.MANAGED_BY) == pod_endpoints.CONTROLLER_NAME
+            and not is_deleting(item)
         ]
         members, trigger = self._members(key, service)
-        for family in util.families(service):
+        for family in pod_endpoints.families(service):
             own = [item for item in existing if item.get("addressType") == family]
             planned = slice_plan.plan(service, _wanted(members, family), own, self._most)
             self._hint(service, family, planned.slots)
@@ -131,17 +131,21 @@ class EndpointSliceController(ServiceController[_Member]):
             for item in planned.gone:
                 await self._delete(item)
         for item in existing:
-            if item.get("addressType") not in util.families(service):
+            if item.get("addressType") not in pod_endpoints.families(service):
                 await self._delete(item)
         return None
 
     def _member(self, service: v1.Service, pod: v1.Pod) -> _Member | None:
         node = self._nodes.lister.get(str((pod.get("spec") or {}).get("nodeName") or ""))
-        if not util.should_be_in(pod, include_terminating=True) or not util.is_published(service, node):
+        if not pod_endpoints.should_be_in(pod, include_terminating=True) or not pod_endpoints.is_published(
+            service, node
+        ):
             return None
-        families = (family for family in util.families(service) if util.pod_ips(pod, family))
-        endpoints = {family: util.endpoint_for(service, pod, family, node) for family in families}
-        return _Member(uid_of(pod), util.ports_for(service, pod), endpoints)
+        families = (
+            family for family in pod_endpoints.families(service) if pod_endpoints.pod_ips(pod, family)
+        )
+        endpoints = {family: pod_endpoints.endpoint_for(service, pod, family, node) for family in families}
+        return _Member(uid_of(pod), pod_endpoints.ports_for(service, pod), endpoints)
 
     def _hint(self, service: v1.Service, family: str, slots: list[Slot]) -> None:
         """Sets topology hints, with an Event when automatic hints are enabled, disabled or impossible."""
@@ -152,10 +156,10 @@ class EndpointSliceController(ServiceController[_Member]):
             self._auto.add(key)
             if self._shares is None:
                 self._shares = topology.cpu_shares(self._nodes.lister.list())
-            problem = topology.share_out(slots, self._shares)
+            problem = topology.set_auto_hints(slots, self._shares)
         else:
             self._auto.discard(key)
-            topology.keep_near(slots, service["spec"].get("trafficDistribution"))
+            topology.set_distribution_hints(slots, service["spec"].get("trafficDistribution"))
             problem = topology.DISABLED if had else ""
         if problem:
             self._shared_out.discard(where)
@@ -169,12 +173,15 @@ class EndpointSliceController(ServiceController[_Member]):
         self._recorder.event({"apiVersion": "v1", "kind": "Service", **service}, kind, reason, message)
 
     async def _write(self, service: v1.Service, family: str, slot: Slot, trigger: str) -> None:
-        labels = util.slice_labels(service)
-        content: v1.EndpointSlice = {"endpoints": slot.endpoints, "ports": util.slice_ports(slot.ports)}
+        labels = pod_endpoints.slice_labels(service)
+        content: v1.EndpointSlice = {
+            "endpoints": slot.endpoints,
+            "ports": pod_endpoints.slice_ports(slot.ports),
+        }
         if slot.item is not None:
             if not slice_plan.is_changed(slot) and labels == dict(labels_of(slot.item)):
                 return
-            annotations = util.with_trigger(annotations_of(slot.item), trigger)
+            annotations = pod_endpoints.with_trigger(annotations_of(slot.item), trigger)
             meta: v1.ObjectMeta = {**slot.item["metadata"], "labels": labels, "annotations": annotations}
             updated: v1.EndpointSlice = await self._client.update(
                 ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content}
@@ -195,7 +202,7 @@ class EndpointSliceController(ServiceController[_Member]):
                 "generateName": f"{name_of(service)}-",
                 "namespace": namespace_of(service),
                 "labels": labels,
-                "annotations": util.with_trigger({}, trigger),
+                "annotations": pod_endpoints.with_trigger({}, trigger),
                 "ownerReferences": [new_controller_reference(service, KIND)],
             },
             "addressType": family,
@@ -218,7 +225,7 @@ class EndpointSliceController(ServiceController[_Member]):
 
 
 def _wanted(members: Iterable[_Member], family: str) -> slice_plan.Endpoints:
-    wanted: dict[tuple[util.Port, ...], dict[str, v1.Endpoint]] = {}
+    wanted: dict[tuple[pod_endpoints.Port, ...], dict[str, v1.Endpoint]] = {}
     for uid, ports, endpoints in members:
         if family in endpoints:
             wanted.setdefault(ports, {})[uid] = endpoints[family].copy()  # Hints are added to the copy.
@@ -226,5 +233,5 @@ def _wanted(members: Iterable[_Member], family: str) -> slice_plan.Endpoints:
 
 
 def _index_by_service(item: v1.EndpointSlice) -> Iterable[str]:
-    service = labels_of(item).get(util.SERVICE_NAME)
+    service = labels_of(item).get(pod_endpoints.SERVICE_NAME)
     return (f"{namespace_of(item)}/{service}",) if service else ()

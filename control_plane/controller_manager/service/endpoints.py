@@ -11,11 +11,11 @@ from control_plane.api.meta import Object, ObjectKey, annotations_of, equivalent
 from control_plane.api.resources import ENDPOINTS
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
-from control_plane.controller_manager.service import endpoints_util as util
+from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.members import ServiceController
 
 
-class EndpointsController(ServiceController[util.Address]):
+class EndpointsController(ServiceController[pod_endpoints.Address]):
     """Writes one Endpoints object for each Service that has a selector."""
 
     source = "endpoint-controller"
@@ -43,13 +43,17 @@ class EndpointsController(ServiceController[util.Address]):
             self._forget(key)
             return None
         addresses, trigger = self._members(key, service)
-        subsets, truncated = util.truncate(util.subsets_of(addresses))
+        subsets, truncated = pod_endpoints.truncate(pod_endpoints.subsets_of(addresses))
         labels = {
-            **{name: value for name, value in labels_of(service).items() if name != util.HEADLESS_LABEL},
+            **{
+                name: value
+                for name, value in labels_of(service).items()
+                if name != pod_endpoints.HEADLESS_LABEL
+            },
             "endpoints.kubernetes.io/managed-by": "endpoint-controller",
         }
-        if util.is_headless(service):
-            labels[util.HEADLESS_LABEL] = ""
+        if pod_endpoints.is_headless(service):
+            labels[pod_endpoints.HEADLESS_LABEL] = ""
         if current is None:
             body: Object = {
                 "apiVersion": "v1",
@@ -58,7 +62,7 @@ class EndpointsController(ServiceController[util.Address]):
                     "name": key.name,
                     "namespace": key.namespace,
                     "labels": labels,
-                    "annotations": util.endpoints_annotations({}, trigger, truncated=truncated),
+                    "annotations": pod_endpoints.endpoints_annotations({}, trigger, truncated=truncated),
                 },
             }
             if subsets:
@@ -74,15 +78,21 @@ class EndpointsController(ServiceController[util.Address]):
             return None
         if equivalent(current.get("subsets") or [], subsets) and dict(labels_of(current)) == labels:
             return None
-        annotations = util.endpoints_annotations(annotations_of(current), trigger, truncated=truncated)
+        annotations = pod_endpoints.endpoints_annotations(
+            annotations_of(current), trigger, truncated=truncated
+        )
         meta = {**metadata(current), "labels": labels, "annotations": annotations}
         body = {**current, "metadata": meta, "subsets": subsets}
         self._endpoints.learn(await self._client.update(ENDPOINTS, body))
         return None
 
-    def _member(self, service: v1.Service, pod: v1.Pod) -> util.Address | None:
+    def _member(self, service: v1.Service, pod: v1.Pod) -> pod_endpoints.Address | None:
         publish = bool(service["spec"].get("publishNotReadyAddresses"))
-        return util.address_for(service, pod) if util.should_be_in(pod, include_terminating=publish) else None
+        return (
+            pod_endpoints.address_for(service, pod)
+            if pod_endpoints.should_be_in(pod, include_terminating=publish)
+            else None
+        )
 
     async def _delete(self, key: ObjectKey) -> None:
         try:

@@ -15,7 +15,7 @@ _EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 _SLICE = 100
 
 
-class Entrance(msgspec.Struct, frozen=True):
+class GatewayNode(msgspec.Struct, frozen=True):
     """A gateway node with its internal (``own``) and advertised (``told``) address for each IP family."""
 
     node: str
@@ -23,14 +23,16 @@ class Entrance(msgspec.Struct, frozen=True):
     told: tuple[str, ...]
 
 
-def entrances(nodes: Iterable[v1.Node]) -> list[Entrance]:
+def select_nodes(nodes: Iterable[v1.Node]) -> list[GatewayNode]:
     """Returns the ready nodes that accept external traffic, or all ready nodes if each is excluded."""
     ready = sorted((one for one in nodes if is_condition_true(one, "Ready")), key=name_of)
     chosen = [one for one in ready if _EXCLUDED not in labels_of(one)] or ready
-    return [Entrance(name_of(one), own, _told(one, own)) for one in chosen if (own := internal_ips(one))]
+    return [
+        GatewayNode(name_of(one), own, _advertised(one, own)) for one in chosen if (own := internal_ips(one))
+    ]
 
 
-def _told(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
+def _advertised(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the advertised addresses, preferring the external address in each IP family."""
     external = tuple(
         str(item["address"]) for item in node["status"]["addresses"] if item["type"] == "ExternalIP"
@@ -38,12 +40,12 @@ def _told(node: v1.Node, own: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(of_family(external, ipv6=":" in address) or address for address in own)
 
 
-def addresses(entrances: Iterable[Entrance]) -> list[v1.LoadBalancerIngress]:
+def addresses(entrances: Iterable[GatewayNode]) -> list[v1.LoadBalancerIngress]:
     """Returns the advertised addresses in the format of ``status.loadBalancer``."""
     return [{"ip": address} for one in entrances for address in one.told]
 
 
-def families(entrances: Iterable[Entrance]) -> v1.ServiceSpec:
+def families(entrances: Iterable[GatewayNode]) -> v1.ServiceSpec:
     """Returns the spec fields that make a Service dual-stack if the nodes are."""
     return {"ipFamilyPolicy": "PreferDualStack"} if any(len(one.own) > 1 for one in entrances) else {}
 
@@ -54,7 +56,7 @@ def has_families(service: v1.Service, wanted: v1.ServiceSpec) -> bool:
 
 
 def slices(
-    entrances: Sequence[Entrance], service: ObjectKey, ports: Mapping[str, int]
+    entrances: Sequence[GatewayNode], service: ObjectKey, ports: Mapping[str, int]
 ) -> dict[str, v1.EndpointSlice]:
     """Builds a Service's EndpointSlices by name. ``ports`` maps port names to ports on the nodes."""
     found: dict[str, v1.EndpointSlice] = {}

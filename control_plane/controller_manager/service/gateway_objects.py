@@ -110,8 +110,8 @@ def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object],
     """Builds a Gateway's status. ``addresses`` must be in the format of ``status.addresses``."""
     gateway, states = verdict.gateway, dict(verdict.states)
     old, generation = gateway.get("status") or {}, gateway["metadata"].get("generation", 1)
-    asked = asked_addresses(gateway)
-    missing = asked - {_written(one["value"]) for one in addresses}
+    asked = requested_addresses(gateway)
+    missing = asked - {_canonical(one["value"]) for one in addresses}
     if states["Accepted"].is_true and missing:
         told = f"these addresses cannot be assigned: {', '.join(sorted(missing))}"
         states["Programmed"] = State(False, "AddressNotUsable", told)
@@ -199,12 +199,12 @@ def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
     return {**old, "ancestors": [*others, *told][:_ANCESTORS]}
 
 
-def asked_addresses(gateway: Object) -> set[str]:
+def requested_addresses(gateway: Object) -> set[str]:
     """Returns the requested addresses in canonical form, because IPv6 has several spellings."""
-    return {_written(one["value"]) for one in gateway["spec"].get("addresses") or () if one.get("value")}
+    return {_canonical(one["value"]) for one in gateway["spec"].get("addresses") or () if one.get("value")}
 
 
-def _written(address: str) -> str:
+def _canonical(address: str) -> str:
     try:
         return str(ipaddress.ip_address(address))
     except ValueError:
@@ -232,7 +232,7 @@ def service(
         return None
     key = gateway_api.service_of(key_of(gateway))
     infrastructure = gateway["spec"].get("infrastructure") or {}
-    asked = sorted(asked_addresses(gateway))
+    asked = sorted(requested_addresses(gateway))
     known = {
         one["port"]: one.get("nodePort") for one in ((present or {}).get("spec") or {}).get("ports") or ()
     }
@@ -269,7 +269,7 @@ def _service_port(port: int, node_port: int | None) -> v1.ServicePort:
     return entry
 
 
-def is_as_wanted(present: v1.Service, wanted: v1.Service) -> bool:
+def is_up_to_date(present: v1.Service, wanted: v1.Service) -> bool:
     """Returns whether a Service already has the desired metadata, ports, type and IP families."""
     ports = [(one["name"], one["port"]) for one in present["spec"].get("ports") or ()]
     return (

@@ -29,12 +29,14 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
-from control_plane.controller_manager.service import endpoints_util as util
+from control_plane.controller_manager.service import pod_endpoints
 
 CONTROLLER_NAME: Final = "endpointslicemirroring-controller.k8s.io"
 SKIP: Final = "endpointslice.kubernetes.io/skip-mirror"
 _LEADER: Final = "control-plane.alpha.kubernetes.io/leader"
-_NOT_COPIED: Final = frozenset((util.TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"))
+_NOT_COPIED: Final = frozenset(
+    (pod_endpoints.TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration")
+)
 _MAX_ENDPOINTS: Final = 1000
 _KIND: Final = GroupVersionKind("", "v1", "Endpoints")
 
@@ -48,11 +50,17 @@ def is_mirrored(endpoints: Object, service: v1.Service | None) -> bool:
 
 def slices_for(endpoints: Object, most: int = _MAX_ENDPOINTS) -> list[v1.EndpointSlice]:
     """Builds the equivalent EndpointSlices, without names and with at most ``most`` endpoints each."""
-    labels = {key: value for key, value in labels_of(endpoints).items() if key != util.HEADLESS_LABEL}
+    labels = {
+        key: value for key, value in labels_of(endpoints).items() if key != pod_endpoints.HEADLESS_LABEL
+    }
     metadata: v1.ObjectMeta = {
         "generateName": f"{name_of(endpoints)}-",
         "namespace": namespace_of(endpoints),
-        "labels": {**labels, util.SERVICE_NAME: name_of(endpoints), util.MANAGED_BY: CONTROLLER_NAME},
+        "labels": {
+            **labels,
+            pod_endpoints.SERVICE_NAME: name_of(endpoints),
+            pod_endpoints.MANAGED_BY: CONTROLLER_NAME,
+        },
         "annotations": {
             key: value for key, value in annotations_of(endpoints).items() if key not in _NOT_COPIED
         },
@@ -127,9 +135,9 @@ class EndpointSliceMirroringController:
         await self._controller.run()
 
     def _on_slice(self, item: v1.EndpointSlice) -> None:
-        if labels_of(item).get(util.MANAGED_BY) == CONTROLLER_NAME:
+        if labels_of(item).get(pod_endpoints.MANAGED_BY) == CONTROLLER_NAME:
             self._controller.enqueue(
-                ObjectKey(namespace_of(item), labels_of(item).get(util.SERVICE_NAME, ""))
+                ObjectKey(namespace_of(item), labels_of(item).get(pod_endpoints.SERVICE_NAME, ""))
             )
 
     async def reconcile(self, key: ObjectKey) -> float | None:
@@ -169,6 +177,6 @@ def _content(item: v1.EndpointSlice) -> tuple[object, ...]:
 
 
 def _index(item: v1.EndpointSlice) -> Iterable[str]:
-    if labels_of(item).get(util.MANAGED_BY) != CONTROLLER_NAME:
+    if labels_of(item).get(pod_endpoints.MANAGED_BY) != CONTROLLER_NAME:
         return ()
-    return (f"{namespace_of(item)}/{labels_of(item).get(util.SERVICE_NAME)}",)
+    return (f"{namespace_of(item)}/{labels_of(item).get(pod_endpoints.SERVICE_NAME)}",)

@@ -15,13 +15,13 @@ import msgspec
 
 from control_plane.api import v1
 from control_plane.api.meta import owner_references, uid_of
-from control_plane.controller_manager.service import endpoints_util as util
+from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.topology import Slot
 
 MAX_ENDPOINTS: Final = 100
 
 #: The desired endpoints by port set, then by pod UID.
-Endpoints = Mapping[tuple[util.Port, ...], Mapping[str, v1.Endpoint]]
+Endpoints = Mapping[tuple[pod_endpoints.Port, ...], Mapping[str, v1.Endpoint]]
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ def plan(
     slots: list[Slot] = []
     gone: list[v1.EndpointSlice] = []
     free: list[v1.EndpointSlice] = []
-    by_ports: dict[tuple[util.Port, ...], list[v1.EndpointSlice]] = {}
+    by_ports: dict[tuple[pod_endpoints.Port, ...], list[v1.EndpointSlice]] = {}
     for item in existing:
         if any(owner.get("uid") == uid_of(service) for owner in owner_references(item)):
             by_ports.setdefault(ports_of(item), []).append(item)
@@ -58,7 +58,7 @@ def plan(
 
 
 def _filled(
-    ports: tuple[util.Port, ...],
+    ports: tuple[pod_endpoints.Port, ...],
     wanted: Mapping[str, v1.Endpoint],
     items: Iterable[v1.EndpointSlice],
     free: list[v1.EndpointSlice],
@@ -85,7 +85,7 @@ def is_changed(slot: Slot) -> bool:
     return slot.endpoints != (item.get("endpoints") or []) or slot.ports != ports_of(item)
 
 
-def ports_of(item: v1.EndpointSlice) -> tuple[util.Port, ...]:
+def ports_of(item: v1.EndpointSlice) -> tuple[pod_endpoints.Port, ...]:
     return tuple(
         (
             port.get("name") or "",

@@ -66,7 +66,7 @@ def capacity_of(node: v1.Node) -> tuple[object, ...]:
     return is_condition_true(node, "Ready"), allocatable.get("cpu"), labels_of(node)
 
 
-def keep_near(slots: Iterable[Slot], distribution: str | None) -> None:
+def set_distribution_hints(slots: Iterable[Slot], distribution: str | None) -> None:
     """Sets the hints for ``spec.trafficDistribution``. An unknown value sets none."""
     for endpoint in _ready(slots) if distribution in _DISTRIBUTIONS else ():
         hints: v1.EndpointHints = {}
@@ -93,7 +93,7 @@ def cpu_shares(nodes: Iterable[v1.Node]) -> dict[str, float]:
     return {zone: cpu / found.total() for zone, cpu in found.items()} if len(found) > 1 else {}
 
 
-def share_out(slots: list[Slot], shares: Mapping[str, float]) -> str:
+def set_auto_hints(slots: list[Slot], shares: Mapping[str, float]) -> str:
     """Sets hints in proportion to zone CPU. Returns why that is impossible, or an empty string.
 
     Otherwise unchanged slices keep their hints while those remain valid.
@@ -105,7 +105,7 @@ def share_out(slots: list[Slot], shares: Mapping[str, float]) -> str:
     free = [slot for slot in slots if not _keeps_hints(slot, given, wanted)]
     for endpoint in _ready(free):
         if not endpoint.get("zone"):
-            _forget(slots)
+            _clear_hints(slots)
             return _NO_ZONE
         given[endpoint["zone"]] += 1
         endpoint["hints"] = {"forZones": [{"name": endpoint["zone"]}]}
@@ -117,7 +117,7 @@ def _ready(slots: Iterable[Slot]) -> Iterable[v1.Endpoint]:
     return (item for slot in slots for item in slot.endpoints if item["conditions"].get("ready"))
 
 
-def _forget(slots: Iterable[Slot]) -> None:
+def _clear_hints(slots: Iterable[Slot]) -> None:
     for endpoint in _ready(slots):
         endpoint.pop("hints", None)
 

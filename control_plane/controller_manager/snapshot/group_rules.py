@@ -54,7 +54,7 @@ def bound_name(group: Object) -> str:
     return str(_status(group).get("boundVolumeGroupSnapshotContentName") or "")
 
 
-def wanted_content(group: Object) -> str:
+def content_name(group: Object) -> str:
     """Returns the name of the group's pre-provisioned or generated content object."""
     named = group["spec"]["source"].get("volumeGroupSnapshotContentName")
     return str(named or f"groupsnapcontent-{uid_of(group)}")
@@ -67,7 +67,7 @@ def check_source(group: Object) -> None:
     """
     if is_by_selector(group) == bool(group["spec"]["source"].get("volumeGroupSnapshotContentName")):
         message = "Exactly one of Selector and VolumeGroupSnapshotContentName should be specified"
-        raise rules.Fault("GroupSnapshotValidationError", message)
+        raise rules.SnapshotError("GroupSnapshotValidationError", message)
 
 
 def has_one_source(content: Object) -> bool:
@@ -96,12 +96,12 @@ def check_content(group: Object, content: Object) -> None:
             f"VolumeGroupSnapshotContent {name} is pre-provisioned while expecting a dynamically "
             "provisioned one"
         )
-        raise rules.Fault("GroupSnapshotContentMismatch", message)
+        raise rules.SnapshotError("GroupSnapshotContentMismatch", message)
     if not is_by_selector(group) and not is_noted:
         message = (
             "VolumeGroupSnapshotContent is dynamically provisioned while expecting a pre-provisioned one"
         )
-        raise rules.Fault("GroupSnapshotContentMismatch", message)
+        raise rules.SnapshotError("GroupSnapshotContentMismatch", message)
     reference = content["spec"]["volumeGroupSnapshotRef"]
     is_free = not is_by_selector(group) and not reference.get("uid")
     if not is_bound_to(content, group) and not (
@@ -109,7 +109,7 @@ def check_content(group: Object, content: Object) -> None:
         and (reference.get("namespace"), reference.get("name")) == (namespace_of(group), name_of(group))
     ):
         message = f"VolumeGroupSnapshotContent [{name}] is bound to a different group snapshot"
-        raise rules.Fault("GroupSnapshotContentMisbound", message)
+        raise rules.SnapshotError("GroupSnapshotContentMisbound", message)
 
 
 def default_class(classes: Iterable[Object], driver: str) -> Object:
@@ -131,7 +131,7 @@ def content_for(group: Object, group_class: Object, volumes: Sequence[Object]) -
 
     Raises: ValueError if a volume has another driver or the class has invalid Secret parameters.
     """
-    name, driver, handles = wanted_content(group), group_class["driver"], []
+    name, driver, handles = content_name(group), group_class["driver"], []
     where = f"{namespace_of(group)}/{name_of(group)}"
     for volume in volumes:
         source = volume["spec"].get("csi")
@@ -180,7 +180,7 @@ def status_of(group: Object, content: Object) -> Object:
     return status
 
 
-def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
+def progress_events(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
     """Returns the reason and message of each Event that a status change causes."""
     found = []
     if status.get("creationTime") and not _status(before).get("creationTime"):
@@ -194,7 +194,7 @@ def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
 # ---- members
 
 
-def taken(content: Object) -> Sequence[Mapping[str, Any]]:
+def reported_snapshots(content: Object) -> Sequence[Mapping[str, Any]]:
     """Returns the group's individual snapshots once the driver has reported the group handle."""
     status = _status(content)
     return status.get("volumeSnapshotInfoList") or () if status.get("volumeGroupSnapshotHandle") else ()

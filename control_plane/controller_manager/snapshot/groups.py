@@ -68,7 +68,7 @@ class Groups(SnapshotReconciler):
 
     def _on_group(self, group: Object) -> None:
         self._controller.enqueue(key_of(group))
-        name = group_rules.bound_name(group) or group_rules.wanted_content(group)
+        name = group_rules.bound_name(group) or group_rules.content_name(group)
         self._controller.enqueue(ObjectKey("", name))
         for member in self._members_of(group):
             self._look_at(key_of(member))
@@ -102,7 +102,7 @@ class Groups(SnapshotReconciler):
             f"VolumeSnapshot [{reference.get('namespace')}/{reference.get('name')}], "
             "will not update snapshot status"
         )
-        raise rules.Fault("SnapshotStatusUpdateFailed", message, unready=False)
+        raise rules.SnapshotError("SnapshotStatusUpdateFailed", message, unready=False)
 
     async def own(self, snapshot: Object, group: Object) -> None:
         """Makes the group the owner of a pre-provisioned member, so that they are deleted together."""
@@ -151,12 +151,12 @@ class Groups(SnapshotReconciler):
         group_class: Object = {}
         if is_new or group["spec"].get("volumeGroupSnapshotClassName"):
             group, group_class = await self._with_class(group)
-        content = await self._store.find(GROUP_CONTENTS, group_rules.wanted_content(group))
+        content = await self._store.find(GROUP_CONTENTS, group_rules.content_name(group))
         if content is not None:
             group_rules.check_content(group, content)
         elif not is_new or group_rules.bound_name(group):
             # Never recreate the content of a bound group, because it would hold different data.
-            raise rules.Fault("GroupSnapshotContentMissing", "VolumeGroupSnapshotContent is missing")
+            raise rules.SnapshotError("GroupSnapshotContentMissing", "VolumeGroupSnapshotContent is missing")
         wanted = self._content_for(group, group_class) if content is None else {}
         held = rules.finalizers(group)
         if group_rules.BOUND not in held:
@@ -173,12 +173,12 @@ class Groups(SnapshotReconciler):
             await self._make_members(group, content)
         await self._write_status(group, group_rules.status_of(group, content))
 
-    def _class_not_found(self, name: str) -> rules.Fault:
+    def _class_not_found(self, name: str) -> rules.SnapshotError:
         message = (
             "failed to get group snapshot class with error "
             f'{GROUP_CLASSES.resource}.{GROUP_CLASSES.group} "{name}" not found'
         )
-        return rules.Fault("GetGroupSnapshotClassFailed", message, unready=False)
+        return rules.SnapshotError("GetGroupSnapshotClassFailed", message, unready=False)
 
     def _default_class(self, group: Object) -> Object:
         try:
@@ -190,7 +190,7 @@ class Groups(SnapshotReconciler):
             return group_rules.default_class(self._classes.lister.list(), source["driver"])
         except ValueError as error:
             message = f"Failed to set default group snapshot class with error {error}"
-            raise rules.Fault("SetDefaultGroupSnapshotClassFailed", message, unready=False) from error
+            raise rules.SnapshotError("SetDefaultGroupSnapshotClassFailed", message, unready=False) from error
 
     def _volumes_of(self, group: Object) -> list[Object]:
         """Returns the PVs of the selected PVCs, sorted by PVC name. There is at least one.
@@ -235,11 +235,11 @@ class Groups(SnapshotReconciler):
                 "failed to create group snapshot content with error failed to get input parameters to create "
                 f'group snapshot {name_of(group)}: "{error}"'
             )
-            raise rules.Fault("GroupSnapshotContentCreationFailed", message) from error
+            raise rules.SnapshotError("GroupSnapshotContentCreationFailed", message) from error
 
     async def _make_members(self, group: Object, content: Object) -> None:
         """Creates a member for each snapshot that the driver has reported."""
-        taken = {str(told["volumeHandle"]): told for told in group_rules.taken(content)}
+        taken = {str(told["volumeHandle"]): told for told in group_rules.reported_snapshots(content)}
         volumes = {}
         for volume in self._volumes.lister.list() if taken else ():
             source = volume["spec"].get("csi") or {}
@@ -268,7 +268,7 @@ class Groups(SnapshotReconciler):
     async def _write_status(self, group: Object, status: Object) -> None:
         if equivalent(status, group.get("status") or {}):
             return
-        for reason, message in group_rules.progress(group, status, str(key_of(group))):
+        for reason, message in group_rules.progress_events(group, status, str(key_of(group))):
             self._recorder.event(group, "Normal", reason, message)
         await self._store.write_status(GROUP_SNAPSHOTS, group, status)
 
@@ -277,7 +277,7 @@ class Groups(SnapshotReconciler):
     async def _finalize(self, group: Object) -> float | None:
         if group_rules.BOUND not in rules.finalizers(group):
             return None
-        name = group_rules.bound_name(group) or group_rules.wanted_content(group)
+        name = group_rules.bound_name(group) or group_rules.content_name(group)
         content = await self._store.find(GROUP_CONTENTS, name)
         if content is not None and not group_rules.is_bound_to(content, group):
             content = None

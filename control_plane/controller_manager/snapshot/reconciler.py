@@ -56,7 +56,7 @@ class SnapshotReconciler(abc.ABC):
             return await self._finalize(current)
         try:
             await self._sync(current)
-        except rules.Fault as error:
+        except rules.SnapshotError as error:
             await self._store.tell(self._snapshots.resource, current, error)
             return RETRY_SECONDS
         return None
@@ -80,7 +80,7 @@ class SnapshotReconciler(abc.ABC):
         return await self._store.patch(self._snapshots.resource, snapshot, patch), default
 
     @abc.abstractmethod
-    def _class_not_found(self, name: str, /) -> rules.Fault:
+    def _class_not_found(self, name: str, /) -> rules.SnapshotError:
         """Returns upstream's error for a snapshot class that does not exist."""
 
     @abc.abstractmethod

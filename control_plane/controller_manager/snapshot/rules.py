@@ -37,7 +37,7 @@ BEING_DELETED: Final = "snapshot.storage.kubernetes.io/volumesnapshot-being-dele
 _DEFAULT_CLASS: Final = "snapshot.storage.kubernetes.io/is-default-class"
 
 
-class Fault(Exception):
+class SnapshotError(Exception):
     """A snapshot error to report in the status and as an Event with this reason."""
 
     def __init__(self, reason: str, message: str, *, unready: bool = True) -> None:
@@ -77,7 +77,7 @@ def source_claim(snapshot: Object) -> str:
     return str(snapshot["spec"]["source"].get("persistentVolumeClaimName") or "")
 
 
-def wanted_content(snapshot: Object) -> str:
+def content_name(snapshot: Object) -> str:
     """Returns the name of the snapshot's pre-provisioned or generated content object."""
     named = snapshot["spec"]["source"].get("volumeSnapshotContentName")
     return str(named or f"snapcontent-{uid_of(snapshot)}")
@@ -86,18 +86,18 @@ def wanted_content(snapshot: Object) -> str:
 def check_source(snapshot: Object) -> None:
     """Checks that the snapshot specifies exactly one source.
 
-    Raises: Fault.
+    Raises: SnapshotError.
     """
     source = snapshot["spec"]["source"]
     if bool(source.get("persistentVolumeClaimName")) == bool(source.get("volumeSnapshotContentName")):
         message = "Exactly one of PersistentVolumeClaimName and VolumeSnapshotContentName should be specified"
-        raise Fault("SnapshotValidationError", message)
+        raise SnapshotError("SnapshotValidationError", message)
 
 
 def check_content(snapshot: Object, content: Object) -> None:
     """Checks that the content can be bound to the snapshot.
 
-    Raises: Fault.
+    Raises: SnapshotError.
     """
     name, source = name_of(content), content["spec"]["source"]
     if source_claim(snapshot):
@@ -106,10 +106,10 @@ def check_content(snapshot: Object, content: Object) -> None:
                 f"VolumeSnapshotContent {name} is pre-provisioned while expecting a dynamically "
                 "provisioned one"
             )
-            raise Fault("SnapshotContentMismatch", message)
+            raise SnapshotError("SnapshotContentMismatch", message)
     elif not source.get("snapshotHandle"):
         message = "VolumeSnapshotContent is dynamically provisioned while expecting a pre-provisioned one"
-        raise Fault("SnapshotContentMismatch", message)
+        raise SnapshotError("SnapshotContentMismatch", message)
     reference = content["spec"]["volumeSnapshotRef"]
     is_free = not source_claim(snapshot) and not reference.get("uid")
     if not data_sources.is_bound_to(content, snapshot) and not (
@@ -117,7 +117,7 @@ def check_content(snapshot: Object, content: Object) -> None:
         and (reference.get("namespace"), reference.get("name")) == (namespace_of(snapshot), name_of(snapshot))
     ):
         message = f"VolumeSnapshotContent [{name}] is bound to a different snapshot"
-        raise Fault("SnapshotContentMisbound", message)
+        raise SnapshotError("SnapshotContentMisbound", message)
 
 
 def missing_finalizers(snapshot: Object, content: Object | None) -> list[str]:
@@ -134,7 +134,7 @@ def missing_finalizers(snapshot: Object, content: Object | None) -> list[str]:
 def default_class(classes: Iterable[Object], driver: str) -> Object:
     """Returns the driver's only default VolumeSnapshotClass.
 
-    Raises: Fault.
+    Raises: SnapshotError.
     """
     defaults = (one for one in classes if annotations_of(one).get(_DEFAULT_CLASS) == "true")
     found = [one for one in defaults if one["driver"] == driver]
@@ -143,7 +143,7 @@ def default_class(classes: Iterable[Object], driver: str) -> Object:
     reason = "cannot find default snapshot class"
     if found:
         reason = f"{len(found)} default snapshot classes were found"
-    raise Fault(
+    raise SnapshotError(
         "SetDefaultSnapshotClassFailed",
         f"Failed to set default snapshot class with error {reason}",
         unready=False,
@@ -165,7 +165,7 @@ def content_for(snapshot: Object, snapshot_class: Object, volume: Object, node: 
 
     Raises: ValueError if the class has invalid Secret parameters.
     """
-    name = wanted_content(snapshot)
+    name = content_name(snapshot)
     labels = {data_sources.MANAGED_BY: node} if node else {}
     mode = volume["spec"].get("volumeMode")
     return {
@@ -218,7 +218,7 @@ def status_of(snapshot: Object, content: Object, group: str = "") -> Object:
     return status
 
 
-def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
+def progress_events(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
     """Returns the reason and message of each Event that a status change causes."""
     found = []
     if status.get("creationTime") and not _status(before).get("creationTime"):
@@ -228,7 +228,7 @@ def progress(before: Object, status: Object, key: str) -> list[tuple[str, str]]:
     return found
 
 
-def is_candidate(snapshot: Object) -> bool:
+def is_deletion_candidate(snapshot: Object) -> bool:
     """Returns whether the snapshot is being deleted and still has a finalizer of this controller."""
     return is_deleting(snapshot) and bool(
         {data_sources.AS_SOURCE, BOUND, IN_GROUP} & set(finalizers(snapshot))

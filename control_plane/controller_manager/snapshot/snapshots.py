@@ -69,7 +69,7 @@ class Snapshots(SnapshotReconciler):
 
     def _on_snapshot(self, snapshot: Object) -> None:
         self._controller.enqueue(key_of(snapshot))
-        self._controller.enqueue(ObjectKey("", rules.bound_name(snapshot) or rules.wanted_content(snapshot)))
+        self._controller.enqueue(ObjectKey("", rules.bound_name(snapshot) or rules.content_name(snapshot)))
 
     def look_at_claim(self, claim: Object) -> None:
         """Enqueues the snapshots of a changed PVC and the snapshot that it is restored from."""
@@ -104,7 +104,11 @@ class Snapshots(SnapshotReconciler):
         key = ObjectKey(str(reference.get("namespace")), str(reference.get("name")))
         snapshot = self._snapshots.lister.by_key(key)
         # A content without a snapshot is never deleted, since it may have been copied from another cluster.
-        if snapshot is not None and uid_of(snapshot) == reference["uid"] and rules.is_candidate(snapshot):
+        if (
+            snapshot is not None
+            and uid_of(snapshot) == reference["uid"]
+            and rules.is_deletion_candidate(snapshot)
+        ):
             await self._mark(content)
 
     async def _mark(self, content: Object) -> None:
@@ -126,7 +130,7 @@ class Snapshots(SnapshotReconciler):
         snapshot_class: Object = {}
         if rules.source_claim(snapshot):
             snapshot, snapshot_class = await self._with_class(snapshot)
-        content = await self._store.find(CONTENTS, rules.wanted_content(snapshot))
+        content = await self._store.find(CONTENTS, rules.content_name(snapshot))
         if content is not None:
             rules.check_content(snapshot, content)
         if missing := rules.missing_finalizers(snapshot, content):
@@ -135,7 +139,7 @@ class Snapshots(SnapshotReconciler):
         if content is None:
             # Never recreate the content of a bound snapshot, because it would hold different data.
             if not rules.source_claim(snapshot) or rules.bound_name(snapshot):
-                raise rules.Fault("SnapshotContentMissing", "VolumeSnapshotContent is missing")
+                raise rules.SnapshotError("SnapshotContentMissing", "VolumeSnapshotContent is missing")
             content = await self._create(snapshot, snapshot_class)
         elif not content["spec"]["volumeSnapshotRef"].get("uid"):
             content = await self._bind(snapshot, content)
@@ -151,7 +155,7 @@ class Snapshots(SnapshotReconciler):
         content = await self._store.find(CONTENTS, name) if name else None
         if content is None:
             if rules.is_ready(snapshot):
-                raise rules.Fault("SnapshotContentMissing", "VolumeSnapshotContent is missing")
+                raise rules.SnapshotError("SnapshotContentMissing", "VolumeSnapshotContent is missing")
             return
         if not data_sources.is_bound_to(content, snapshot):
             return
@@ -161,19 +165,19 @@ class Snapshots(SnapshotReconciler):
         await self._write_status(snapshot, content)
         await self._free_claim(snapshot)
 
-    def _class_not_found(self, name: str) -> rules.Fault:
+    def _class_not_found(self, name: str) -> rules.SnapshotError:
         message = (
             "Failed to get snapshot class with error "
             f'volumesnapshotclass.snapshot.storage.k8s.io "{name}" not found'
         )
-        return rules.Fault("GetSnapshotClassFailed", message, unready=False)
+        return rules.SnapshotError("GetSnapshotClassFailed", message, unready=False)
 
     def _default_class(self, snapshot: Object) -> Object:
         try:
             volume = self._volume(snapshot)
         except ValueError as error:
             message = f"Failed to set default snapshot class with error {error}"
-            raise rules.Fault("SetDefaultSnapshotClassFailed", message, unready=False) from error
+            raise rules.SnapshotError("SetDefaultSnapshotClassFailed", message, unready=False) from error
         return rules.default_class(self._classes.lister.list(), volume["spec"]["csi"]["driver"])
 
     def _volume(self, snapshot: Object) -> Object:
@@ -211,7 +215,7 @@ class Snapshots(SnapshotReconciler):
                 "Failed to create snapshot content with error failed to get input parameters to create "
                 f'snapshot {name_of(snapshot)}: "{error}"'
             )
-            raise rules.Fault("SnapshotContentCreationFailed", message) from error
+            raise rules.SnapshotError("SnapshotContentCreationFailed", message) from error
         await self._hold_claim(snapshot)
         made = await self._store.ensure(CONTENTS, wanted)
         message = f"Waiting for a snapshot {key_of(snapshot)} to be created by the CSI driver."
@@ -226,7 +230,7 @@ class Snapshots(SnapshotReconciler):
         group = self._groups.holder_of(content) if self._groups is not None else None
         status = rules.status_of(snapshot, content, name_of(group) if group else "")
         if not equivalent(status, snapshot.get("status") or {}):
-            for reason, message in rules.progress(snapshot, status, str(key_of(snapshot))):
+            for reason, message in rules.progress_events(snapshot, status, str(key_of(snapshot))):
                 self._recorder.event(snapshot, "Normal", reason, message)
             snapshot = await self._store.write_status(SNAPSHOTS, snapshot, status)
         if group is not None and self._groups is not None and status["readyToUse"]:
@@ -247,7 +251,7 @@ class Snapshots(SnapshotReconciler):
                 "Failed to create snapshot content with error snapshot controller failed to update "
                 f"{name_of(claim)} on API server: cannot add finalizer on claim because it is being deleted"
             )
-            raise rules.Fault("SnapshotContentCreationFailed", message)
+            raise rules.SnapshotError("SnapshotContentCreationFailed", message)
         held = [*rules.finalizers(claim), rules.CLAIM_IN_USE]
         await self._store.patch_meta(PERSISTENT_VOLUME_CLAIMS, claim, finalizers=held)
 
@@ -266,12 +270,10 @@ class Snapshots(SnapshotReconciler):
     # ---- deletion
 
     async def _finalize(self, snapshot: Object) -> float | None:
-        if not rules.is_candidate(snapshot):
+        if not rules.is_deletion_candidate(snapshot):
             await self._free_claim(snapshot, ends=True)
             return None
-        content = await self._store.find(
-            CONTENTS, rules.bound_name(snapshot) or rules.wanted_content(snapshot)
-        )
+        content = await self._store.find(CONTENTS, rules.bound_name(snapshot) or rules.content_name(snapshot))
         if content is not None and not data_sources.is_bound_to(content, snapshot):
             content = None
         claims = self._claims.lister.list(namespace_of(snapshot))

@@ -19,7 +19,7 @@ from control_plane.api.meta import (
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.snapshot.rules import Fault
+from control_plane.controller_manager.snapshot.rules import SnapshotError
 
 SOURCE: Final = "snapshot-controller"
 """The source component of Events, as in upstream."""
@@ -94,7 +94,7 @@ class Store:
         self._informers[resource].learn(changed)
         return changed
 
-    async def tell(self, resource: GroupVersionResource, obj: Object, fault: Fault) -> None:
+    async def tell(self, resource: GroupVersionResource, obj: Object, fault: SnapshotError) -> None:
         """Reports an error in the status and as an Event, unless it is already in the status."""
         present = self._informers[resource].lister.get(name_of(obj), namespace_of(obj)) or obj
         status = present.get("status") or {}

@@ -163,7 +163,7 @@ class AttachDetachController:
         if volume is not None and self._needs_attaching(volume):
             pods = self._pods_of(volume)
             nodes = {str(pod["spec"].get("nodeName")) for pod in pods}
-            wanted = attachments.wanted_on(pods, {node: self._nodes.lister.get(node) for node in nodes})
+            wanted = attachments.pods_by_node(pods, {node: self._nodes.lister.get(node) for node in nodes})
         again = False
         for one in present:
             if one["spec"]["nodeName"] not in wanted:
@@ -200,11 +200,11 @@ class AttachDetachController:
         """Creates a VolumeAttachment and appends it to ``present``, for the next node's
         multi-attach check.
         """
-        if present and not attachments.may_be_on_many(volume):
+        if present and not attachments.allows_multi_attach(volume):
             others = {one["spec"]["nodeName"] for one in present}
             holders = [pod for pod in self._pods_of(volume) if pod["spec"].get("nodeName") in others]
             for pod in self._not_told(volume, pods):
-                message = attachments.occupied_message(name_of(volume), pod, holders)
+                message = attachments.multi_attach_message(name_of(volume), pod, holders)
                 self._tell((pod,), "Warning", "FailedAttachVolume", message)
             return
         body = attachments.new_attachment(volume, node)
@@ -261,7 +261,7 @@ class AttachDetachController:
         unique = attachments.unique_name(volume) if volume is not None and volume["spec"].get("csi") else ""
         present = self._nodes.lister.get(node_name)
         in_use = attachments.is_in_use(present or self._gone.get(node_name), unique)
-        reason = attachments.forced(present, waited, after_timeout=self._after_timeout)
+        reason = attachments.force_detach_reason(present, waited, after_timeout=self._after_timeout)
         if in_use and not reason:
             return False
         self._leaving.add(name)

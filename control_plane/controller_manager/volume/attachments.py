@@ -64,7 +64,7 @@ def is_managed(node: v1.Node | None) -> bool:
     return node is not None and annotations_of(node).get(_MANAGED) == "true"
 
 
-def _is_over(pod: v1.Pod) -> bool:
+def _is_terminated(pod: v1.Pod) -> bool:
     """Returns whether the pod's containers have stopped for good."""
     status = pod.get("status") or {}
     if status.get("phase") in ("Succeeded", "Failed"):
@@ -73,22 +73,22 @@ def _is_over(pod: v1.Pod) -> bool:
     return is_deleting(pod) and all("terminated" in state or "waiting" in state for state in states)
 
 
-def wanted_on(pods: Iterable[v1.Pod], nodes: Mapping[str, v1.Node | None]) -> dict[str, list[v1.Pod]]:
+def pods_by_node(pods: Iterable[v1.Pod], nodes: Mapping[str, v1.Node | None]) -> dict[str, list[v1.Pod]]:
     """The pods that need the volume, by node."""
     found: dict[str, list[v1.Pod]] = {}
     for pod in pods:
         node = str((pod.get("spec") or {}).get("nodeName") or "")
         keep = annotations_of(nodes.get(node) or {}).get(_KEEP) == "true"
-        if node and (keep or not _is_over(pod)):
+        if node and (keep or not _is_terminated(pod)):
             found.setdefault(node, []).append(pod)
     return found
 
 
-def may_be_on_many(volume: Object) -> bool:
+def allows_multi_attach(volume: Object) -> bool:
     return bool({"ReadWriteMany", "ReadOnlyMany"} & set(volume["spec"].get("accessModes") or ()))
 
 
-def forced(node: v1.Node | None, waited: float, *, after_timeout: bool = True) -> str:
+def force_detach_reason(node: v1.Node | None, waited: float, *, after_timeout: bool = True) -> str:
     """Returns the reason to force-detach a volume that is in use, or an empty string.
 
     ``node`` is None if it was deleted. ``waited`` is the seconds since a pod there last needed the volume.
@@ -105,7 +105,7 @@ def is_in_use(node: v1.Node | None, name: str) -> bool:
     return node is None or name in ((node.get("status") or {}).get("volumesInUse") or ())
 
 
-def occupied_message(volume: str, pod: v1.Pod, holders: Sequence[v1.Pod]) -> str:
+def multi_attach_message(volume: str, pod: v1.Pod, holders: Sequence[v1.Pod]) -> str:
     """Builds the multi-attach message. Pods in other namespaces are counted but not named."""
     start = f'Waiting for detach for volume "{volume}" Volume is already '
     if not holders:

@@ -227,7 +227,7 @@ class VolumeBinder:
             self._controller.enqueue(key)
         elif bound_to == name_of(volume):
             await self._set_volume_phase(volume, "Bound")
-        elif binding.was_made_for_one(volume):
+        elif binding.is_deleted_with_claim(volume):
             # The PVC was bound to another PV, and this one was provisioned only for it.
             await self._reclaim(volume)
         else:

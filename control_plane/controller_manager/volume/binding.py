@@ -48,7 +48,7 @@ def bound_claim_status(claim: Object, volume: Object) -> Object:
     status = dict(claim.get("status") or {})
     if status.get("phase") != "Bound":
         status["capacity"] = dict(volume["spec"].get("capacity") or {})
-        if size := _size_of_files(volume):
+        if size := _pre_resize_capacity(volume):
             status["capacity"]["storage"] = size
         attributes = volume["spec"].get("volumeAttributesClassName")
         if attributes:
@@ -58,7 +58,7 @@ def bound_claim_status(claim: Object, volume: Object) -> Object:
     return status
 
 
-def _size_of_files(volume: Object) -> str:
+def _pre_resize_capacity(volume: Object) -> str:
     """Returns the previous size of an expanded PV whose file system the node has yet to expand."""
     size = str(annotations_of(volume).get(_BEFORE_GROWTH, ""))
     try:
@@ -91,7 +91,7 @@ def waiting_event(pods: Sequence[str]) -> tuple[str, str]:
     return "WaitForPodScheduled", f"waiting for {noun} {','.join(pods)} to be scheduled"
 
 
-def was_made_for_one(volume: Object) -> bool:
+def is_deleted_with_claim(volume: Object) -> bool:
     """Returns whether the PV was dynamically provisioned with the Delete reclaim policy."""
     return PROVISIONED_BY in annotations_of(volume) and (
         volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"

@@ -12,7 +12,7 @@ from control_plane.client.controller import Controller
 from control_plane.controller_manager.context import ControllerContext
 
 
-def shall_grow(claim: Object) -> bool:
+def needs_expansion(claim: Object) -> bool:
     """Returns whether a bound PVC requests more than its current capacity."""
     status = claim.get("status") or {}
     present = str((status.get("capacity") or {}).get("storage") or "0")
@@ -31,7 +31,7 @@ class VolumeExpander:
         self._claims.add_handler(on_add=self._on_claim, on_update=self._on_update)
 
     def _on_claim(self, claim: Object) -> None:
-        if shall_grow(claim):
+        if needs_expansion(claim):
             self._controller.enqueue(key_of(claim))
 
     def _on_update(self, old: Object, new: Object) -> None:
@@ -44,7 +44,7 @@ class VolumeExpander:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         claim = self._claims.lister.by_key(key)
-        if claim is not None and shall_grow(claim):
+        if claim is not None and needs_expansion(claim):
             message = "waiting for an external controller to expand this PVC"
             self._recorder.event(claim, "Normal", "ExternalExpanding", message)
         return None

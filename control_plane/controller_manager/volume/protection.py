@@ -66,7 +66,7 @@ def _uses(pod: v1.Pod, claim: Object) -> str:
     return ""
 
 
-def keeps(pod: v1.Pod, claim: Object) -> bool:
+def blocks_deletion(pod: v1.Pod, claim: Object) -> bool:
     """Returns whether a scheduled pod blocks the deletion of the PVC.
 
     An ephemeral PVC is released once the pod has shut down, because a finalizer may keep the pod until the
@@ -120,7 +120,7 @@ def _is_bound(claim: Object) -> bool:
     return (claim.get("status") or {}).get("phase") == "Bound"
 
 
-def _told_unused(claim: Object) -> bool | None:
+def _unused_status(claim: Object) -> bool | None:
     """Returns the value of the PVC's Unused condition, or None if it has none."""
     for item in (claim.get("status") or {}).get("conditions") or ():
         if item["type"] == "Unused":
@@ -149,7 +149,7 @@ class ClaimProtectionController:
 
     def _on_claim(self, claim: Object) -> None:
         protected = CLAIM_FINALIZER in (metadata(claim).get("finalizers") or ())
-        if is_deleting(claim) == protected or (_is_bound(claim) and _told_unused(claim) is None):
+        if is_deleting(claim) == protected or (_is_bound(claim) and _unused_status(claim) is None):
             self._controller.enqueue(key_of(claim))
 
     def _on_pod(self, pod: v1.Pod, *, gone: bool = False) -> None:
@@ -157,7 +157,7 @@ class ClaimProtectionController:
             claim = self._claims.lister.get(name, namespace_of(pod))
             if claim is None:
                 continue
-            if gone or is_deleting(claim) or _told_unused(claim) is refers(pod, claim):
+            if gone or is_deleting(claim) or _unused_status(claim) is refers(pod, claim):
                 self._controller.enqueue(key_of(claim))
 
     async def run(self) -> None:
@@ -177,7 +177,7 @@ class ClaimProtectionController:
                 await _set_finalizer(
                     self._client, PERSISTENT_VOLUME_CLAIMS, claim, CLAIM_FINALIZER, present=True
                 )
-        elif held and not await self._has_pod(key, claim, keeps):
+        elif held and not await self._has_pod(key, claim, blocks_deletion):
             await _set_finalizer(
                 self._client, PERSISTENT_VOLUME_CLAIMS, claim, CLAIM_FINALIZER, present=False
             )
@@ -186,7 +186,7 @@ class ClaimProtectionController:
     async def _tell_unused(self, key: ObjectKey, claim: Object) -> Object:
         """Updates the Unused condition and returns the current PVC."""
         used = await self._has_pod(key, claim, refers)
-        if _told_unused(claim) is (not used):
+        if _unused_status(claim) is (not used):
             return claim
         status = claim["status"]
         conditions = [item for item in status.get("conditions") or () if item["type"] != "Unused"]

@@ -56,7 +56,7 @@ class Due(msgspec.Struct, frozen=True):
     missed: int = 0
 
 
-def _served_until(cron_job: Object) -> datetime:
+def _last_schedule_time(cron_job: Object) -> datetime:
     last = (cron_job.get("status") or {}).get("lastScheduleTime")
     return parse_time(str(last or metadata(cron_job)["creationTimestamp"]))
 
@@ -69,7 +69,7 @@ def seconds_to_next(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now
     after = now
     if schedule.every:
         # An @every interval counts from the last scheduled time, not from now.
-        passed = (now - _served_until(cron_job)).total_seconds()
+        passed = (now - _last_schedule_time(cron_job)).total_seconds()
         after -= timedelta(seconds=passed % schedule.every)
     upcoming = schedule.next(after, zone)
     return None if upcoming is None else (upcoming - now).total_seconds() + _EARLY
@@ -80,7 +80,7 @@ def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) 
 
     Source: mostRecentScheduleTime.
     """
-    earliest = _served_until(cron_job)
+    earliest = _last_schedule_time(cron_job)
     deadline = cron_job["spec"].get("startingDeadlineSeconds")
     if deadline is not None:
         earliest = max(earliest, now - timedelta(seconds=float(deadline)))
@@ -141,7 +141,7 @@ def _rfc3339(moment: datetime) -> str:
     return text.replace("+00:00", "Z")
 
 
-def end_of(job: Object) -> str:
+def finished_condition(job: Object) -> str:
     """Complete, Failed, or empty for a job that still runs."""
     for item in (job.get("status") or {}).get("conditions") or ():
         if item.get("type") in ("Complete", "Failed") and item.get("status") == "True":
@@ -153,7 +153,7 @@ def surplus(jobs: list[Object], limit: int | None, end: str) -> list[Object]:
     """The oldest finished jobs beyond the history limit; None keeps all."""
     if limit is None:
         return []
-    finished = [job for job in jobs if end_of(job) == end]
+    finished = [job for job in jobs if finished_condition(job) == end]
     finished.sort(key=_by_start)
     return finished[: max(0, len(finished) - limit)]
 
@@ -238,7 +238,7 @@ class CronJobController:
     async def _current(self, cron_job: Object, jobs: list[Object]) -> Object:
         """Rereads the CronJob from the API server if the cached one does not list a running Job."""
         known = {item.get("uid") for item in (cron_job.get("status") or {}).get("active") or ()}
-        if all(uid_of(job) in known or end_of(job) for job in jobs):
+        if all(uid_of(job) in known or finished_condition(job) for job in jobs):
             return cron_job
         return await self._client.get(CRON_JOBS, name_of(cron_job), namespace_of(cron_job))
 
@@ -247,7 +247,7 @@ class CronJobController:
         known = {item.get("uid") for item in status.get("active") or ()}
         present = {uid_of(job) for job in jobs}
         for job in jobs:
-            end = end_of(job)
+            end = finished_condition(job)
             if uid_of(job) not in known:
                 if not end:
                     self._recorder.event(

@@ -34,7 +34,7 @@ from control_plane.controller_manager.pods import (
     next_availability,
     pod_from_template,
 )
-from control_plane.controller_manager.workload import daemon_util as util
+from control_plane.controller_manager.workload import daemonset_plan
 from control_plane.controller_manager.workload.backoff import Backoff
 from control_plane.controller_manager.workload.history import Collision, RevisionHistory, hash_of
 from control_plane.controller_manager.workload.pod_batches import PodBatches
@@ -106,7 +106,7 @@ class DaemonSetController:
         if labels_of(old) == labels_of(new) and taints_of(old) == taints_of(new):
             return
         for item in self._sets.lister.list():
-            if util.should_run(item, old) != util.should_run(item, new):
+            if daemonset_plan.should_run(item, old) != daemonset_plan.should_run(item, new):
                 self._enqueue(item)
 
     # --- one DaemonSet
@@ -149,7 +149,7 @@ class DaemonSetController:
         strategy = (daemon_set["spec"].get("updateStrategy") or {}).get("type", "RollingUpdate")
         if strategy == "RollingUpdate" and self._expectations.satisfied(key):
             pods = await self._pods_by_node(daemon_set)
-            delete, create = util.plan_rolling_update(
+            delete, create = daemonset_plan.plan_rolling_update(
                 daemon_set, self._nodes.lister.list(), pods, digest, self._clock.now()
             )
             await self._sync_nodes(daemon_set, digest, create, delete)
@@ -161,7 +161,7 @@ class DaemonSetController:
         await self._history.truncate(daemon_set, revisions, {*live, name_of(current)})
 
     async def _pods_by_node(self, daemon_set: Object) -> dict[str, list[v1.Pod]]:
-        return util.group_by_node(await self._ownership.claim(daemon_set))
+        return daemonset_plan.group_by_node(await self._ownership.claim(daemon_set))
 
     async def _manage(self, key: ObjectKey, daemon_set: Object, digest: str) -> None:
         """Creates pods on eligible nodes and deletes them from all others."""
@@ -171,7 +171,9 @@ class DaemonSetController:
         delete: list[v1.Pod] = []
         for node in nodes:
             name = name_of(node)
-            plan = util.plan_node(daemon_set, node, pods_by_node.get(name, ()), digest, self._clock.now())
+            plan = daemonset_plan.plan_node(
+                daemon_set, node, pods_by_node.get(name, ()), digest, self._clock.now()
+            )
             if plan.create:
                 create.append(name)
             delete.extend(plan.delete)
@@ -188,7 +190,7 @@ class DaemonSetController:
         await self._sync_nodes(daemon_set, digest, create, delete)
 
     def _replaced(
-        self, key: ObjectKey, daemon_set: Object, node_name: str, plan: util.NodePlan
+        self, key: ObjectKey, daemon_set: Object, node_name: str, plan: daemonset_plan.NodePlan
     ) -> list[v1.Pod]:
         """Returns the finished pods to delete now, with backoff on nodes where pods keep failing."""
         delete: list[v1.Pod] = []
@@ -221,7 +223,7 @@ class DaemonSetController:
     async def _sync_nodes(
         self, daemon_set: Object, digest: str, create: list[str], delete: list[v1.Pod]
     ) -> None:
-        templates = (util.pod_template(daemon_set, digest, node) for node in create[:BURST])
+        templates = (daemonset_plan.pod_template(daemon_set, digest, node) for node in create[:BURST])
         pods = [pod_from_template(template, daemon_set, KIND) for template in templates]
         await self._batches.apply(daemon_set, create=pods, delete=delete[:BURST])
 
@@ -232,7 +234,7 @@ class DaemonSetController:
 
     async def _update_status(self, daemon_set: Object, digest: str, *, observed: bool) -> None:
         pods = await self._pods_by_node(daemon_set)
-        status = util.daemon_set_status(
+        status = daemonset_plan.daemon_set_status(
             daemon_set, self._nodes.lister.list(), pods, digest, self._clock.now(), observed=observed
         )
         if not equivalent(status, daemon_set.get("status") or {}):

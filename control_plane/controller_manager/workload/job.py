@@ -42,8 +42,7 @@ from control_plane.controller_manager.pods import (
     deletion_rank,
     pod_from_template,
 )
-from control_plane.controller_manager.workload import job_progress
-from control_plane.controller_manager.workload import job_util as util
+from control_plane.controller_manager.workload import job_pods, job_progress
 from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)
@@ -60,7 +59,7 @@ class JobController:
         self._clock = context.clock
         self._recorder = context.recorder("job-controller")
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
-        self._failures: dict[ObjectKey, util.Failures] = {}
+        self._failures: dict[ObjectKey, job_pods.Failures] = {}
         self._controller: Controller[ObjectKey] = Controller(
             "job-controller",
             self.reconcile,
@@ -70,7 +69,9 @@ class JobController:
         self._jobs = context.informers.informer(JOBS)
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._batches = PodBatches(PodControl(context.client, self._recorder), self._expectations, self._pods)
-        self._ownership = Ownership(context.client, KIND, self._jobs, self._pods, finalizer=util.FINALIZER)
+        self._ownership = Ownership(
+            context.client, KIND, self._jobs, self._pods, finalizer=job_pods.FINALIZER
+        )
         self._jobs.add_handler(
             on_add=self._enqueue, on_update=lambda _, new: self._enqueue(new), on_delete=self._on_job_deleted
         )
@@ -99,7 +100,7 @@ class JobController:
     def _on_orphan(self, pod: v1.Pod) -> None:
         """Enqueues an orphaned pod for finalizer removal. A leading slash marks the key as a pod's."""
         there = self._pods.lister.by_key(key_of(pod)) is not None
-        if there and util.has_finalizer(pod) and self._ownership.owner_key(pod) is None:
+        if there and job_pods.has_finalizer(pod) and self._ownership.owner_key(pod) is None:
             self._controller.enqueue(ObjectKey(namespace_of(pod), f"/{name_of(pod)}"))
 
     # --- one job
@@ -112,30 +113,30 @@ class JobController:
         if job is None:
             self._expectations.forget(key)
             return None
-        if (job["spec"].get("managedBy") or util.CONTROLLER) != util.CONTROLLER:
+        if (job["spec"].get("managedBy") or job_pods.CONTROLLER) != job_pods.CONTROLLER:
             return None
         pods = await self._ownership.claim(job)
-        if util.is_finished(job):
+        if job_pods.is_finished(job):
             self._failures.pop(key, None)
-            await self._release(job, [pod for pod in pods if util.has_finalizer(pod)])
+            await self._release(job, [pod for pod in pods if job_pods.has_finalizer(pod)])
             return None
         return await self._sync(key, job, pods)
 
     async def _sync(self, key: ObjectKey, job: Object, pods: list[v1.Pod]) -> float | None:
         now = self._clock.now()
-        self._failures.setdefault(key, util.Failures()).note(job, pods)
+        self._failures.setdefault(key, job_pods.Failures()).note(job, pods)
         suspended = bool(job["spec"].get("suspend"))
         status = job_progress.settle(job, pods)
         if not status.get("startTime") and not suspended:
             status["startTime"] = format_time(now)
         job = {**job, "status": status}
         counted = job_progress.account(job, status, pods, ended="")
-        end = job_progress.why_ended(job, counted, pods, now)
+        end = job_progress.terminal_condition(job, counted, pods, now)
         wait: float | None = None
         failure: BaseException | None = None
         if end is not None:
             counted = job_progress.account(job, status, pods, ended=end.kind)
-            await self._batches.apply(job, delete=[pod for pod in pods if util.is_active(pod)])
+            await self._batches.apply(job, delete=[pod for pod in pods if job_pods.is_active(pod)])
         elif self._expectations.satisfied(key) and not is_deleting(job):
             try:
                 wait = await self._manage(key, job, counted, pods)
@@ -151,14 +152,14 @@ class JobController:
         return wait
 
     async def _manage(
-        self, key: ObjectKey, job: Object, counted: job_progress.Counted, pods: list[v1.Pod]
+        self, key: ObjectKey, job: Object, counted: job_progress.JobCounts, pods: list[v1.Pod]
     ) -> float | None:
         """Creates and deletes pods. Returns the remaining backoff in seconds, if any."""
-        active = [pod for pod in pods if util.is_active(pod)]
+        active = [pod for pod in pods if job_pods.is_active(pod)]
         if job["spec"].get("suspend"):
             await self._stop(job, active)
             return None
-        indexed = util.is_indexed(job)
+        indexed = job_pods.is_indexed(job)
         victims = job_progress.duplicates(job, active) if indexed else []
         active = [pod for pod in active if not any(pod is item for item in victims)]
         wanted = job_progress.wanted_active(job, counted, len(active))
@@ -171,9 +172,9 @@ class JobController:
             await self._stop(job, victims[:BURST])
             return None
         missing = wanted - len(active)
-        only_failed = util.replaces_only_failed(job)
+        only_failed = job_pods.replaces_only_failed(job)
         if only_failed:
-            missing -= util.count_pods(pods)[2]
+            missing -= job_pods.count_pods(pods)[2]
         if missing <= 0:
             return None
         if indexed:
@@ -181,14 +182,14 @@ class JobController:
         left = self._failures[key].seconds_left(self._clock.now())
         if left > 0:
             return left
-        await self._create(job, [util.pod_template(job)] * min(missing, BURST), None)
+        await self._create(job, [job_pods.pod_template(job)] * min(missing, BURST), None)
         return None
 
     async def _create_indexed(
         self,
         key: ObjectKey,
         job: Object,
-        counted: job_progress.Counted,
+        counted: job_progress.JobCounts,
         pods: list[v1.Pod],
         missing: int,
         only_failed: bool,
@@ -200,17 +201,17 @@ class JobController:
             if left > 0:
                 return left
         wait: float | None = None
-        template = util.pod_template(job)
+        template = job_pods.pod_template(job)
         templates: list[v1.PodTemplateSpec] = []
         chosen: list[int] = []
         for index in job_progress.free_indexes(job, counted, pods, missing, terminating=only_failed):
             last = counted.waiting.get(index)
-            left = util.index_backoff_left(last, now) if last is not None else 0.0
+            left = job_pods.index_backoff_left(last, now) if last is not None else 0.0
             if left > 0:
                 wait = left if wait is None else min(wait, left)
                 continue
             failures = job_progress.failures_of_next(job, last) if per_index else None
-            templates.append(util.with_index(template, name_of(job), index, failures))
+            templates.append(job_pods.with_index(template, name_of(job), index, failures))
             chosen.append(index)
         await self._create(job, templates, chosen)
         return wait
@@ -229,7 +230,7 @@ class JobController:
 
         Source: deleteJobPods.
         """
-        await self._remove_finalizers([pod for pod in pods if util.has_finalizer(pod)])
+        await self._remove_finalizers([pod for pod in pods if job_pods.has_finalizer(pod)])
         await self._batches.apply(job, delete=pods)
 
     # --- status
@@ -238,9 +239,9 @@ class JobController:
         self,
         key: ObjectKey,
         job: Object,
-        counted: job_progress.Counted,
+        counted: job_progress.JobCounts,
         pods: list[v1.Pod],
-        end: job_progress.End | None,
+        end: job_progress.TerminalCondition | None,
     ) -> None:
         """Writes the status and then removes finalizers. This order keeps the counts exact."""
         original = self._jobs.lister.by_key(key)
@@ -260,10 +261,14 @@ class JobController:
         await self._release(job, counted.release)
 
     def _status(
-        self, job: Object, counted: job_progress.Counted, pods: list[v1.Pod], end: job_progress.End | None
+        self,
+        job: Object,
+        counted: job_progress.JobCounts,
+        pods: list[v1.Pod],
+        end: job_progress.TerminalCondition | None,
     ) -> Object:
         now = self._clock.now()
-        active, ready, terminating = util.count_pods(pods)
+        active, ready, terminating = job_pods.count_pods(pods)
         status: Object = {**(job.get("status") or {})}
         uncounted: Object = {}
         if counted.uncounted_succeeded:
@@ -273,22 +278,22 @@ class JobController:
         conditions = list(status.get("conditions") or ())
         suspended = bool(job["spec"].get("suspend")) and end is None
         if suspended:
-            new = util.condition("Suspended", "True", "JobSuspended", "Job suspended", now)
-            conditions = util.with_condition(conditions, new)
+            new = job_pods.condition("Suspended", "True", "JobSuspended", "Job suspended", now)
+            conditions = job_pods.with_condition(conditions, new)
             if not active:
                 status.pop("startTime", None)
         elif get_condition(job, "Suspended") is not None:
-            new = util.condition("Suspended", "False", "JobResumed", "Job resumed", now)
-            conditions = util.with_condition(conditions, new)
+            new = job_pods.condition("Suspended", "False", "JobResumed", "Job resumed", now)
+            conditions = job_pods.with_condition(conditions, new)
         if end is not None:
             kind = "FailureTarget" if end.kind == "Failed" else "SuccessCriteriaMet"
-            conditions = util.with_condition(
-                conditions, util.condition(kind, "True", end.reason, end.message, now)
+            conditions = job_pods.with_condition(
+                conditions, job_pods.condition(kind, "True", end.reason, end.message, now)
             )
             settled = not uncounted and not counted.release and not active and not terminating
             if settled:
-                final = util.condition(end.kind, "True", end.reason, end.message, now)
-                conditions = util.with_condition(conditions, final)
+                final = job_pods.condition(end.kind, "True", end.reason, end.message, now)
+                conditions = job_pods.with_condition(conditions, final)
                 if end.kind == "Complete":
                     status["completionTime"] = format_time(now)
         status.update(
@@ -302,10 +307,10 @@ class JobController:
                 "uncountedTerminatedPods": uncounted,
             }
         )
-        if util.is_indexed(job):
-            status["completedIndexes"] = util.format_indexes(counted.completed)
+        if job_pods.is_indexed(job):
+            status["completedIndexes"] = job_pods.format_indexes(counted.completed)
             if job["spec"].get("backoffLimitPerIndex") is not None:
-                status["failedIndexes"] = util.format_indexes(counted.failed_indexes)
+                status["failedIndexes"] = job_pods.format_indexes(counted.failed_indexes)
         for name in ("conditions", "active", "succeeded", "failed", "completedIndexes"):
             if not status.get(name):
                 status.pop(name, None)
@@ -341,7 +346,7 @@ class JobController:
 
     async def _remove_finalizer(self, pod: v1.Pod) -> None:
         # A strategic merge patch preserves finalizers that others have added since.
-        meta = {"uid": uid_of(pod), "$deleteFromPrimitiveList/finalizers": [util.FINALIZER]}
+        meta = {"uid": uid_of(pod), "$deleteFromPrimitiveList/finalizers": [job_pods.FINALIZER]}
         try:
             updated: v1.Pod = await self._client.patch(
                 PODS, name_of(pod), {"metadata": meta}, namespace_of(pod), patch_type=STRATEGIC
@@ -355,7 +360,7 @@ class JobController:
 
     async def _release_orphan(self, key: ObjectKey) -> None:
         pod = self._pods.lister.by_key(key)
-        if pod is None or not util.has_finalizer(pod) or self._ownership.owner_key(pod) is not None:
+        if pod is None or not job_pods.has_finalizer(pod) or self._ownership.owner_key(pod) is not None:
             return
         reference = controller_of(pod)
         if reference is not None and reference.get("kind") != "Job":

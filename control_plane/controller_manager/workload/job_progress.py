@@ -17,7 +17,7 @@ import msgspec
 from control_plane.api import v1
 from control_plane.api.meta import Object, is_deleting, metadata, parse_time, uid_of
 from control_plane.controller_manager.pods import is_pod_terminated, phase_of
-from control_plane.controller_manager.workload import job_util as util
+from control_plane.controller_manager.workload import job_pods
 
 MAX_UNCOUNTED = 500
 
@@ -25,14 +25,14 @@ MAX_UNCOUNTED = 500
 # --- pod failure policy
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class FailureAction(msgspec.Struct, frozen=True):
     """The pod failure policy's action for a failed pod. ``message`` is used for FailJob."""
 
     action: str = "Count"
     message: str = ""
 
 
-def judge(job: Object, pod: v1.Pod) -> Verdict:
+def match_failure_policy(job: Object, pod: v1.Pod) -> FailureAction:
     """Returns the action of the first pod failure policy rule that matches.
 
     Source: matchPodFailurePolicy.
@@ -46,7 +46,7 @@ def judge(job: Object, pod: v1.Pod) -> Verdict:
             found = _matching_container(pod, codes)
             if found is not None:
                 container, code = found
-                return Verdict(
+                return FailureAction(
                     action,
                     f"Container {container} for pod {name} failed with exit code {code} matching {action} "
                     f"rule at index {number}",
@@ -58,12 +58,12 @@ def judge(job: Object, pod: v1.Pod) -> Verdict:
                     and condition.get("status") == (item.get("status") or "True")
                     for item in patterns
                 ):
-                    return Verdict(
+                    return FailureAction(
                         action,
                         f"Pod {name} has condition {condition['type']} matching {action} rule at index "
                         f"{number}",
                     )
-    return Verdict()
+    return FailureAction()
 
 
 def _matching_container(pod: v1.Pod, requirement: Object) -> tuple[str, int] | None:
@@ -83,7 +83,7 @@ def _matching_container(pod: v1.Pod, requirement: Object) -> tuple[str, int] | N
 # --- accounting
 
 
-class Counted(msgspec.Struct):
+class JobCounts(msgspec.Struct):
     """A Job's updated counters. ``release`` lists the pods whose finalizer can be removed.
 
     ``waiting`` holds failed pods by index. Each is counted and released only when its replacement exists,
@@ -94,8 +94,8 @@ class Counted(msgspec.Struct):
     failed: int
     uncounted_succeeded: list[str]
     uncounted_failed: list[str]
-    completed: util.Indexes
-    failed_indexes: util.Indexes
+    completed: job_pods.Indexes
+    failed_indexes: job_pods.Indexes
     release: list[v1.Pod]
     waiting: dict[int, v1.Pod]
     changed: bool = False
@@ -107,7 +107,7 @@ def settle(job: Object, pods: Iterable[v1.Pod]) -> Object:
     Source: trackJobStatusAndRemoveFinalizers, cleanUncountedPodsWithoutFinalizers.
     """
     status = dict(job.get("status") or {})
-    held = {uid_of(pod) for pod in pods if util.has_finalizer(pod)}
+    held = {uid_of(pod) for pod in pods if job_pods.has_finalizer(pod)}
     uncounted = status.get("uncountedTerminatedPods") or {}
     left: Object = {}
     for kind in ("succeeded", "failed"):
@@ -120,7 +120,7 @@ def settle(job: Object, pods: Iterable[v1.Pod]) -> Object:
     return status
 
 
-def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) -> Counted:
+def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) -> JobCounts:
     """Counts the terminated pods that still have the tracking finalizer.
 
     ``ended`` is Complete, Failed or empty. A finished Job also releases its running pods, which count as
@@ -128,27 +128,27 @@ def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) 
     once.
     """
     uncounted = status.get("uncountedTerminatedPods") or {}
-    before = util.parse_indexes(status.get("failedIndexes") or "")
-    result = Counted(
+    before = job_pods.parse_indexes(status.get("failedIndexes") or "")
+    result = JobCounts(
         int(status.get("succeeded") or 0),
         int(status.get("failed") or 0),
         list(uncounted.get("succeeded") or ()),
         list(uncounted.get("failed") or ()),
-        util.parse_indexes(status.get("completedIndexes") or ""),
+        job_pods.parse_indexes(status.get("completedIndexes") or ""),
         failed_indexes(job, before, pods),
         [],
         {},
     )
-    indexed, completions = util.is_indexed(job), util.completions_of(job) or 0
+    indexed, completions = job_pods.is_indexed(job), job_pods.completions_of(job) or 0
     known = {*result.uncounted_succeeded, *result.uncounted_failed}
     newly_completed: set[int] = set()
     if not ended and not is_deleting(job):
         result.waiting = _waiting_for_successors(job, result, pods)
     kept = {uid_of(pod) for pod in result.waiting.values()}
     for pod in pods:
-        if not util.has_finalizer(pod) or uid_of(pod) in kept or len(result.release) >= MAX_UNCOUNTED:
+        if not job_pods.has_finalizer(pod) or uid_of(pod) in kept or len(result.release) >= MAX_UNCOUNTED:
             continue
-        uid, index = uid_of(pod), util.index_of(pod)
+        uid, index = uid_of(pod), job_pods.index_of(pod)
         counted = not indexed or 0 <= index < completions
         if phase_of(pod) == "Succeeded" and uid not in result.uncounted_failed:
             if indexed:
@@ -158,10 +158,10 @@ def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) 
                 result.uncounted_succeeded.append(uid)
                 result.changed = True
             result.release.append(pod)
-        elif (failed := util.counts_as_failed(job, pod)) or (ended and not is_pod_terminated(pod)):
+        elif (failed := job_pods.counts_as_failed(job, pod)) or (ended and not is_pod_terminated(pod)):
             # Pods that a successful Job stops do not count as failed.
             failed = ended == "Failed" or (failed and not (ended and is_deleting(pod)))
-            if failed and uid not in known and counted and judge(job, pod).action != "Ignore":
+            if failed and uid not in known and counted and match_failure_policy(job, pod).action != "Ignore":
                 result.uncounted_failed.append(uid)
                 result.changed = True
             result.release.append(pod)
@@ -173,25 +173,25 @@ def account(job: Object, status: Object, pods: Sequence[v1.Pod], *, ended: str) 
     return result
 
 
-def failed_indexes(job: Object, before: util.Indexes, pods: Iterable[v1.Pod]) -> util.Indexes:
+def failed_indexes(job: Object, before: job_pods.Indexes, pods: Iterable[v1.Pod]) -> job_pods.Indexes:
     """Returns the indexes that have exhausted ``backoffLimitPerIndex`` or matched a FailIndex rule.
 
     Source: calculateFailedIndexes.
     """
     limit = job["spec"].get("backoffLimitPerIndex")
-    if limit is None or not util.is_indexed(job):
+    if limit is None or not job_pods.is_indexed(job):
         return before
     found = set(before)
     for pod in pods:
-        if not util.has_finalizer(pod) or not util.counts_as_failed(job, pod):
+        if not job_pods.has_finalizer(pod) or not job_pods.counts_as_failed(job, pod):
             continue
-        action = judge(job, pod).action
-        if action == "FailIndex" or (action != "Ignore" and util.index_failures(pod)[0] >= int(limit)):
-            found.add(util.index_of(pod))
-    return frozenset(index for index in found if 0 <= index < (util.completions_of(job) or 0))
+        action = match_failure_policy(job, pod).action
+        if action == "FailIndex" or (action != "Ignore" and job_pods.index_failures(pod)[0] >= int(limit)):
+            found.add(job_pods.index_of(pod))
+    return frozenset(index for index in found if 0 <= index < (job_pods.completions_of(job) or 0))
 
 
-def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[v1.Pod]) -> dict[int, v1.Pod]:
+def _waiting_for_successors(job: Object, counted: JobCounts, pods: Sequence[v1.Pod]) -> dict[int, v1.Pod]:
     """Returns the last failed pod of each index that still needs a replacement.
 
     Source: getPodsWithDelayedDeletionPerIndex.
@@ -201,18 +201,19 @@ def _waiting_for_successors(job: Object, counted: Counted, pods: Sequence[v1.Pod
     settled = {
         *counted.completed,
         *counted.failed_indexes,
-        *(util.index_of(pod) for pod in pods if util.is_active(pod) or phase_of(pod) == "Succeeded"),
+        *(job_pods.index_of(pod) for pod in pods if job_pods.is_active(pod) or phase_of(pod) == "Succeeded"),
     }
     found: dict[int, v1.Pod] = {}
-    for pod in sorted(pods, key=lambda pod: sum(util.index_failures(pod))):
-        index = util.index_of(pod)
+    for pod in sorted(pods, key=lambda pod: sum(job_pods.index_failures(pod))):
+        index = job_pods.index_of(pod)
         if (
-            util.has_finalizer(pod)
-            and util.counts_as_failed(job, pod)
-            and 0 <= index < (util.completions_of(job) or 0)
+            job_pods.has_finalizer(pod)
+            and job_pods.counts_as_failed(job, pod)
+            and 0 <= index < (job_pods.completions_of(job) or 0)
             and index not in settled
             and (
-                index not in found or sum(util.index_failures(pod)) >= sum(util.index_failures(found[index]))
+                index not in found
+                or sum(job_pods.index_failures(pod)) >= sum(job_pods.index_failures(found[index]))
             )
         ):
             found[index] = pod
@@ -226,14 +227,18 @@ def failures_of_next(job: Object, last: v1.Pod | None) -> tuple[int, int]:
     """
     if last is None:
         return 0, 0
-    counted, ignored = util.index_failures(last)
-    return (counted, ignored + 1) if judge(job, last).action == "Ignore" else (counted + 1, ignored)
+    counted, ignored = job_pods.index_failures(last)
+    return (
+        (counted, ignored + 1)
+        if match_failure_policy(job, last).action == "Ignore"
+        else (counted + 1, ignored)
+    )
 
 
 # --- completion and failure
 
 
-class End(msgspec.Struct, frozen=True):
+class TerminalCondition(msgspec.Struct, frozen=True):
     """A Job's terminal condition. ``kind`` is Complete or Failed."""
 
     kind: str
@@ -241,7 +246,7 @@ class End(msgspec.Struct, frozen=True):
     message: str
 
 
-def success_by_policy(job: Object, completed: util.Indexes) -> End | None:
+def success_by_policy(job: Object, completed: job_pods.Indexes) -> TerminalCondition | None:
     """Returns a Complete condition if a rule of the success policy matches.
 
     Source: matchSuccessPolicy.
@@ -249,15 +254,15 @@ def success_by_policy(job: Object, completed: util.Indexes) -> End | None:
     rules = (job["spec"].get("successPolicy") or {}).get("rules") or ()
     for number, rule in enumerate(rules):
         wanted = rule.get("succeededIndexes")
-        done = completed & util.parse_indexes(wanted) if wanted is not None else completed
+        done = completed & job_pods.parse_indexes(wanted) if wanted is not None else completed
         count = rule.get("succeededCount")
         enough = (
             len(done) >= int(count)
             if count is not None
-            else wanted is not None and util.parse_indexes(wanted) <= completed
+            else wanted is not None and job_pods.parse_indexes(wanted) <= completed
         )
         if enough:
-            return End("Complete", "SuccessPolicy", f"Matched rules at index {number}")
+            return TerminalCondition("Complete", "SuccessPolicy", f"Matched rules at index {number}")
     return None
 
 
@@ -281,7 +286,9 @@ def seconds_past_deadline(job: Object, now: datetime) -> float | None:
     return (now - parse_time(str(start))).total_seconds() - float(limit)
 
 
-def why_ended(job: Object, counted: Counted, pods: Sequence[v1.Pod], now: datetime) -> End | None:
+def terminal_condition(
+    job: Object, counted: JobCounts, pods: Sequence[v1.Pod], now: datetime
+) -> TerminalCondition | None:
     """Returns the Job's terminal condition, if any. As in upstream, failure takes precedence."""
     interim = next(
         (
@@ -293,15 +300,16 @@ def why_ended(job: Object, counted: Counted, pods: Sequence[v1.Pod], now: dateti
     )
     if interim is not None:
         kind = "Failed" if interim["type"] == "FailureTarget" else "Complete"
-        return End(kind, str(interim.get("reason") or ""), str(interim.get("message") or ""))
+        return TerminalCondition(kind, str(interim.get("reason") or ""), str(interim.get("message") or ""))
     for pod in pods:
         if phase_of(pod) == "Failed" and job["spec"].get("podFailurePolicy"):
-            verdict = judge(job, pod)
+            verdict = match_failure_policy(job, pod)
             if verdict.action == "FailJob":
-                return End("Failed", "PodFailurePolicy", verdict.message)
+                return TerminalCondition("Failed", "PodFailurePolicy", verdict.message)
     noted = {*counted.uncounted_failed}
     waiting = sum(
-        uid_of(pod) not in noted and judge(job, pod).action != "Ignore" for pod in counted.waiting.values()
+        uid_of(pod) not in noted and match_failure_policy(job, pod).action != "Ignore"
+        for pod in counted.waiting.values()
     )
     failed = counted.failed + len(noted) + waiting
     limit = job["spec"].get("backoffLimit")
@@ -309,63 +317,73 @@ def why_ended(job: Object, counted: Counted, pods: Sequence[v1.Pod], now: dateti
     on_failure = (job["spec"]["template"].get("spec") or {}).get("restartPolicy") == "OnFailure"
     restarts = restarts_of(pods) if on_failure else 0
     if failed > limit or (on_failure and restarts > 0 and (restarts >= limit if limit else True)):
-        return End("Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit")
+        return TerminalCondition(
+            "Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"
+        )
     past = seconds_past_deadline(job, now)
     if past is not None and past >= 0:
-        return End("Failed", "DeadlineExceeded", "Job was active longer than specified deadline")
+        return TerminalCondition(
+            "Failed", "DeadlineExceeded", "Job was active longer than specified deadline"
+        )
     if job["spec"].get("backoffLimitPerIndex") is not None and counted.failed_indexes:
         most = job["spec"].get("maxFailedIndexes")
         if most is not None and len(counted.failed_indexes) > int(most):
-            return End(
+            return TerminalCondition(
                 "Failed",
                 "MaxFailedIndexesExceeded",
                 "Job has exceeded the specified maximal number of failed indexes",
             )
-        if len(counted.failed_indexes | counted.completed) >= (util.completions_of(job) or 0):
-            return End("Failed", "FailedIndexes", "Job has failed indexes")
-    by_policy = success_by_policy(job, counted.completed) if util.is_indexed(job) else None
+        if len(counted.failed_indexes | counted.completed) >= (job_pods.completions_of(job) or 0):
+            return TerminalCondition("Failed", "FailedIndexes", "Job has failed indexes")
+    by_policy = success_by_policy(job, counted.completed) if job_pods.is_indexed(job) else None
     if by_policy is not None:
         return by_policy
     succeeded = (
-        counted.succeeded if util.is_indexed(job) else counted.succeeded + len(counted.uncounted_succeeded)
+        counted.succeeded
+        if job_pods.is_indexed(job)
+        else counted.succeeded + len(counted.uncounted_succeeded)
     )
-    wanted = util.completions_of(job)
-    active = sum(util.is_active(pod) for pod in pods)
+    wanted = job_pods.completions_of(job)
+    active = sum(job_pods.is_active(pod) for pod in pods)
     done = succeeded > 0 and active == 0 if wanted is None else succeeded >= wanted
     if done and not (wanted is None and job["spec"].get("suspend")):
-        return End("Complete", "CompletionsReached", "Reached expected number of succeeded pods")
+        return TerminalCondition(
+            "Complete", "CompletionsReached", "Reached expected number of succeeded pods"
+        )
     return None
 
 
 # --- how many pods
 
 
-def wanted_active(job: Object, counted: Counted, active: int) -> int:
+def wanted_active(job: Object, counted: JobCounts, active: int) -> int:
     """How many pods should run now. Source: manageJob."""
-    wanted = util.completions_of(job)
+    wanted = job_pods.completions_of(job)
     if wanted is None:
         succeeded = counted.succeeded + len(counted.uncounted_succeeded)
-        return active if succeeded > 0 else util.parallelism_of(job)
+        return active if succeeded > 0 else job_pods.parallelism_of(job)
     succeeded = (
-        counted.succeeded if util.is_indexed(job) else counted.succeeded + len(counted.uncounted_succeeded)
+        counted.succeeded
+        if job_pods.is_indexed(job)
+        else counted.succeeded + len(counted.uncounted_succeeded)
     )
     left = wanted - succeeded
-    if util.is_indexed(job) and job["spec"].get("backoffLimitPerIndex") is not None:
+    if job_pods.is_indexed(job) and job["spec"].get("backoffLimitPerIndex") is not None:
         left -= len(counted.failed_indexes - counted.completed)
-    return max(0, min(left, util.parallelism_of(job)))
+    return max(0, min(left, job_pods.parallelism_of(job)))
 
 
 def free_indexes(
-    job: Object, counted: Counted, pods: Iterable[v1.Pod], count: int, *, terminating: bool
+    job: Object, counted: JobCounts, pods: Iterable[v1.Pod], count: int, *, terminating: bool
 ) -> list[int]:
     """Returns the lowest indexes that have no pod and have neither completed nor failed."""
     busy = {
-        util.index_of(pod)
+        job_pods.index_of(pod)
         for pod in pods
-        if util.is_active(pod) or (terminating and is_deleting(pod) and not is_pod_terminated(pod))
+        if job_pods.is_active(pod) or (terminating and is_deleting(pod) and not is_pod_terminated(pod))
     }
     found: list[int] = []
-    for index in range(util.completions_of(job) or 0):
+    for index in range(job_pods.completions_of(job) or 0):
         if len(found) >= count:
             break
         if index not in busy and index not in counted.completed and index not in counted.failed_indexes:
@@ -378,8 +396,8 @@ def duplicates(job: Object, active: Iterable[v1.Pod]) -> list[v1.Pod]:
     seen: set[int] = set()
     extra: list[v1.Pod] = []
     for pod in sorted(active, key=lambda item: str(metadata(item).get("creationTimestamp") or "")):
-        index = util.index_of(pod)
-        if index in seen or not 0 <= index < (util.completions_of(job) or 0):
+        index = job_pods.index_of(pod)
+        if index in seen or not 0 <= index < (job_pods.completions_of(job) or 0):
             extra.append(pod)
         seen.add(index)
     return extra

@@ -64,7 +64,7 @@ def _by_owner(claim: Object) -> Iterable[str]:
     return [owner["uid"]] if owner is not None else []
 
 
-def is_over(pod: v1.Pod) -> bool:
+def is_pod_done(pod: v1.Pod) -> bool:
     """Returns whether none of the pod's containers is running or ever will."""
     unplaced = not (pod.get("spec") or {}).get("nodeName")
     return is_pod_terminated(pod) or (is_deleting(pod) and unplaced)
@@ -125,7 +125,7 @@ class ResourceClaimController:
         self._templates.on_change(lambda template: self._enqueue_pods(_BY_TEMPLATE, template))
 
     def _on_pod(self, pod: v1.Pod, *, gone: bool = False) -> None:
-        if gone or is_over(pod):
+        if gone or is_pod_done(pod):
             for name in resource_claims.claim_names(pod):
                 self._controller.enqueue(Work(False, ObjectKey(namespace_of(pod), name)))
         elif resource_claims.entries(pod):
@@ -148,7 +148,7 @@ class ResourceClaimController:
     async def reconcile(self, work: Work) -> float | None:
         if work.is_pod:
             pod = self._pods.lister.by_key(work.key)
-            if pod is not None and not is_deleting(pod) and not is_over(pod):
+            if pod is not None and not is_deleting(pod) and not is_pod_done(pod):
                 await self._provide(pod)
         else:
             claim = self._claims.lister.by_key(work.key)
@@ -263,7 +263,7 @@ class ResourceClaimController:
                     return False
                 raise
             pod = live
-        return uid_of(pod) == user["uid"] and not is_over(pod)
+        return uid_of(pod) == user["uid"] and not is_pod_done(pod)
 
     def _has_lost_its_pod(self, claim: Object) -> bool:
         """Returns whether the owning pod has finished. The garbage collector handles deleted pods."""
@@ -271,4 +271,4 @@ class ResourceClaimController:
         if owner is None or (owner["apiVersion"], owner["kind"]) != ("v1", "Pod"):
             return False
         pod = self._pods.lister.get(owner["name"], namespace_of(claim))
-        return pod is not None and (uid_of(pod) != owner["uid"] or is_over(pod))
+        return pod is not None and (uid_of(pod) != owner["uid"] or is_pod_done(pod))

@@ -46,7 +46,7 @@ from control_plane.controller_manager.pods import (
     phase_of,
     slow_start,
 )
-from control_plane.controller_manager.workload import statefulset_util as util
+from control_plane.controller_manager.workload import statefulset_plan
 from control_plane.controller_manager.workload.history import Collision, RevisionHistory
 
 log = logging.getLogger(__name__)
@@ -81,8 +81,8 @@ class StatefulSetController:
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._claims = context.informers.informer(PERSISTENT_VOLUME_CLAIMS)
         self._revisions = context.informers.informer(CONTROLLER_REVISIONS)
-        self._history = RevisionHistory(context.client, self._sets, self._revisions, util.KIND)
-        self._ownership = Ownership(context.client, util.KIND, self._sets, self._pods)
+        self._history = RevisionHistory(context.client, self._sets, self._revisions, statefulset_plan.KIND)
+        self._ownership = Ownership(context.client, statefulset_plan.KIND, self._sets, self._pods)
         self._sets.on_change(self._enqueue)
         PodEvents(self._ownership, self._controller.enqueue).follow(self._pods)
 
@@ -102,7 +102,9 @@ class StatefulSetController:
         owner = self._sets.lister.by_key(key)
         if owner is None:
             return None
-        pods = await self._ownership.claim(owner, also=lambda pod: util.ordinal_of(owner, name_of(pod)) >= 0)
+        pods = await self._ownership.claim(
+            owner, also=lambda pod: statefulset_plan.ordinal_of(owner, name_of(pod)) >= 0
+        )
         if is_deleting(owner):
             # Skip the revisions, which are being garbage collected or orphaned for a future StatefulSet.
             before = owner.get("status") or {}
@@ -123,16 +125,20 @@ class StatefulSetController:
             await self._step(sync)
         finally:
             await self._count(owner, sync.pods, name_of(current), name_of(update))
-        live = {name_of(current), name_of(update), *(util.revision_name(pod) for pod in sync.pods)}
+        live = {
+            name_of(current),
+            name_of(update),
+            *(statefulset_plan.revision_name(pod) for pod in sync.pods),
+        }
         await self._history.truncate(owner, revisions, live)
-        return next_availability(sync.pods, util.min_ready(owner), self._clock.now())
+        return next_availability(sync.pods, statefulset_plan.min_ready(owner), self._clock.now())
 
     async def _step(self, sync: _Sync) -> None:
         owner = sync.owner
-        members, condemned = util.split(owner, sync.pods)
+        members, condemned = statefulset_plan.split(owner, sync.pods)
         # Determined up front: an unhealthy condemned pod is deleted only if it is the first unhealthy pod.
         sick = self._first_unhealthy(owner, members, condemned)
-        wanted = util.ordinals(owner)
+        wanted = statefulset_plan.ordinals(owner)
         if not await self._each(
             owner, len(wanted), lambda at: self._bring_member(sync, wanted[at], members.get(wanted[at]))
         ):
@@ -143,8 +149,8 @@ class StatefulSetController:
             owner, len(condemned), lambda at: self._remove_condemned(owner, condemned[at], sick)
         ):
             return
-        members, _ = util.split(owner, sync.pods)
-        for pod in util.update_victims(owner, members, name_of(sync.update), self._clock.now()):
+        members, _ = statefulset_plan.split(owner, sync.pods)
+        for pod in statefulset_plan.update_victims(owner, members, name_of(sync.update), self._clock.now()):
             await self._delete_pod(owner, pod)
 
     async def _each(self, owner: Object, count: int, action: Callable[[int], Awaitable[bool]]) -> bool:
@@ -153,7 +159,7 @@ class StatefulSetController:
         OrderedReady stops at the first action that returns False. Parallel runs them all and ignores their
         results.
         """
-        if util.is_monotonic(owner):
+        if statefulset_plan.is_monotonic(owner):
             for number in range(count):
                 if not await action(number):
                     return False
@@ -164,25 +170,27 @@ class StatefulSetController:
     def _first_unhealthy(
         self, owner: Object, members: dict[int, v1.Pod], condemned: list[v1.Pod]
     ) -> str | None:
-        now, wait = self._clock.now(), util.min_ready(owner)
-        for ordinal in util.ordinals(owner):
+        now, wait = self._clock.now(), statefulset_plan.min_ready(owner)
+        for ordinal in statefulset_plan.ordinals(owner):
             pod = members.get(ordinal)
             if pod is None:
                 return f"{name_of(owner)}-{ordinal}"
-            if not util.is_healthy(pod, wait, now):
+            if not statefulset_plan.is_healthy(pod, wait, now):
                 return name_of(pod)
-        return next((name_of(pod) for pod in condemned[::-1] if not util.is_healthy(pod, wait, now)), None)
+        return next(
+            (name_of(pod) for pod in condemned[::-1] if not statefulset_plan.is_healthy(pod, wait, now)), None
+        )
 
     async def _bring_member(self, sync: _Sync, ordinal: int, pod: v1.Pod | None) -> bool:
         """Creates or repairs one replica, and returns whether the next may be processed."""
         owner = sync.owner
-        monotonic = util.is_monotonic(owner)
+        monotonic = statefulset_plan.is_monotonic(owner)
         if pod is None:
             status = owner.get("status") or {}
-            revision = util.revision_for(
+            revision = statefulset_plan.revision_for(
                 owner, sync.current, sync.update, ordinal, int(status.get("currentReplicas") or 0)
             )
-            created = await self._create_pod(owner, util.new_pod(owner, revision, ordinal))
+            created = await self._create_pod(owner, statefulset_plan.new_pod(owner, revision, ordinal))
             if created is not None:
                 sync.add(created)
             return created is not None and not monotonic
@@ -195,10 +203,11 @@ class StatefulSetController:
             await self._create_claims(owner, pod)
             await self._keep_claims(owner, pod, condemned=False)
         if monotonic and (
-            is_deleting(pod) or not util.is_healthy(pod, util.min_ready(owner), self._clock.now())
+            is_deleting(pod)
+            or not statefulset_plan.is_healthy(pod, statefulset_plan.min_ready(owner), self._clock.now())
         ):
             return False
-        if not util.identity_matches(owner, pod):
+        if not statefulset_plan.identity_matches(owner, pod):
             await self._update_pod(owner, pod)
         await self._keep_claims(owner, pod, condemned=False)
         return True
@@ -207,8 +216,8 @@ class StatefulSetController:
         """Deletes an excess pod if allowed. Returns False, so that the next one waits until it is gone."""
         if is_deleting(pod):
             return False
-        healthy = util.is_healthy(pod, util.min_ready(owner), self._clock.now())
-        if healthy or name_of(pod) == sick or not util.is_monotonic(owner):
+        healthy = statefulset_plan.is_healthy(pod, statefulset_plan.min_ready(owner), self._clock.now())
+        if healthy or name_of(pod) == sick or not statefulset_plan.is_monotonic(owner):
             await self._delete_pod(owner, pod)
         return False
 
@@ -247,7 +256,9 @@ class StatefulSetController:
 
     async def _update_pod(self, owner: Object, pod: v1.Pod) -> None:
         try:
-            updated: v1.Pod = await self._client.update(PODS, util.with_identity(owner, pod, name_of(pod)))
+            updated: v1.Pod = await self._client.update(
+                PODS, statefulset_plan.with_identity(owner, pod, name_of(pod))
+            )
         except StatusError as error:
             if not is_conflict(error):
                 self._record(owner, pod, "update", error)
@@ -266,20 +277,23 @@ class StatefulSetController:
 
     def _has_stale_claim(self, owner: Object, pod: v1.Pod) -> bool:
         present = (
-            self._claims.lister.by_key(key_of(claim)) for claim in util.claims_for(owner, name_of(pod))
+            self._claims.lister.by_key(key_of(claim))
+            for claim in statefulset_plan.claims_for(owner, name_of(pod))
         )
-        return any(claim is not None and util.is_stale(owner, claim, name_of(pod)) for claim in present)
+        return any(
+            claim is not None and statefulset_plan.is_stale(owner, claim, name_of(pod)) for claim in present
+        )
 
     async def _create_claims(self, owner: Object, pod: v1.Pod) -> bool:
         """Creates the pod's missing PVCs. Returns False while one of them is terminating."""
-        for claim in util.claims_for(owner, name_of(pod)):
+        for claim in statefulset_plan.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
             if present is not None:
                 if is_deleting(present):
                     self._controller.queue.add_after(key_of(owner), 1.0)
                     return False
                 continue
-            owners = util.claim_owners(owner, claim, pod, condemned=False)
+            owners = statefulset_plan.claim_owners(owner, claim, pod, condemned=False)
             if owners:
                 claim["metadata"]["ownerReferences"] = owners
             what = f"create Claim {name_of(claim)} Pod {name_of(pod)} in StatefulSet {name_of(owner)}"
@@ -298,11 +312,11 @@ class StatefulSetController:
 
     async def _keep_claims(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
         """Updates the owner references of the pod's PVCs to match the retention policy."""
-        for claim in util.claims_for(owner, name_of(pod)):
+        for claim in statefulset_plan.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
             if present is None:
                 continue
-            if phase_of(pod) == "Pending" and util.has_other_controller(owner, present, pod):
+            if phase_of(pod) == "Pending" and statefulset_plan.has_other_controller(owner, present, pod):
                 self._recorder.event(
                     owner,
                     "Warning",
@@ -311,8 +325,8 @@ class StatefulSetController:
                     "a manging controller, "  # codespell:ignore
                     "the retention policy is ignored for this claim",
                 )
-            owners = util.claim_owners(owner, present, pod, condemned=condemned)
-            if _shown(owners) == _shown(owner_references(present)):
+            owners = statefulset_plan.claim_owners(owner, present, pod, condemned=condemned)
+            if _owner_keys(owners) == _owner_keys(owner_references(present)):
                 continue
             meta = {**metadata(present), "ownerReferences": owners}
             self._claims.learn(
@@ -325,7 +339,7 @@ class StatefulSetController:
         """Computes and writes the status. ``current`` and ``update`` are revision names."""
         now = self._clock.now()
         await self._write_status(
-            owner, util.stateful_set_status(owner, pods, current or "", update or "", now)
+            owner, statefulset_plan.stateful_set_status(owner, pods, current or "", update or "", now)
         )
 
     async def _write_status(self, owner: Object, status: Object) -> None:
@@ -340,6 +354,6 @@ class StatefulSetController:
         self._sets.learn(updated)
 
 
-def _shown(owners: list[v1.OwnerReference]) -> set[tuple[str, bool]]:
+def _owner_keys(owners: list[v1.OwnerReference]) -> set[tuple[str, bool]]:
     """Reduces owner references to the fields that are compared."""
     return {(str(item.get("uid")), bool(item.get("controller"))) for item in owners}

@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 _LOOK_SECONDS: Final = 1.0
 
 
-async def served(client: rest.Client, api_version: str, kind: str) -> GroupVersionResource:
+async def wait_for_resource(client: rest.Client, api_version: str, kind: str) -> GroupVersionResource:
     """Waits until the kind is served and returns its resource."""
     group, _, version = api_version.rpartition("/")
     path = f"/apis/{api_version}" if group else f"/api/{version}"

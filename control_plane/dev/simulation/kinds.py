@@ -28,7 +28,7 @@ async def run(
         by_kind.setdefault(rule.spec.resource_ref, []).append(rule)
 
     async def follow(reference: stages.ResourceRef, found: list[stages.Stage]) -> None:
-        resource = await discovery.served(client, reference.api_group, reference.kind)
+        resource = await discovery.wait_for_resource(client, reference.api_group, reference.kind)
         await StageRunner(client, informers.informer(resource), found, recorder, clock, chances).run()
 
     async with asyncio.TaskGroup() as group:

@@ -79,7 +79,7 @@ class KubeletServer:
             if request.path.startswith(prefix):
                 return await handler(request)
         try:
-            _check(request.peer)
+            _require_api_server(request.peer)
             if request.path.startswith("/containerLogs/"):
                 return self._logs(request)
             if request.path == _CLOCK:
@@ -124,7 +124,7 @@ class KubeletServer:
         except ValueError as error:
             raise bad_request(str(error)) from error
         pod, status = self._locate(request.path, previous=options.previous)
-        shown = [text for line in _written(pod, status) if (text := logs.render(line, options)) is not None]
+        shown = [text for line in _log_lines(pod, status) if (text := logs.render(line, options)) is not None]
         if options.tail is not None:
             shown = shown[len(shown) - min(options.tail, len(shown)) :]
         body = b"".join(shown)[: options.limit]
@@ -158,7 +158,7 @@ class KubeletServer:
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
         reader.feed_data(rest)
         try:
-            _check(transport.get_extra_info("ssl_object"))
+            _require_api_server(transport.get_extra_info("ssl_object"))
             kind = head.path.strip("/").partition("/")[0]
             if kind not in ("exec", "attach"):
                 raise StatusError(500, "InternalError", "nothing listens on the ports of simulated pods")
@@ -178,14 +178,14 @@ class KubeletServer:
                 writer.close()
 
 
-def _check(peer: ssl.SSLObject | None) -> None:
+def _require_api_server(peer: ssl.SSLObject | None) -> None:
     """Rejects every caller except the API server with StatusError 401."""
     caller = delegated_auth.caller_of_certificate(peer)
     if caller is None or caller.name != API_SERVER:
         raise StatusError(401, "Unauthorized", "Unauthorized")
 
 
-def _written(pod: v1.Pod, status: ContainerStatus) -> Sequence[bytes]:
+def _log_lines(pod: v1.Pod, status: ContainerStatus) -> Sequence[bytes]:
     """Returns the container's log lines in the CRI log format."""
     told = meta.annotations_of(pod).get(LOGS)
     container = pod_util.find_container(pod, status.name) or {}

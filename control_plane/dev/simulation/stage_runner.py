@@ -118,7 +118,7 @@ class StageRunner:
         )
 
     async def _apply(self, apply: stages.Apply, body: meta.Object) -> None:
-        resource = await discovery.served(self._client, str(body["apiVersion"]), str(body["kind"]))
+        resource = await discovery.wait_for_resource(self._client, str(body["apiVersion"]), str(body["kind"]))
         await self._client.patch(
             resource,
             meta.name_of(body),

@@ -19,7 +19,8 @@ import msgspec
 from control_plane.api import meta, yamltext
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
-from control_plane.dev.simulation import paths, template
+from control_plane.dev.simulation import jq as simulation_jq
+from control_plane.dev.simulation import template
 from control_plane.lib.duration import parse_duration
 
 API_VERSION = "kwok.x-k8s.io/v1alpha1"
@@ -232,7 +233,7 @@ def _finder(source: From | None) -> Finder:
         return lambda _: ()
     if source.cel is not None:
         return _expression(source.cel.expression)
-    return paths.parse(source.jq.expression if source.jq is not None else source.expression_from)
+    return simulation_jq.parse(source.jq.expression if source.jq is not None else source.expression_from)
 
 
 def _expression(source: str) -> Finder:
@@ -257,12 +258,12 @@ def _requirement(wanted: Requirement) -> Callable[[Any], bool]:
         find = _expression(wanted.cel.expression)
         return lambda obj: list(find(obj)) == [True]
     asked = wanted.jq or wanted
-    values = paths.parse(asked.key)
+    values = simulation_jq.parse(asked.key)
     return lambda obj: _meets(values(obj), asked)
 
 
 def _meets(values: Sequence[Any], wanted: JQ) -> bool:
-    found = {template.shown(value) for value in values}
+    found = {template.format_value(value) for value in values}
     match wanted.operator:
         case "In":
             return bool(found & set(wanted.values))

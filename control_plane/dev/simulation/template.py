@@ -265,7 +265,7 @@ def _render(nodes: Sequence[Node], scope: Scope, dot: Any, out: list[str]) -> No
         value = node.value(scope, dot)
         match node.kind:
             case "print":
-                out.append(shown(value))
+                out.append(format_value(value))
             case "set":
                 scope[node.names[0]] = value
             case "range":
@@ -296,7 +296,7 @@ def _repeat(node: Node, value: Any, scope: Scope, dot: Any, out: list[str]) -> N
         _render(node.otherwise, scope, dot, out)
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Formats a value as Go prints it."""
     if value is None:
         return "<no value>"

@@ -14,7 +14,7 @@ from typing import Any, Final
 import yaml
 
 from control_plane.api import meta
-from control_plane.dev.simulation.template import Functions, shown
+from control_plane.dev.simulation.template import Functions, format_value
 from control_plane.lib.clock import Clock
 
 
@@ -32,7 +32,7 @@ def _index(value: Any, *keys: Any) -> Any:
 
 def _format(template: str, *values: Any) -> str:
     return template.replace("%v", "%s") % tuple(
-        shown(one) if not isinstance(one, int) else one for one in values
+        format_value(one) if not isinstance(one, int) else one for one in values
     )
 
 
@@ -64,7 +64,7 @@ _GENERAL: Final[Functions] = {
     "ge": lambda one, other: one >= other,
     "len": len,
     "index": _index,
-    "print": lambda *values: "".join(map(shown, values)),
+    "print": lambda *values: "".join(map(format_value, values)),
     "printf": _format,
     "dict": _dict,
     "list": lambda *values: list(values),
@@ -74,8 +74,8 @@ _GENERAL: Final[Functions] = {
     "ternary": lambda one, other, test: one if test else other,
     "hasKey": lambda value, key: key in value,
     "get": lambda value, key: value.get(key, ""),
-    "quote": lambda *values: " ".join(json.dumps(shown(value)) for value in values),
-    "squote": lambda *values: " ".join(f"'{shown(value)}'" for value in values),
+    "quote": lambda *values: " ".join(json.dumps(format_value(value)) for value in values),
+    "squote": lambda *values: " ".join(f"'{format_value(value)}'" for value in values),
     "trim": lambda text: text.strip(),
     "upper": lambda text: text.upper(),
     "lower": lambda text: text.lower(),
@@ -83,8 +83,8 @@ _GENERAL: Final[Functions] = {
     "contains": lambda part, text: part in text,
     "hasPrefix": lambda part, text: text.startswith(part),
     "hasSuffix": lambda part, text: text.endswith(part),
-    "join": lambda separator, values: separator.join(map(shown, values)),
-    "toString": shown,
+    "join": lambda separator, values: separator.join(map(format_value, values)),
+    "toString": format_value,
     "toJson": lambda value: json.dumps(value, separators=(",", ":")),
     "int": lambda value: int(value or 0),
     "int64": lambda value: int(value or 0),

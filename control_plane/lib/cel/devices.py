@@ -61,7 +61,7 @@ def environment() -> Environment:
     return Environment.kubernetes().extend({"device": device}, sized_by=device, bindings=True)
 
 
-@memo.remembered(1000)
+@memo.bounded_cache(1000)
 def _compiled(source: str) -> Program:
     """Compiles a stored selector. The cost estimate is checked only when a selector is written."""
     return environment().compile(source)

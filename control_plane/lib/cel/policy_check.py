@@ -19,7 +19,7 @@ from control_plane.lib.cel.types import Type
 MAX_TYPES: Final = 10
 
 
-class Named(NamedTuple):
+class RuleResource(NamedTuple):
     """A resource as a rule names it."""
 
     group: str
@@ -30,14 +30,14 @@ class Named(NamedTuple):
 class Kinds(NamedTuple):
     """Lookups from a resource to its kind, and from a kind to its CEL type."""
 
-    of_resource: Callable[[Named], GroupVersionKind | None]
+    of_resource: Callable[[RuleResource], GroupVersionKind | None]
     type_of: Callable[[GroupVersionKind], Type | None]
 
 
-def resources(policy: Object) -> list[Named]:
+def resources(policy: Object) -> list[RuleResource]:
     """Returns the resources that the rules name without wildcards, sorted within each rule."""
     constraints = (policy.get("spec") or {}).get("matchConstraints") or {}
-    found: dict[Named, None] = {}
+    found: dict[RuleResource, None] = {}
     for rule in constraints.get("resourceRules") or ():
         groups, versions = sorted(rule.get("apiGroups") or ()), sorted(rule.get("apiVersions") or ())
         if any("*" in name for name in (*groups, *versions)):
@@ -46,7 +46,7 @@ def resources(policy: Object) -> list[Named]:
         for group in groups:
             for version in versions:
                 for name in plain:
-                    found[Named(group, version, name)] = None
+                    found[RuleResource(group, version, name)] = None
     return list(found)
 
 

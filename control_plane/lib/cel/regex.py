@@ -23,7 +23,7 @@ _GO_REASONS: Final = {
 }
 
 
-@memo.remembered(512)
+@memo.bounded_cache(512)
 def compiled(pattern: str) -> Any:
     """Compiles a pattern with RE2.
 

@@ -55,7 +55,7 @@ _STRING_SCHEMA: Final[dict[str, Any]] = {"type": "string"}
 _NAME_MAX_LENGTH: Final = 253
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def escape(name: str) -> str | None:
     """A property's name as an identifier; None if it cannot be one."""
     if name in _RESERVED:

@@ -39,11 +39,11 @@ class StoreError(Exception):
     """The object storage is unreachable or rejected a request."""
 
 
-class _Passing(StoreError):
+class _TransientError(StoreError):
     """A transient error that is worth retrying."""
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class Location(msgspec.Struct, frozen=True, kw_only=True):
     """A location in object storage (``s3://bucket/prefix``) and its connection settings.
 
     ``endpoint`` is empty for AWS. ``ca`` is a PEM bundle, or empty for the system CAs. ``path_style`` puts
@@ -70,7 +70,7 @@ def split(url: str) -> tuple[str, str]:
     return match[1], f"{prefix}/" if prefix else ""
 
 
-def address(place: Place) -> tuple[str, str, str]:
+def address(place: Location) -> tuple[str, str, str]:
     """Returns the scheme, host and base path for requests."""
     bucket, _ = split(place.url)
     endpoint = urlsplit(place.endpoint or f"https://s3.{place.region}.amazonaws.com")
@@ -87,7 +87,7 @@ class Bucket:
     """
 
     def __init__(
-        self, place: Place, *, part: int = PART, pause: Callable[[float], None] = time.sleep
+        self, place: Location, *, part: int = PART, pause: Callable[[float], None] = time.sleep
     ) -> None:
         self._place, self._part, self._pause = place, part, pause
         self._prefix = split(place.url)[1]
@@ -126,7 +126,7 @@ class Bucket:
                 # This call can return 200 with an error in the body.
                 done = self._xml("POST", key, upload, _complete(tags))
                 if not done.tag.endswith("CompleteMultipartUploadResult"):
-                    raise StoreError(f"{self.url(name)}: {_told(done)}")
+                    raise StoreError(f"{self.url(name)}: {_error_message(done)}")
             except BaseException:
                 with suppress(StoreError):  # Report the original error.
                     self._ask("DELETE", key, upload)
@@ -167,9 +167,9 @@ class Bucket:
         for pause in (*_PAUSES, None):
             try:
                 return work()
-            except (OSError, http.client.HTTPException, _Passing) as error:
+            except (OSError, http.client.HTTPException, _TransientError) as error:
                 if pause is None or isinstance(error, ssl.SSLCertVerificationError):
-                    reason = error if isinstance(error, _Passing) else f"{self._host}: {_why(error)}"
+                    reason = error if isinstance(error, _TransientError) else f"{self._host}: {_why(error)}"
                     raise StoreError(f"{self._place.url}: {reason}") from error
                 self._pause(pause)
         raise AssertionError("the last try returns or raises")
@@ -203,7 +203,7 @@ class Bucket:
     def _refused(self, answer: http.client.HTTPResponse) -> StoreError:
         content = answer.read()
         try:
-            reason = _told(ElementTree.fromstring(content))
+            reason = _error_message(ElementTree.fromstring(content))
         except ElementTree.ParseError:
             reason = answer.reason
         region = answer.getheader("x-amz-bucket-region")
@@ -211,11 +211,11 @@ class Bucket:
             reason += f" (the bucket's region is {region})"
         text = f"{answer.status} {reason}"
         if answer.status >= http.HTTPStatus.INTERNAL_SERVER_ERROR or answer.status in (408, 429):
-            return _Passing(text)
+            return _TransientError(text)
         return StoreError(f"{self._place.url}: {text}")
 
 
-def _told(error: ElementTree.Element) -> str:
+def _error_message(error: ElementTree.Element) -> str:
     return f"{error.findtext('{*}Code')}: {error.findtext('{*}Message')}"
 
 

@@ -17,7 +17,7 @@ from control_plane.lib.tls import certificates
 _END = b"-----END CERTIFICATE-----\n"
 
 
-class Held(msgspec.Struct, frozen=True):
+class StoredCertificate(msgspec.Struct, frozen=True):
     """A key pair in PEM files or a kubeconfig. `path` is the certificate's file, relative to the tree."""
 
     path: str
@@ -47,19 +47,21 @@ class Held(msgspec.Struct, frozen=True):
         return not fits or self.certificate.not_valid_after_utc < now + renew_before
 
 
-def held(tree: Path) -> Iterator[Held]:
+def find_certificates(tree: Path) -> Iterator[StoredCertificate]:
     """Yields all leaf certificates, including those embedded in kubeconfigs."""
     for path in sorted(tree.glob("pki/**/*.crt")):
         key = path.with_suffix(".key")
         if path.name.endswith("ca.crt") or not key.exists():
             continue
-        yield Held(str(path.relative_to(tree)), certificates.Pair(path.read_bytes(), key.read_bytes()))
+        yield StoredCertificate(
+            str(path.relative_to(tree)), certificates.Pair(path.read_bytes(), key.read_bytes())
+        )
     for path in sorted(tree.glob("*.conf")):
         if pair := client_pair(path.read_text()):
-            yield Held(path.name, pair)
+            yield StoredCertificate(path.name, pair)
 
 
-def replaced(tree: Path, one: Held, new: certificates.Pair) -> dict[str, bytes]:
+def replaced(tree: Path, one: StoredCertificate, new: certificates.Pair) -> dict[str, bytes]:
     """Returns the file contents that replace a certificate with `new`, in write order."""
     if one.path.endswith(".crt"):
         return dict(zip(one.files, (new.key, new.certificate), strict=True))

@@ -125,7 +125,7 @@ def load_authority(pair: Pair) -> Authority:
     raise ValueError("the CA's certificate and key do not match")
 
 
-def link(new: x509.Certificate, old: Authority) -> bytes:
+def cross_sign(new: x509.Certificate, old: Authority) -> bytes:
     """Cross-signs the `new` CA, so that clients that trust only the `old` one accept it. Returns PEM.
 
     Source: RFC 4210, section 4.4, "new with old".

@@ -39,14 +39,16 @@ _SILENCE = 30.0
 """Seconds after which an unresponsive API is considered down, so that a restart does no harm."""
 
 
-async def _ask(tree: Path, subject: certificates.Subject, key: certificates.PrivateKey) -> bytes:
+async def _request_certificate(
+    tree: Path, subject: certificates.Subject, key: certificates.PrivateKey
+) -> bytes:
     config = load_kubeconfig(str(tree / "kubelet.conf"))
     document = certificates.signing_request(subject, key).decode()
     async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
         return (await requests.obtain(client, requests.API_CLIENT_SIGNER, document)).encode()
 
 
-async def _take_up(tree: Path) -> None:
+async def _restart_outdated(tree: Path) -> None:
     """Restarts the services with renewed files, on one control-plane machine at a time."""
 
     async def restart() -> None:
@@ -54,7 +56,7 @@ async def _take_up(tree: Path) -> None:
             log.info("restarting %s to load the renewed files", unit)
             await asyncio.to_thread(units.restart, unit)
 
-    outdated = units.outdated(tree, {unit: units.began(unit) for unit in units.READS})
+    outdated = units.outdated(tree, {unit: units.started_at(unit) for unit in units.READS})
     if "kube-apiserver" not in outdated:
         await restart()
         return
@@ -84,11 +86,13 @@ async def _answers(client: Client) -> None:
 async def _run(tree: Path, renew_before: datetime.timedelta) -> None:
     now = datetime.datetime.now(datetime.UTC)
     try:
-        for path in await renew.renew(tree, now, renew_before, lambda who, key: _ask(tree, who, key)):
+        for path in await renew.renew(
+            tree, now, renew_before, lambda who, key: _request_certificate(tree, who, key)
+        ):
             log.info("renewed %s", path)
     finally:
         # Restart them even if another certificate could not be renewed.
-        await _take_up(tree)
+        await _restart_outdated(tree)
 
 
 def main() -> int:
@@ -109,7 +113,7 @@ def main() -> int:
     try:
         asyncio.run(_run(arguments.tree, datetime.timedelta(seconds=arguments.renew_before)))
     except (
-        renew.NoAuthority,
+        renew.CAKeyMissing,
         requests.RequestRefused,
         ConfigError,
         StatusError,

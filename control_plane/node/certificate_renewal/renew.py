@@ -14,7 +14,7 @@ Ask = Callable[[certificates.Subject, certificates.PrivateKey], Awaitable[bytes]
 """Gets a client certificate signed remotely."""
 
 
-class NoAuthority(Exception):
+class CAKeyMissing(Exception):
     """An expiring certificate cannot be signed here. ``kubeforge up`` on the admin host can renew it."""
 
     def __init__(self, path: str) -> None:
@@ -24,11 +24,11 @@ class NoAuthority(Exception):
 async def renew(tree: Path, now: datetime.datetime, renew_before: datetime.timedelta, ask: Ask) -> list[str]:
     """Renews the certificates that are due and returns their paths.
 
-    Raises: NoAuthority, and what ``ask`` raises.
+    Raises: CAKeyMissing, and what ``ask`` raises.
     """
     authorities = list(_authorities(tree))
     done = []
-    for one in certificate_files.held(tree):
+    for one in certificate_files.find_certificates(tree):
         if not one.is_due(now, renew_before):
             continue
         old = one.certificate
@@ -42,7 +42,7 @@ async def renew(tree: Path, now: datetime.datetime, renew_before: datetime.timed
             key = certificates.make_key(algorithm)
             new = certificates.Pair(await ask(subject, key), certificates.key_pem(key))
         else:
-            raise NoAuthority(one.path)
+            raise CAKeyMissing(one.path)
         for path, data in certificate_files.replaced(tree, one, new).items():
             _replace(tree / path, data)
         done.append(one.path)

@@ -28,7 +28,7 @@ READS: Mapping[str, tuple[str, ...]] = {
 """What each unit reads when it starts, in the order in which they are restarted."""
 
 
-def began(unit: str) -> float | None:
+def started_at(unit: str) -> float | None:
     """Return when a running unit was started, in seconds since 1970."""
     told = subprocess.run(
         ["systemctl", "show", "--property=ActiveState,InactiveExitTimestampMonotonic", unit],

@@ -35,8 +35,8 @@ from control_plane.node.gateway import (
     rejected_objects,
     used_ports,
 )
-from control_plane.node.gateway.certificate_watches import Named
-from control_plane.node.gateway.haproxy_process import HAProxyError, Process, Refused
+from control_plane.node.gateway.certificate_watches import ObjectWatches
+from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
 from control_plane.node.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES, Kinds
 from control_plane.node.gateway.model import Plan, digest, merged
 from control_plane.node.gateway.nginx.password_server import PasswordServer
@@ -59,7 +59,7 @@ def index_slices(item: Object) -> list[str]:
     return [f"{namespace_of(item)}/{name}"] if name else []
 
 
-def labels_alone(item: Object) -> Object:
+def slim_namespace(item: Object) -> Object:
     """Strips a Namespace down to its identity and labels."""
     meta = item["metadata"]
     return {
@@ -107,11 +107,11 @@ class Agent:
         self._services = informers.informer(SERVICES)
         self._slices = informers.informer(ENDPOINT_SLICES, transform=slim_slice)
         self._slices.add_index("service", index_slices)
-        self._namespaces = informers.informer(NAMESPACES, transform=labels_alone)
+        self._namespaces = informers.informer(NAMESPACES, transform=slim_namespace)
         self.kinds = Kinds(client, informers, clock, self._trigger)
         self.passwords = PasswordServer(settings.password_socket)
-        self.secrets = Named(client, SECRETS, clock, self._on_certificates)
-        self.config_maps = Named(client, CONFIG_MAPS, clock, self._on_certificates)
+        self.secrets = ObjectWatches(client, SECRETS, clock, self._on_certificates)
+        self.config_maps = ObjectWatches(client, CONFIG_MAPS, clock, self._on_certificates)
         for informer in (self._ingresses, self._classes, self._services):
             informer.on_change(self._trigger)
         self._slices.on_change(self._on_slice)
@@ -168,7 +168,7 @@ class Agent:
         await self._controller.run()
 
     def _watch_certificates(self) -> None:
-        mine = ingress.ours(self._ingresses.lister.list(), self._classes.lister.list())
+        mine = ingress.managed_ingresses(self._ingresses.lister.list(), self._classes.lister.list())
         named = {key for one in mine for key in ingress.secrets_of(one)}
         objects = self.kinds.objects()
         self.secrets.watch(named | gateway_api.secrets_of(objects))
@@ -207,7 +207,7 @@ class Agent:
                 secrets=secrets,
                 config_maps=self.config_maps.found(),
                 slices_of=slices_of,
-                port_of=gateway_api.ports_of(services) if gateway_api.is_balanced(services) else None,
+                port_of=gateway_api.ports_of(services) if gateway_api.uses_load_balancers(services) else None,
             )
         )
         return merged(ingresses, gateways.plan)
@@ -215,15 +215,15 @@ class Agent:
     def _wanted(self, items: Iterable[_Item]) -> haproxy_config.Files:
         """Renders the desired HAProxy files.
 
-        Raises: Refused, for any error that an object may have caused; OSError.
+        Raises: ConfigRejected, for any error that an object may have caused; OSError.
         """
-        with _as_refusal():
+        with _as_rejection():
             plan = self._plan(items)
         plan = self._without_occupied(plan)
         self.passwords.passwords = plan.passwords
         self._used = frozenset(_service_of(one.name) for one in plan.backends)
-        self._slots = haproxy_config.placed(self._slots, plan.backends)
-        with _as_refusal():
+        self._slots = haproxy_config.assign_slots(self._slots, plan.backends)
+        with _as_rejection():
             return haproxy_config.render(plan, self._slots, self._settings, self._default)
 
     async def reconcile(self, _: str) -> float | None:
@@ -234,7 +234,7 @@ class Agent:
         try:
             try:
                 return await self._sync(items)
-            except Refused:
+            except ConfigRejected:
                 passed = await self._leave_out(items)
                 if len(passed) == len(items):
                     raise
@@ -258,9 +258,9 @@ class Agent:
         objects = self.kinds.objects()
         classes = self._classes.lister.list()
         items = [
-            *((GATEWAYS, one) for one in gateway_api.ours(objects)),
+            *((GATEWAYS, one) for one in gateway_api.managed_gateways(objects)),
             *((LISTENER_SETS, one) for one in sorted(objects.get(LISTENER_SETS, ()), key=sort_key)),
-            *((INGRESSES, one) for one in ingress.ours(self._ingresses.lister.list(), classes)),
+            *((INGRESSES, one) for one in ingress.managed_ingresses(self._ingresses.lister.list(), classes)),
             *((kind, one) for kind in ROUTES for one in sorted(objects.get(kind, ()), key=sort_key)),
         ]
         return [(kind, one) for kind, one in items if self._is_in(one)]
@@ -275,11 +275,11 @@ class Agent:
 
         async def fault(kept: Sequence[_Item]) -> str:
             try:
-                with _as_refusal():
+                with _as_rejection():
                     plan = self._plan(kept)
-                    slots = haproxy_config.placed({}, plan.backends)
+                    slots = haproxy_config.assign_slots({}, plan.backends)
                     wanted = haproxy_config.render(plan, slots, self._settings, self._default)
-            except Refused as error:
+            except ConfigRejected as error:
                 return str(error)
             return await self._process.fault(wanted)
 
@@ -298,7 +298,7 @@ class Agent:
             skipped.update(uid_of(one) for _, one in later)
             return later
 
-        found = await rejected_objects.found(items, fault, postponed)
+        found = await rejected_objects.find_rejected(items, fault, postponed)
         for (kind, one), problem in found:
             self._left_out[uid_of(one)] = _generation(one)
             skipped.add(uid_of(one))
@@ -335,12 +335,12 @@ class Agent:
 
 
 @contextlib.contextmanager
-def _as_refusal() -> Iterator[None]:
+def _as_rejection() -> Iterator[None]:
     """Treats any error in compiling objects like a rejection by HAProxy, so that its cause is left out."""
     try:
         yield
     except Exception as error:
-        raise Refused(f"the configuration cannot be written: {error!r}") from error
+        raise ConfigRejected(f"the configuration cannot be written: {error!r}") from error
 
 
 def _generation(item: Object) -> str:

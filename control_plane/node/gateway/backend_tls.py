@@ -15,7 +15,7 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of, namespace_of
 from control_plane.node.gateway import keys
-from control_plane.node.gateway.model import Authorities, Tls, authorities
+from control_plane.node.gateway.model import CABundle, Tls, authorities
 from control_plane.node.gateway.route_conditions import State, States, sort_key
 
 _HOST = re.compile(r"[a-z0-9.-]+")
@@ -29,7 +29,7 @@ class PolicyVerdict(msgspec.Struct, frozen=True):
     """The conditions for each Gateway that has routes to the policy's Services."""
 
 
-class _Read(msgspec.Struct, frozen=True):
+class _ParsedPolicy(msgspec.Struct, frozen=True):
     """A parsed policy. ``tls`` is None if it was rejected."""
 
     tls: Tls | None
@@ -59,10 +59,10 @@ class Policies:
         config_maps: Mapping[ObjectKey, Object],
         services: Mapping[ObjectKey, Object],
     ) -> None:
-        self.authorities: dict[str, Authorities] = {}
+        self.authorities: dict[str, CABundle] = {}
         self._config_maps = config_maps
         self._services = services
-        self._read: dict[ObjectKey, _Read] = {}
+        self._read: dict[ObjectKey, _ParsedPolicy] = {}
         self._by_target: dict[tuple[ObjectKey, str], Object] = {}
         """Policies by Service and optional port name. The oldest policy wins."""
         self._policies = sorted(policies, key=sort_key)
@@ -118,27 +118,29 @@ class Policies:
                 return State(False, "TargetNotFound", f"Service {service.name} has no port {section}")
         return None
 
-    def _checked(self, policy: Object) -> _Read:
+    def _checked(self, policy: Object) -> _ParsedPolicy:
         validation = policy["spec"]["validation"]
         problem = _unsupported(policy)
         if problem:
-            return _Read(None, _states(State(False, "Invalid", problem)))
+            return _ParsedPolicy(None, _states(State(False, "Invalid", problem)))
         name = str(validation["hostname"])
         if validation.get("wellKnownCACertificates"):
-            return _Read(Tls(name), _states(State(True, "Accepted")))
+            return _ParsedPolicy(Tls(name), _states(State(True, "Accepted")))
         pems, faults = [], []
         for wanted in validation["caCertificateRefs"]:
             try:
                 pems.append(self._pem(policy, wanted))
-            except keys.Unusable as error:
+            except keys.InvalidCertificate as error:
                 reason = "InvalidCACertificateRef" if _is_config_map(wanted) else "InvalidKind"
                 faults.append(State(False, reason, str(error)))
         resolved = faults[0] if faults else State(True, "ResolvedRefs")
         if not pems:
-            return _Read(None, _states(State(False, "NoValidCACertificate", resolved.message), resolved))
+            return _ParsedPolicy(
+                None, _states(State(False, "NoValidCACertificate", resolved.message), resolved)
+            )
         made = authorities(pems)
         self.authorities[made.name] = made
-        return _Read(Tls(name, made.name), _states(State(True, "Accepted"), resolved))
+        return _ParsedPolicy(Tls(name, made.name), _states(State(True, "Accepted"), resolved))
 
     def _pem(self, policy: Object, wanted: Object) -> bytes:
         """Returns the CA bundle of a ``caCertificateRef``.
@@ -146,14 +148,14 @@ class Policies:
         Raises: Unusable.
         """
         if not _is_config_map(wanted):
-            raise keys.Unusable(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")
+            raise keys.InvalidCertificate(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")
         config_map = self._config_maps.get(ObjectKey(namespace_of(policy), wanted["name"]))
         if config_map is None:
-            raise keys.Unusable(f"ConfigMap {wanted['name']} does not exist")
+            raise keys.InvalidCertificate(f"ConfigMap {wanted['name']} does not exist")
         try:
             return keys.authorities_of(config_map)
-        except keys.Unusable as error:
-            raise keys.Unusable(f"ConfigMap {wanted['name']}: {error}") from error
+        except keys.InvalidCertificate as error:
+            raise keys.InvalidCertificate(f"ConfigMap {wanted['name']}: {error}") from error
 
 
 def _targets(policy: Object) -> list[tuple[ObjectKey, str]]:

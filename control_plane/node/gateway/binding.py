@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from control_plane.node.gateway.model import Clients
+from control_plane.node.gateway.model import ClientValidation
 
 
 def has_ipv6() -> bool:
@@ -27,7 +27,7 @@ def line(address: str, options: str = "", *, ipv6: bool) -> str:
     return f"bind {address}{options}"
 
 
-def tls(certificates: str, clients: Clients | None, *, is_http: bool = True) -> str:
+def tls(certificates: str, clients: ClientValidation | None, *, is_http: bool = True) -> str:
     """Returns the bind options for TLS termination. ``certificates`` is the crt-list file."""
     asked = ""
     if clients is not None:

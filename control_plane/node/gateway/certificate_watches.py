@@ -12,7 +12,7 @@ from control_plane.client.rest import Client
 from control_plane.lib.clock import Clock
 
 
-class Named:
+class ObjectWatches:
     """Watches named objects of one kind and calls ``changed`` with each one that changes."""
 
     def __init__(

@@ -11,20 +11,20 @@ from __future__ import annotations
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of
-from control_plane.node.gateway.model import Authorities, Clients, authorities
+from control_plane.node.gateway.model import CABundle, ClientValidation, authorities
 from control_plane.node.gateway.references import Grants, Problem, References, config_map_key
 
 _INSECURE = "AllowInsecureFallback"
 
 
-class Asked(msgspec.Struct, frozen=True):
+class PortValidation(msgspec.Struct, frozen=True):
     """A port's client validation. ``clients`` is None if no certificate is requested.
 
     ``unresolved`` is set if a CA reference is invalid. ``refused`` is set if all are, and the port is then
     not served.
     """
 
-    clients: Clients | None = None
+    clients: ClientValidation | None = None
     unresolved: Problem | None = None
     refused: Problem | None = None
 
@@ -33,13 +33,13 @@ class Validations:
     """Resolves client validation for each port. ``authorities`` collects the CA bundles in use."""
 
     def __init__(self, references: References) -> None:
-        self.authorities: dict[str, Authorities] = {}
+        self.authorities: dict[str, CABundle] = {}
         self._references = references
 
-    def asked(self, gateway: Object, port: int) -> Asked:
+    def asked(self, gateway: Object, port: int) -> PortValidation:
         validation = _validation(gateway, port)
         if not validation:
-            return Asked()
+            return PortValidation()
         pems, faults = [], []
         for wanted in validation["caCertificateRefs"]:
             try:
@@ -49,10 +49,10 @@ class Validations:
         unresolved = faults[0] if faults else None
         if not pems:
             told = "; ".join(one.message for one in faults)
-            return Asked(None, unresolved, Problem("NoValidCACertificate", told))
+            return PortValidation(None, unresolved, Problem("NoValidCACertificate", told))
         made = authorities(pems)
         self.authorities[made.name] = made
-        return Asked(Clients(made.name, validation.get("mode") != _INSECURE), unresolved)
+        return PortValidation(ClientValidation(made.name, validation.get("mode") != _INSECURE), unresolved)
 
 
 def _frontend(gateway: Object) -> Object:

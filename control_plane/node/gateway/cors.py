@@ -20,7 +20,7 @@ def lines(cors: Object) -> Iterator[str]:
     Raises: Problem.
     """
     for origin in cors.get("allowOrigins") or ():
-        yield f"http-request set-var(txn.origin) req.hdr(origin) if {_is(str(origin))}"
+        yield f"http-request set-var(txn.origin) req.hdr(origin) if {_origin_condition(str(origin))}"
     headers = [("Access-Control-Allow-Origin", "%[var(txn.origin)]")]
     if cors.get("allowCredentials"):
         headers.append(("Access-Control-Allow-Credentials", "true"))
@@ -48,7 +48,7 @@ def _list(values: Sequence[str], asked: str) -> str:
     return text(", ".join(values))
 
 
-def _is(origin: str) -> str:
+def _origin_condition(origin: str) -> str:
     """Returns a condition that matches an origin, in which ``*`` matches any number of labels."""
     first, star, last = origin.partition("*")
     start, end = (part.encode().hex().upper() for part in (first, last))

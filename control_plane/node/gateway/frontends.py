@@ -1,7 +1,7 @@
 """Renders Gateway ports as HAProxy frontends and maps.
 
-Map lookups route a request by host to a ``Place`` and then by path to a backend. Rules are needed only for
-method, header and query matches, and for weighted splits.
+Map lookups route a request by host to a ``VirtualHost`` and then by path to a backend. Rules are needed only
+for method, header and query matches, and for weighted splits.
 """
 
 from __future__ import annotations
@@ -9,7 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from control_plane.node.gateway import hosts
-from control_plane.node.gateway.model import ANY, Choice, Condition, Frontend, Place, Plan, Split, digest
+from control_plane.node.gateway.model import (
+    ANY,
+    Choice,
+    Condition,
+    Frontend,
+    Plan,
+    Split,
+    VirtualHost,
+    digest,
+)
 
 EXACT, PREFIX = "gateway-exact.map", "gateway-prefix.map"
 _PORTS = {"http": 80, "https": 443}
@@ -50,7 +59,7 @@ def _file(frontend: Frontend, name: str) -> str:
     return f"gateway-{frontend.port}-{name}"
 
 
-def _ordered(frontend: Frontend) -> list[tuple[int, Place]]:
+def _ordered(frontend: Frontend) -> list[tuple[int, VirtualHost]]:
     """Numbers the hosts from most to least specific, because HAProxy uses the first match."""
     return list(enumerate(sorted(frontend.places, key=lambda one: hosts.precision(one.host), reverse=True)))
 
@@ -98,7 +107,7 @@ def _choices(frontend: Frontend) -> Iterator[str]:
     if not chosen:
         return
     conditions = {one for choices in chosen.values() for choice in choices for one in choice.conditions}
-    for text, one in sorted((_holds(one), one) for one in conditions):
+    for text, one in sorted((_match_expression(one), one) for one in conditions):
         yield f"acl {_acl(one)} {text}"
     for name, choices in sorted(chosen.items()):
         for choice in choices:
@@ -119,7 +128,7 @@ def _pattern(condition: Condition) -> str:
     return f"pattern-{digest(condition.value)}"
 
 
-def _holds(condition: Condition) -> str:
+def _match_expression(condition: Condition) -> str:
     """Renders a condition. User input is compared in hexadecimal or read from a file, never inlined."""
     found = {
         "method": "method",
@@ -153,14 +162,14 @@ def _split(split: Split, step: str) -> Iterator[str]:
         left -= weight
 
 
-def told(frontend: Frontend) -> Iterator[str]:
+def redirect_variables(frontend: Frontend) -> Iterator[str]:
     """Yields rules that set the scheme and port variables for redirects."""
     yield f"http-request set-var(txn.scheme) str({frontend.protocol})"
     if frontend.public != _PORTS[frontend.protocol]:
         yield f"http-request set-var(txn.port) str(:{frontend.public})"
 
 
-def greeting(frontend: Frontend) -> Iterator[str]:
+def sni_rules(frontend: Frontend) -> Iterator[str]:
     """Yields rules that set ``txn.host`` from the TLS SNI."""
     if frontend.protocol == "passthrough":
         yield "tcp-request inspect-delay 10s"

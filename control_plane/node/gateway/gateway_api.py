@@ -30,9 +30,9 @@ from control_plane.node.gateway.model import (
     Choice,
     Frontend,
     Path,
-    Place,
     Plan,
     Split,
+    VirtualHost,
     certificate_name,
     digest,
 )
@@ -103,7 +103,7 @@ class Outcome(msgspec.Struct, frozen=True):
     policies: tuple[backend_tls.PolicyVerdict, ...] = ()
 
 
-def ours(objects: Mapping[GroupVersionResource, list[Object]]) -> list[Object]:
+def managed_gateways(objects: Mapping[GroupVersionResource, list[Object]]) -> list[Object]:
     """The Gateways of this controller's classes, the oldest first."""
     classes = {name_of(one) for one in objects.get(kinds.CLASSES, ()) if is_our_class(one)}
     found = [one for one in objects.get(kinds.GATEWAYS, ()) if one["spec"].get("gatewayClassName") in classes]
@@ -130,7 +130,7 @@ def label_of(name: str) -> str:
     return name if len(name) <= 63 else digest(name)
 
 
-def is_balanced(services: Mapping[ObjectKey, Object]) -> bool:
+def uses_load_balancers(services: Mapping[ObjectKey, Object]) -> bool:
     """Whether each Gateway gets its own load balancer, which the shared Service's presence indicates."""
     return LABELS.items() <= labels_of(services.get(SHARED_SERVICE) or {}).items()
 
@@ -164,11 +164,11 @@ def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[Obje
 def _certificate_references(item: Object) -> Iterable[Object]:
     for one in item["spec"].get("listeners") or ():
         yield from (one.get("tls") or {}).get("certificateRefs") or ()
-    if for_pods := _for_pods(item):
+    if for_pods := _backend_certificate_ref(item):
         yield for_pods
 
 
-def _for_pods(gateway: Object) -> Object | None:
+def _backend_certificate_ref(gateway: Object) -> Object | None:
     """Returns the reference to the client certificate that the Gateway presents to backends."""
     return ((gateway["spec"].get("tls") or {}).get("backend") or {}).get("clientCertificateRef")
 
@@ -176,7 +176,7 @@ def _for_pods(gateway: Object) -> Object | None:
 def _with_listeners(objects: Mapping[GroupVersionResource, list[Object]]) -> Iterable[tuple[Owner, Object]]:
     """Yields our Gateways, and the ListenerSets of those that allow any."""
     sets = listener_sets.by_gateway(objects.get(kinds.LISTENER_SETS, ()))
-    for gateway in ours(objects):
+    for gateway in managed_gateways(objects):
         yield Owner("Gateway", key_of(gateway)), gateway
         if listener_sets.allowed_by(gateway)["from"] != "None":
             for one in sets.get(key_of(gateway), ()):
@@ -187,7 +187,7 @@ def config_maps_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[
     """Returns the backend and client CA ConfigMaps that are referenced with permission."""
     grants = Grants(objects.get(kinds.GRANTS, ()))
     return backend_tls.config_maps_of(objects.get(kinds.BACKEND_TLS, ())).union(
-        *(client_certificates.config_maps_of(one, grants) for one in ours(objects))
+        *(client_certificates.config_maps_of(one, grants) for one in managed_gateways(objects))
     )
 
 
@@ -222,7 +222,7 @@ class _Planner:
         """Matches by port, listener hostname and route hostname."""
 
     def plan(self) -> Outcome:
-        mine = ours(self._cluster.objects)
+        mine = managed_gateways(self._cluster.objects)
         there = frozenset(one.kind for one in kinds.ROUTES if one in self._cluster.objects)
         ports = listeners.Ports(self._cluster.port_of)
         reader = listeners.Reader(self._references, self._validations, there, ports, self._pems)
@@ -268,7 +268,7 @@ class _Planner:
         )
 
     def _read_for_pods(self, gateway: Object) -> None:
-        if wanted := _for_pods(gateway):
+        if wanted := _backend_certificate_ref(gateway):
             key = key_of(gateway)
             try:
                 secret, pem = self._references.pem(Owner("Gateway", key), wanted)
@@ -361,10 +361,10 @@ class _Planner:
         )
 
 
-def _place(host: str, matches: list[rules.Match], is_stream: bool) -> Place:
+def _place(host: str, matches: list[rules.Match], is_stream: bool) -> VirtualHost:
     """Builds a host's routing from ordered ``matches``. Each path lists all choices that can apply."""
     if is_stream:
-        return Place(host, target=matches[0].choice.target if matches else "")
+        return VirtualHost(host, target=matches[0].choice.target if matches else "")
     paths = []
     for path, is_prefix in sorted({(one.path, one.is_prefix) for one in matches}):
         choices: list[Choice] = []
@@ -374,7 +374,7 @@ def _place(host: str, matches: list[rules.Match], is_stream: bool) -> Place:
                 if not one.choice.conditions:
                     break
         paths.append(Path(path, is_prefix, tuple(dict.fromkeys(choices))))
-    return Place(host, tuple(paths))
+    return VirtualHost(host, tuple(paths))
 
 
 def _fits(match: rules.Match, path: str, is_prefix: bool) -> bool:

@@ -29,7 +29,7 @@ def states(gateway: Object, mine: Sequence[Listener], unresolved: Problem | None
 
 
 def _accepted(gateway: Object, mine: Sequence[Listener]) -> State:
-    if problem := listeners.refusal(gateway):
+    if problem := listeners.rejection(gateway):
         return State(False, problem.reason, problem.message)
     if invalid := [one for one in mine if not one.is_accepted]:
         told = "; ".join(f"{one.name}: {one.states['Accepted'].message}" for one in invalid)

@@ -53,12 +53,14 @@ class Files(msgspec.Struct, frozen=True):
     contents: dict[str, bytes]
 
 
-def placed(before: Slots, backends: Sequence[Backend]) -> Slots:
+def assign_slots(before: Slots, backends: Sequence[Backend]) -> Slots:
     """Assigns endpoints to slots, keeping existing assignments. Slot counts are powers of two."""
-    return {one.name: _placed(before.get(one.name, ()), one.endpoints) for one in backends}
+    return {one.name: _assign_slots(before.get(one.name, ()), one.endpoints) for one in backends}
 
 
-def _placed(before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]) -> tuple[Endpoint | None, ...]:
+def _assign_slots(
+    before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]
+) -> tuple[Endpoint | None, ...]:
     size = max(_FEWEST, 1 << (len(wanted) - 1).bit_length()) if wanted else _FEWEST
     # Shrink late, because spare slots cost less than a reload.
     size = len(before) if size <= len(before) <= 4 * size else size
@@ -90,11 +92,11 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         },
     }
     shared |= {name: _lines(lines) for name, lines in _annotation_files(plan).items()}
-    if subrequests.are_in(plan.backends):
+    if subrequests.used_by(plan.backends):
         shared[subrequests.SCRIPT] = subrequests.script(
             settings.socket, settings.password_socket, settings.timeout
         )
-    if mirrors.are_in(plan.backends):
+    if mirrors.used_by(plan.backends):
         shared[mirrors.SCRIPT] = mirrors.script(settings.socket, settings.timeout)
     empty = {name: (None,) * len(places) for name, places in slots.items()}
     layout = {**shared, CONFIG: _text(_config(plan, empty, settings, ""))}
@@ -169,8 +171,8 @@ def _paths(plan: Plan, *, is_prefix: bool) -> Iterator[str]:
 
 
 def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> Iterator[str]:
-    has_mirrors = mirrors.are_in(plan.backends)
-    has_subrequests = subrequests.are_in(plan.backends)
+    has_mirrors = mirrors.used_by(plan.backends)
+    has_subrequests = subrequests.used_by(plan.backends)
     scripts = [f"lua-load {mirrors.SCRIPT}"] if has_mirrors else []
     scripts += [f"lua-load {subrequests.SCRIPT}"] if has_subrequests else []
     yield from _GLOBAL.format(
@@ -203,7 +205,7 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
         yield from ("", f"backend {backend.name}", *(["    mode tcp"] if backend.protocol == "tcp" else ()))
         yield from (f"    {line}" for line in backend.lines)
         yield from (
-            f"    server s{number} {_server(endpoint)}{_spoken(backend, settings)}"
+            f"    server s{number} {_server(endpoint)}{_server_options(backend, settings)}"
             for number, endpoint in enumerate(slots[backend.name])
         )
 
@@ -224,7 +226,7 @@ def _frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[st
     yield "    mode tcp"
     if settings.access_log:
         yield from ("    log global", "    option tcplog")
-    yield from (f"    {line}" for line in frontends.greeting(frontend))
+    yield from (f"    {line}" for line in frontends.sni_rules(frontend))
     yield from (f"    {line}" for line in frontends.lookups(plan, frontend))
     yield "    use_backend %[var(txn.backend)] if { var(txn.backend) -m found }"
 
@@ -239,7 +241,7 @@ def _requests(
     if ingresses:
         yield from _SITE.splitlines()
     if gateways is not None:
-        yield from (f"    {line}" for line in frontends.told(gateways))
+        yield from (f"    {line}" for line in frontends.redirect_variables(gateways))
         found = frontends.lookups(plan, gateways, unless="has_site" if ingresses else "")
         yield from (f"    {line}" for line in found)
     if ingresses:
@@ -264,7 +266,7 @@ def _server(endpoint: Endpoint | None) -> str:
     return f"{address}:{endpoint.port}"
 
 
-def _spoken(backend: Backend, settings: Settings) -> str:
+def _server_options(backend: Backend, settings: Settings) -> str:
     """Returns a backend's protocol and TLS options.
 
     Without a system CA bundle, the default certificate is the CA. It has signed nothing, so verification

@@ -33,7 +33,7 @@ class HAProxyError(Exception):
     """HAProxy did not respond, or returned an error."""
 
 
-class Refused(HAProxyError):
+class ConfigRejected(HAProxyError):
     """HAProxy rejected the configuration."""
 
 
@@ -56,7 +56,7 @@ class Process:
     async def install(self, files: Files) -> None:
         """Validates the files and activates them for the next start or reload.
 
-        Raises: Refused, CommandError, OSError.
+        Raises: ConfigRejected, CommandError, OSError.
         """
         target = self._folder / files.generation
         if self._current.exists() and self._current.resolve() == target:
@@ -67,7 +67,7 @@ class Process:
             self._verified = True
             return
         if problem := await self._written(files, target):
-            raise Refused(f"HAProxy rejects its configuration: {problem}")
+            raise ConfigRejected(f"HAProxy rejects its configuration: {problem}")
         link = self._folder / ".current"
         link.unlink(missing_ok=True)
         link.symlink_to(target.name)
@@ -110,7 +110,7 @@ class Process:
 
         Raises: HAProxyError.
         """
-        for line in (await _ask(self._admin, "show info")).splitlines():
+        for line in (await _send_command(self._admin, "show info")).splitlines():
             name, _, value = line.partition(": ")
             if name == "description":
                 return value.strip()
@@ -121,7 +121,7 @@ class Process:
 
         Raises: HAProxyError.
         """
-        await _ask(self._master, "reload")
+        await _send_command(self._master, "reload")
         deadline = self._clock.monotonic() + _TAKEN_UP
         while self._clock.monotonic() < deadline:
             try:
@@ -138,7 +138,7 @@ class Process:
         Raises: HAProxyError.
         """
         for start in range(0, len(commands), _BATCH):
-            answer = await _ask(self._admin, ";".join(commands[start : start + _BATCH]))
+            answer = await _send_command(self._admin, ";".join(commands[start : start + _BATCH]))
             if "No such" in answer:
                 raise HAProxyError(f"HAProxy rejects a command: {answer.strip()}")
 
@@ -151,7 +151,7 @@ def _write(path: Path, content: bytes) -> None:
     os.replace(partial, path)
 
 
-async def _ask(socket: Path, text: str) -> str:
+async def _send_command(socket: Path, text: str) -> str:
     """Sends a command to an HAProxy socket and returns the response.
 
     Raises: HAProxyError.

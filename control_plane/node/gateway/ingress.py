@@ -49,7 +49,7 @@ class Cluster(msgspec.Struct, frozen=True):
     slices_of: SlicesOf
 
 
-def ours(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
+def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
     """The Ingresses of this controller's classes, the oldest first."""
     names = set()
     for one in classes:
@@ -134,7 +134,7 @@ class _Planner:
 
     def plan(self) -> Plan:
         admitted = []
-        for ingress in ours(self._cluster.ingresses, self._cluster.classes):
+        for ingress in managed_ingresses(self._cluster.ingresses, self._cluster.classes):
             with self._isolated(ingress):
                 if excess := _excess(ingress):
                     self._fault(ingress, "Refused", f"not served: it has more than {excess}")

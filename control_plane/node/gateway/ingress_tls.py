@@ -69,6 +69,6 @@ class Certificates:
             return "SecretNotFound", f"Secret {key.name} does not exist"
         try:
             self._pems[key] = keys.pem_of(self._secrets[key])
-        except keys.Unusable as error:
+        except keys.InvalidCertificate as error:
             return "InvalidCertificate", f"Secret {key.name}: {error}"
         return None

@@ -12,14 +12,14 @@ from control_plane.lib.tls import chain as tls_chain
 from control_plane.node.gateway import limits
 
 
-class Unusable(ValueError):
+class InvalidCertificate(ValueError):
     """A Secret or ConfigMap has no usable certificate."""
 
 
 def pem_of(secret: Object) -> bytes:
     """Returns a TLS Secret's certificate chain followed by its key.
 
-    Raises: Unusable.
+    Raises: InvalidCertificate.
     """
     data = secret.get("data") or {}
     parts = []
@@ -27,22 +27,22 @@ def pem_of(secret: Object) -> bytes:
         try:
             parts.append(base64.b64decode(data.get(name) or "", validate=True))
         except binascii.Error:
-            raise Unusable(f"{name} is not base64") from None
+            raise InvalidCertificate(f"{name} is not base64") from None
         if not parts[-1]:
-            raise Unusable(f"it has no {name}")
+            raise InvalidCertificate(f"it has no {name}")
     if sum(map(len, parts)) > limits.KEY_PAIR_BYTES:
-        raise Unusable(f"tls.crt and tls.key are larger than {limits.KEY_PAIR_BYTES} bytes")
+        raise InvalidCertificate(f"tls.crt and tls.key are larger than {limits.KEY_PAIR_BYTES} bytes")
     return _checked(*parts)
 
 
 def authorities_of(config_map: Object) -> bytes:
     """Returns the CA certificates in a ConfigMap's ``ca.crt``.
 
-    Raises: Unusable.
+    Raises: InvalidCertificate.
     """
     text = (config_map.get("data") or {}).get("ca.crt")
     if not text:
-        raise Unusable("it has no ca.crt")
+        raise InvalidCertificate("it has no ca.crt")
     return _trusted(str(text).encode())
 
 
@@ -50,7 +50,7 @@ def authorities_of(config_map: Object) -> bytes:
 def _trusted(bundle: bytes) -> bytes:
     """Validates and re-encodes a CA bundle, dropping any other content.
 
-    Raises: Unusable.
+    Raises: InvalidCertificate.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
@@ -60,7 +60,7 @@ def _trusted(bundle: bytes) -> bytes:
         pem = b"".join(dict.fromkeys(one.public_bytes(serialization.Encoding.PEM) for one in found))
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
     except (ValueError, x509.InvalidVersion, ssl.SSLError) as error:
-        raise Unusable("ca.crt contains no readable certificates") from error
+        raise InvalidCertificate("ca.crt contains no readable certificates") from error
     return pem
 
 
@@ -68,7 +68,7 @@ def _trusted(bundle: bytes) -> bytes:
 def _checked(certificate: bytes, key: bytes) -> bytes:
     """Validates and re-encodes a key pair, so that no other content reaches HAProxy's file.
 
-    Raises: Unusable.
+    Raises: InvalidCertificate.
     """
     # Imported lazily, which saves 10 MiB in gateways without certificates.
     from cryptography import exceptions, x509
@@ -78,16 +78,16 @@ def _checked(certificate: bytes, key: bytes) -> bytes:
     try:
         chain = x509.load_pem_x509_certificates(certificate)
     except (ValueError, x509.InvalidVersion) as error:
-        raise Unusable("tls.crt contains no readable certificate") from error
+        raise InvalidCertificate("tls.crt contains no readable certificate") from error
     try:
         # The key is only written out again. Testing its primes would take seconds for a large one.
         private = serialization.load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
     except exceptions.UnsupportedAlgorithm as error:
-        raise Unusable(f"tls.key uses an unsupported algorithm or curve: {error}") from error
+        raise InvalidCertificate(f"tls.key uses an unsupported algorithm or curve: {error}") from error
     except (TypeError, ValueError, exceptions.InternalError) as error:
-        raise Unusable("tls.key contains no readable unencrypted key") from error
+        raise InvalidCertificate("tls.key contains no readable unencrypted key") from error
     if isinstance(private, rsa.RSAPrivateKey) and private.key_size > limits.RSA_KEY_BITS:
-        raise Unusable(f"tls.key is an RSA key of more than {limits.RSA_KEY_BITS} bits")
+        raise InvalidCertificate(f"tls.key is an RSA key of more than {limits.RSA_KEY_BITS} bits")
     pem = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain) + private.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
@@ -95,5 +95,5 @@ def _checked(certificate: bytes, key: bytes) -> bytes:
     try:
         tls_chain.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pem)
     except ssl.SSLError as error:
-        raise Unusable(f"certificate and key cannot be used: {error.reason or error}") from error
+        raise InvalidCertificate(f"certificate and key cannot be used: {error.reason or error}") from error
     return pem

@@ -60,7 +60,7 @@ def attached(
     earlier, found = list(own), []
     for one in items:
         namespace = namespace_of(one)
-        if not listeners.is_let_in(
+        if not listeners.is_namespace_allowed(
             allowed_by(gateway), namespace_of(gateway), namespace, labels.get(namespace) or {}
         ):
             refused = State(
@@ -75,7 +75,7 @@ def attached(
 
 
 def _states(gateway: Object, mine: Sequence[Listener]) -> States:
-    if problem := listeners.refusal(gateway):
+    if problem := listeners.rejection(gateway):
         return {
             "Accepted": State(False, "ParentNotAccepted", problem.message),
             "Programmed": State(False, "ParentNotProgrammed", problem.message),

@@ -13,9 +13,9 @@ import msgspec
 
 from control_plane.api import selectors
 from control_plane.api.meta import Object, ObjectKey, key_of
-from control_plane.node.gateway.client_certificates import Asked, Validations
+from control_plane.node.gateway.client_certificates import PortValidation, Validations
 from control_plane.node.gateway.kinds import GROUP
-from control_plane.node.gateway.model import ANY, Clients
+from control_plane.node.gateway.model import ANY, ClientValidation
 from control_plane.node.gateway.references import Owner, Problem, References
 from control_plane.node.gateway.route_conditions import State, States
 
@@ -45,7 +45,7 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     kinds: tuple[str, ...]
     certificates: tuple[ObjectKey, ...]
-    clients: Clients | None
+    clients: ClientValidation | None
     states: States
 
     @property
@@ -64,10 +64,10 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
     def lets_in(self, namespace: str, labels: Mapping[str, str]) -> bool:
         """Whether routes of a namespace may be attached."""
         allowed = (self.spec.get("allowedRoutes") or {}).get("namespaces") or {}
-        return is_let_in({"from": "Same", **allowed}, self.owner.key.namespace, namespace, labels)
+        return is_namespace_allowed({"from": "Same", **allowed}, self.owner.key.namespace, namespace, labels)
 
 
-def is_let_in(allowed: Object, own: str, namespace: str, labels: Mapping[str, str]) -> bool:
+def is_namespace_allowed(allowed: Object, own: str, namespace: str, labels: Mapping[str, str]) -> bool:
     """Whether the rule ``allowed`` of an object in the namespace ``own`` admits ``namespace``."""
     match allowed["from"]:
         case "All":
@@ -89,9 +89,14 @@ class Ports:
 
     def __init__(self, own: Callable[[ObjectKey, int], int] | None) -> None:
         self._own = own
-        self._taken: dict[int, tuple[Protocol, Clients | None]] = {80: ("http", None), 443: ("https", None)}
+        self._taken: dict[int, tuple[Protocol, ClientValidation | None]] = {
+            80: ("http", None),
+            443: ("https", None),
+        }
 
-    def bind(self, gateway: ObjectKey, port: int, protocol: Protocol, clients: Clients | None) -> int:
+    def bind(
+        self, gateway: ObjectKey, port: int, protocol: Protocol, clients: ClientValidation | None
+    ) -> int:
         """Returns HAProxy's port, or 0 if it is not known yet.
 
         Raises: Problem.
@@ -176,7 +181,7 @@ class Reader:
         protocol, able = known or ("tcp", ())
         kinds, unresolved = _kinds(spec, [one for one in able if one in self._kinds])
         is_secure = protocol in ("https", "terminate")
-        asked = self._validations.asked(gateway, spec["port"]) if is_secure else Asked()
+        asked = self._validations.asked(gateway, spec["port"]) if is_secure else PortValidation()
         problem, unresolved = problem or asked.refused, unresolved or asked.unresolved
         port = 0
         if problem is None:
@@ -226,7 +231,7 @@ def _mode(spec: Object) -> str:
     return str((spec.get("tls") or {}).get("mode", "Terminate")) if spec["protocol"] == "TLS" else ""
 
 
-def refusal(gateway: Object) -> Problem | None:
+def rejection(gateway: Object) -> Problem | None:
     """Returns why the whole Gateway is rejected, or None."""
     spec = gateway["spec"]
     if (spec.get("infrastructure") or {}).get("parametersRef"):
@@ -240,7 +245,7 @@ def refusal(gateway: Object) -> Problem | None:
 
 def _unsupported(gateway: Object, spec: Object, protocol: Protocol) -> Problem | None:
     """Reports an unsupported setting that would be unsafe to ignore."""
-    if problem := refusal(gateway):
+    if problem := rejection(gateway):
         return Problem("UnsupportedValue", problem.message)
     if protocol in ("https", "terminate") and (spec.get("tls") or {}).get("options"):
         return Problem("UnsupportedValue", "tls.options are not supported")

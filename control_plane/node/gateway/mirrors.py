@@ -27,7 +27,7 @@ def lines(backend: str, mirror: Object) -> Iterator[str]:
     yield f"{_ACTION} {backend}{dice}"
 
 
-def are_in(backends: Iterable[Backend]) -> bool:
+def used_by(backends: Iterable[Backend]) -> bool:
     return any(line.startswith(_ACTION) for one in backends for line in one.lines)
 
 

@@ -126,7 +126,7 @@ class Split(msgspec.Struct, frozen=True):
     shares: tuple[tuple[str, int], ...]
 
 
-class Place(msgspec.Struct, frozen=True):
+class VirtualHost(msgspec.Struct, frozen=True):
     """A Gateway host (exact, wildcard or ``ANY``) with its paths, or a ``target`` for TLS and TCP.
 
     With neither, its requests are not routed, even if a less specific host would match.
@@ -137,7 +137,7 @@ class Place(msgspec.Struct, frozen=True):
     target: str = ""
 
 
-class Clients(msgspec.Struct, frozen=True):
+class ClientValidation(msgspec.Struct, frozen=True):
     """Client certificate validation against the named CA bundle.
 
     Unless ``is_required``, clients with a missing or invalid certificate are accepted too.
@@ -157,9 +157,9 @@ class Frontend(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     public: int
     protocol: Literal["http", "https", "passthrough", "terminate", "tcp"]
-    places: tuple[Place, ...] = ()
+    places: tuple[VirtualHost, ...] = ()
     certificates: tuple[tuple[str, str], ...] = ()
-    clients: Clients | None = None
+    clients: ClientValidation | None = None
 
 
 class Certificate(msgspec.Struct, frozen=True):
@@ -170,16 +170,16 @@ class Certificate(msgspec.Struct, frozen=True):
     pem: bytes
 
 
-class Authorities(msgspec.Struct, frozen=True):
+class CABundle(msgspec.Struct, frozen=True):
     """A CA bundle for verifying backend or client certificates."""
 
     name: str
     pem: bytes
 
 
-def authorities(pems: Iterable[bytes]) -> Authorities:
+def authorities(pems: Iterable[bytes]) -> CABundle:
     pem = b"".join(pems)
-    return Authorities(f"authorities-{digest(pem)}", pem)
+    return CABundle(f"authorities-{digest(pem)}", pem)
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -199,7 +199,7 @@ class Plan(msgspec.Struct, frozen=True):
     faults: tuple[Fault, ...] = ()
     frontends: tuple[Frontend, ...] = ()
     splits: tuple[Split, ...] = ()
-    authorities: tuple[Authorities, ...] = ()
+    authorities: tuple[CABundle, ...] = ()
     canaries: tuple[str, ...] = ()
     """The frontend's rules for canary Ingresses."""
     files: dict[str, tuple[str, ...]] = {}

@@ -113,7 +113,7 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("InvalidCertificateRef", f"Secret {'/'.join(key)} does not exist")
         try:
             return key, keys.pem_of(secret)
-        except keys.Unusable as error:
+        except keys.InvalidCertificate as error:
             raise Problem("InvalidCertificateRef", f"Secret {'/'.join(key)}: {error}") from error
 
     def authorities(self, gateway: ObjectKey, wanted: Object) -> bytes:
@@ -132,7 +132,7 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)} does not exist")
         try:
             return keys.authorities_of(config_map)
-        except keys.Unusable as error:
+        except keys.InvalidCertificate as error:
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)}: {error}") from error
 
 

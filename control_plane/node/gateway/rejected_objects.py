@@ -8,7 +8,7 @@ from typing import TypeVar
 Item = TypeVar("Item")
 
 
-async def found(
+async def find_rejected(
     items: Sequence[Item],
     fault: Callable[[Sequence[Item]], Awaitable[str]],
     postponed: Callable[[Item, Sequence[Item]], Sequence[Item]] = lambda culprit, unchecked: (),

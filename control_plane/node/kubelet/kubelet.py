@@ -80,7 +80,7 @@ async def serve(options: Options, stop: asyncio.Event) -> None:
 
 async def _run(host: Host, client: rest.Client | None, stop: asyncio.Event) -> None:
     try:
-        async with contextlib.AsyncExitStack() as afterwards, tasks.EnduringGroup() as group:
+        async with contextlib.AsyncExitStack() as afterwards, tasks.IsolatingTaskGroup() as group:
             made = parts.build(host, client, group)
             base = made.base
             made.node.facts.check()

@@ -41,7 +41,7 @@ FLAG_SET = FlagSet(
         Flag("healthz-bind-address", "string", "127.0.0.1:10268", "address for health checks and metrics"),
     ),
 )
-_STORES: Final[Mapping[str, Callable[[interface.Settings, str], interface.Store]]] = {
+_STORES: Final[Mapping[str, Callable[[interface.Settings, str], interface.Backend]]] = {
     "elasticsearch": elasticsearch.Elasticsearch,
     "loki": loki.Loki,
     "syslog": syslog.Syslog,

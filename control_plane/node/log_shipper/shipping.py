@@ -74,7 +74,7 @@ class Shipper:
 
     def __init__(
         self,
-        store: interface.Store,
+        store: interface.Backend,
         files: spool.Spool,
         units: journal.Journal | None,
         path: str,
@@ -159,7 +159,7 @@ class Shipper:
                     continue
                 refused = 1
                 log.warning("the log backend rejected a line of %d characters", len(part[0].text))
-            except interface.Refused as error:
+            except interface.Rejected as error:
                 refused = error.count
                 log.warning("the log backend rejected %d of %d lines: %s", refused, len(part), error)
             if self.problem:

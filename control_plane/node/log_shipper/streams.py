@@ -42,7 +42,7 @@ def first_time(raw: bytes) -> int:
     return next(line.time for line in found if line is not None)
 
 
-class Held:
+class SpooledFile:
     """A spooled file. ``number`` orders a stream's files, and ``restart`` is the container's
     restart count.
     """
@@ -88,7 +88,7 @@ class Stream:
         self, name: str, source: Callable[[], records.Source], reader: lines.Reader, done: Iterable[int] = ()
     ) -> None:
         self.name = name
-        self.files: list[Held] = []
+        self.files: list[SpooledFile] = []
         self.done = deque(done, maxlen=_REMEMBERED)
         self.position: lines.Place = (0, 0)
         self._source = source
@@ -102,7 +102,7 @@ class Stream:
 
     def hold(self, path: str, restart: int, first: int, *, packed: bool) -> None:
         """Appends a spooled link as the newest file."""
-        self.files.append(Held(path, self._next, restart, first, packed=packed))
+        self.files.append(SpooledFile(path, self._next, restart, first, packed=packed))
         self._next += 1
 
     def knows(self, first: int) -> bool:
@@ -188,7 +188,7 @@ class Stream:
             limit -= end
         return found, self._reader.waiting or self._reading
 
-    def _file(self) -> Held | None:
+    def _file(self) -> SpooledFile | None:
         for file in self.files:
             if file.number >= self._reading[0]:
                 if file.number > self._reading[0]:
@@ -196,12 +196,12 @@ class Stream:
                 return file
         return None
 
-    def _is_over(self, file: Held, status: os.stat_result, now: float) -> bool:
+    def _is_over(self, file: SpooledFile, status: os.stat_result, now: float) -> bool:
         """Whether the file gets no more writes, because it was deleted or superseded."""
         superseded = file is not self.files[-1] or status.st_nlink == 1
         return file.packed or (superseded and abs(now - status.st_mtime) >= _SETTLED)
 
-    def _end(self, file: Held, found: list[records.Record]) -> None:
+    def _end(self, file: SpooledFile, found: list[records.Record]) -> None:
         """Finishes a file. A partial line is flushed unless the same container run has another file."""
         file.close()
         following = next((one for one in self.files if one.number > file.number), None)
@@ -209,7 +209,7 @@ class Stream:
             found += [self._record(line) for line in self._reader.flush()]
         self._reading = (file.number + 1, 0)
 
-    def _lines(self, file: Held, data: bytes, offset: int, found: list[records.Record]) -> None:
+    def _lines(self, file: SpooledFile, data: bytes, offset: int, found: list[records.Record]) -> None:
         # Do not split at carriage returns, which progress bars write.
         for raw in data.removesuffix(b"\n").split(b"\n"):
             line = self._reader.feed(raw, (file.number, offset))

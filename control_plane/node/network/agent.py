@@ -23,7 +23,7 @@ from control_plane.component_base import subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import ipsec, neighbours, plan, tunnel, wireguard
+from control_plane.node.network import ipsec, node_informer, plan, tunnel, wireguard
 from control_plane.node.network.policy import pods as policy_table
 
 log = logging.getLogger(__name__)
@@ -62,7 +62,7 @@ class NetworkAgent:
         self._settings = settings
         self._encrypted = encrypted
         self._may_start_pods = may_start_pods
-        self._nodes = neighbours.informer(informers)
+        self._nodes = node_informer.informer(informers)
         self._controller: Controller[str] = Controller("network", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._on_update, on_delete=self._trigger)
         self._applied_rules = ""
@@ -82,7 +82,12 @@ class NetworkAgent:
         self._controller.enqueue("sync")
 
     def _on_update(self, old: Object, new: Object) -> None:
-        looks = (node_addresses.pod_cidrs, node_addresses.internal_ips, wireguard.public_key, ipsec.speaks)
+        looks = (
+            node_addresses.pod_cidrs,
+            node_addresses.internal_ips,
+            wireguard.public_key,
+            ipsec.is_enabled,
+        )
         if any(look(old) != look(new) for look in looks):
             self._controller.enqueue("sync")
 
@@ -107,7 +112,7 @@ class NetworkAgent:
                 await _enable_forwarding(ipv6=ipv6)
             if True in families:
                 await _prepare_bridge(mtu)
-            sources = plan.sources(links, node_addresses.internal_ips(own or {}))
+            sources = plan.snat_sources(links, node_addresses.internal_ips(own or {}))
             await self._apply_rules(plan.ruleset(cidrs, settings.cluster_cidrs, settings.routed, sources))
             ways: dict[str, tuple[str, str]] = {}
             if self._encrypted is not None:

@@ -63,7 +63,7 @@ def decode(data: bytes) -> Configuration:
     return found
 
 
-def balanced(
+def load_balancer_ips(
     services: Iterable[Object],
     slices: Mapping[str, Sequence[Object]],
     ranges: Sequence[AddressRange],
@@ -77,7 +77,7 @@ def balanced(
         return ()
     found: set[str] = set()
     for service in services:
-        if meta.is_deleting(service) or not vrrp.is_balanced(service):
+        if meta.is_deleting(service) or not vrrp.is_load_balancer(service):
             continue
         if vrrp.is_local(service):
             pods = vrrp.pods_by_node(slices.get(str(meta.key_of(service)), ()))

@@ -21,7 +21,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import bgp, load_balancer_services, neighbours, unit, vrrp
+from control_plane.node.network import bgp, load_balancer_services, node_informer, unit, vrrp
 from control_plane.node.network.plan import internal_ip
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ class Speaker:
         self._settings = settings
         self._path = Path(settings.folder, CONFIG_NAME)
         self._applied = ""
-        self._nodes = neighbours.informer(informers)
+        self._nodes = node_informer.informer(informers)
         self._controller: Controller[str] = Controller("bgp", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(
             on_add=self._node_changed, on_update=self._node_changed, on_delete=self._node_changed
@@ -64,7 +64,7 @@ class Speaker:
         self._balanced: load_balancer_services.Services | None = None
         if "load_balancers" in settings.bgp.announce:
             self._balanced = load_balancer_services.Services(informers, self._trigger)
-        self._proxy = load_balancer_services.Proxy(
+        self._proxy = load_balancer_services.ProxyHealth(
             settings.proxy_health, clock, self._trigger, patience=_PROXY_PATIENCE
         )
         self.problem = "nothing is announced over BGP yet"
@@ -105,7 +105,7 @@ class Speaker:
     def planned(self, node: Object) -> str:
         addresses: tuple[str, ...] = ()
         if self._balanced is not None:
-            addresses = bgp.balanced(*self._balanced.now(), self._settings.ranges, node)
+            addresses = bgp.load_balancer_ips(*self._balanced.now(), self._settings.ranges, node)
         return bgp.configuration(
             self._settings.bgp, node, addresses, proxy_works=self._proxy.works is not False
         )

@@ -47,7 +47,7 @@ def overhead(address: str) -> int:
     return 85 if ":" in address else 65
 
 
-def speaks(node: Object) -> bool:
+def is_enabled(node: Object) -> bool:
     return annotations_of(node).get(ANNOTATION) == "true"
 
 
@@ -57,7 +57,7 @@ def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
         Peer(name_of(node), address, cidrs)
         for node in sorted(nodes, key=name_of)
         if name_of(node) != own_name
-        and speaks(node)
+        and is_enabled(node)
         and (address := plan.internal_ip(node))
         and (cidrs := node_addresses.pod_cidrs(node))
     )
@@ -202,8 +202,8 @@ class Ipsec:
             await _load()
         self._loaded = wanted
         await subprocesses.run("nft", "-f", "-", stdin=guard(targets).encode())
-        if not speaks(own):
-            await wireguard.tell(self._client, self._node_name, ANNOTATION, "true")
+        if not is_enabled(own):
+            await wireguard.publish_annotation(self._client, self._node_name, ANNOTATION, "true")
         return {}
 
     async def remove(self) -> None:
@@ -212,7 +212,7 @@ class Ipsec:
         Raises: ``CommandError``.
         """
         if any(_written(self._folder)):
-            await wireguard.forget(self._client, self._node_name, ANNOTATION)
+            await wireguard.remove_annotation(self._client, self._node_name, ANNOTATION)
             await remove(self._folder)
 
 

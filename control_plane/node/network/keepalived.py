@@ -23,7 +23,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import load_balancer_services, neighbours, unit, vrrp
+from control_plane.node.network import load_balancer_services, node_informer, unit, vrrp
 
 log = logging.getLogger(__name__)
 
@@ -51,11 +51,11 @@ class Announcer:
         self._settings = settings
         self._clock = clock
         self._folder = Path(settings.folder)
-        self._nodes = neighbours.informer(informers)
+        self._nodes = node_informer.informer(informers)
         self._controller: Controller[str] = Controller("announcer", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._node_changed, on_delete=self._trigger)
         self._balanced = load_balancer_services.Services(informers, self._trigger)
-        self._proxy = load_balancer_services.Proxy(settings.proxy_health, clock, self._trigger)
+        self._proxy = load_balancer_services.ProxyHealth(settings.proxy_health, clock, self._trigger)
         self.problem = "addresses are not announced yet"
 
     async def run(self) -> None:

@@ -42,7 +42,7 @@ class Services:
 
     def now(self) -> tuple[list[Object], Mapping[str, Sequence[Object]]]:
         """The Services, and by ``namespace/name`` the EndpointSlices of those whose traffic stays local."""
-        services = [one for one in self._services.lister.list() if vrrp.is_balanced(one)]
+        services = [one for one in self._services.lister.list() if vrrp.is_load_balancer(one)]
         return services, {
             str(key): self._slices.lister.by_index("service", str(key))
             for key in map(meta.key_of, filter(vrrp.is_local, services))
@@ -50,7 +50,7 @@ class Services:
 
     def _service_changed(self, *versions: Object) -> None:
         """Reports a change only for LoadBalancer Services."""
-        if any(vrrp.is_balanced(service) for service in versions):
+        if any(vrrp.is_load_balancer(service) for service in versions):
             self._changed()
 
     def _slice_changed(self, item: Object) -> None:
@@ -60,7 +60,7 @@ class Services:
                 self._changed()
 
 
-class Proxy:
+class ProxyHealth:
     """Checks the local kube-proxy every second and marks it unhealthy after ``patience`` failures.
 
     ``works`` is None until the state is known.
@@ -78,7 +78,7 @@ class Proxy:
 
     async def run(self) -> None:
         while True:
-            self.note(await _answers(*self._health))
+            self.note(await _is_healthy(*self._health))
             await self._clock.sleep(_CHECK_SECONDS)
 
     def note(self, answers: bool) -> None:
@@ -92,7 +92,7 @@ class Proxy:
             self._changed()
 
 
-async def _answers(host: str, port: int) -> bool:
+async def _is_healthy(host: str, port: int) -> bool:
     """Does kube-proxy say that it is healthy?"""
     writer: asyncio.StreamWriter | None = None
     try:

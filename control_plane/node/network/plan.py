@@ -106,7 +106,7 @@ def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
     return msgspec.json.format(msgspec.json.encode(config), indent=2) + b"\n"
 
 
-def sources(links: Iterable[Object], internal_ips: Sequence[str]) -> tuple[tuple[str, str], ...]:
+def snat_sources(links: Iterable[Object], internal_ips: Sequence[str]) -> tuple[tuple[str, str], ...]:
     """Returns (network, address) for each node IP that shares its subnet and interface with another.
 
     Masquerading could pick any of those addresses, but peers expect the node IP. ``links`` is the output of

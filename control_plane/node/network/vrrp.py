@@ -130,14 +130,14 @@ def pods_by_node(slices: Iterable[Object]) -> dict[str, bool]:
     return found
 
 
-def is_balanced(service: Object) -> bool:
+def is_load_balancer(service: Object) -> bool:
     spec = service.get("spec") or {}
     return spec.get("type") == "LoadBalancer" and spec.get("loadBalancerClass") in (None, CLASS)
 
 
 def is_local(service: Object) -> bool:
     """Whether this is a LoadBalancer Service with externalTrafficPolicy Local."""
-    return is_balanced(service) and service["spec"].get("externalTrafficPolicy") == "Local"
+    return is_load_balancer(service) and service["spec"].get("externalTrafficPolicy") == "Local"
 
 
 def announcements(
@@ -149,7 +149,7 @@ def announcements(
     """
     found: dict[str, Announcement] = {}
     for service in sorted(services, key=_age):
-        if meta.is_deleting(service) or not is_balanced(service):
+        if meta.is_deleting(service) or not is_load_balancer(service):
             continue
         local = is_local(service)
         pods = pods_by_node(slices.get(str(meta.key_of(service)), ())) if local else None

@@ -127,7 +127,7 @@ class Tunnel:
         await subprocesses.run("wg", "syncconf", DEVICE, "/dev/stdin", stdin=wanted.encode())
         key = (await subprocesses.run("wg", "pubkey", stdin=f"{secret}\n".encode())).decode().strip()
         if not any(name_of(node) == self._node_name and public_key(node) == key for node in nodes):
-            await tell(self._client, self._node_name, ANNOTATION, key)
+            await publish_annotation(self._client, self._node_name, ANNOTATION, key)
         return routes(targets)
 
     async def remove(self) -> None:
@@ -135,12 +135,12 @@ class Tunnel:
 
         Raises: ``CommandError``.
         """
-        if await _is_there():
-            await forget(self._client, self._node_name, ANNOTATION)
+        if await _device_exists():
+            await remove_annotation(self._client, self._node_name, ANNOTATION)
             await remove_device()
 
 
-async def tell(client: Client, node_name: str, annotation: str, value: str | None) -> None:
+async def publish_annotation(client: Client, node_name: str, annotation: str, value: str | None) -> None:
     """Sets an annotation on this Node for the other nodes to read.
 
     Raises: ``OSError``.
@@ -153,10 +153,10 @@ async def tell(client: Client, node_name: str, annotation: str, value: str | Non
         ) from error
 
 
-async def forget(client: Client, node_name: str, annotation: str) -> None:
+async def remove_annotation(client: Client, node_name: str, annotation: str) -> None:
     """Removes the Node annotation, and only logs a failure."""
     try:
-        await tell(client, node_name, annotation, None)
+        await publish_annotation(client, node_name, annotation, None)
     except OSError as error:
         # Nodes with encryption disabled ignore the annotation anyway.
         log.info("%s", error)
@@ -167,11 +167,11 @@ async def remove_device() -> None:
 
     Raises: ``CommandError``.
     """
-    if await _is_there():
+    if await _device_exists():
         await subprocesses.run("ip", "link", "del", DEVICE)
 
 
-async def _is_there() -> bool:
+async def _device_exists() -> bool:
     return any(link["ifname"] == DEVICE for link in await tunnel.ip_json("link", "show"))
 
 

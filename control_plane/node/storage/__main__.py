@@ -47,13 +47,13 @@ def node_name(values: Values) -> str:
     return name
 
 
-def open_disk(path: str) -> tuple[directories.Folders, copies.Copies]:
+def open_disk(path: str) -> tuple[directories.VolumeDirectories, copies.Copies]:
     """Opens the directory that holds the volumes and snapshots.
 
     Raises: UsageError.
     """
     try:
-        disk = directories.Folders(path)
+        disk = directories.VolumeDirectories(path)
         return disk, copies.Copies(disk)
     except OSError as error:
         raise UsageError(

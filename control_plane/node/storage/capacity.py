@@ -42,7 +42,7 @@ def capacity_for(node: meta.Object, storage_class: str, room: int) -> meta.Objec
     }
 
 
-def is_told(known: int, room: int) -> bool:
+def is_close_enough(known: int, room: int) -> bool:
     """Whether the published capacity is close enough. Logs and images change free space constantly."""
     return abs(known - room) <= max(known // 50, 16 << 20)
 
@@ -105,7 +105,7 @@ class Capacities:
                 self._told[name] = await self._client.create(CSI_STORAGE_CAPACITIES, wanted)
                 continue
             known = quantity.value(present["capacity"])
-            if known != room and (exact or not is_told(known, room)):
+            if known != room and (exact or not is_close_enough(known, room)):
                 self._told[name] = await self._client.patch(
                     CSI_STORAGE_CAPACITIES, meta.name_of(present), {"capacity": str(room)}, NAMESPACE
                 )

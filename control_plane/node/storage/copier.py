@@ -59,7 +59,7 @@ class Copier:
                 if below is not None:
                     levels.append(below)
                 continue
-            _dress(level.source, level.target)
+            _copy_metadata(level.source, level.target)
             os.close(level.source)
             os.close(level.target)
             levels.pop()
@@ -82,10 +82,10 @@ class Copier:
                 self._file(level, name, path, top)
             elif stat.S_ISLNK(found.st_mode):
                 os.symlink(os.readlink(name, dir_fd=level.source), name, dir_fd=level.target)
-                _date(found, name, level.target)
+                _copy_times(found, name, level.target)
             else:
                 os.mknod(name, found.st_mode, found.st_rdev, dir_fd=level.target)
-                _date(found, name, level.target)
+                _copy_times(found, name, level.target)
         except OSError as error:
             if error.errno not in _VANISHED:
                 raise
@@ -106,8 +106,8 @@ class Copier:
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             target = os.open(name, flags, 0o600, dir_fd=level.target)
             try:
-                _fill(source, target, found.st_size)
-                _dress(source, target)
+                _copy_data(source, target, found.st_size)
+                _copy_metadata(source, target)
                 self.used += os.fstat(target).st_blocks * _BLOCK
             finally:
                 os.close(target)
@@ -128,7 +128,7 @@ def _open_regular(name: str, parent: int) -> int | None:
         os.close(handle)
 
 
-def _fill(source: int, target: int, size: int) -> None:
+def _copy_data(source: int, target: int, size: int) -> None:
     """Copies a file's data, by reflink if possible, and preserves holes."""
     try:
         fcntl.ioctl(target, _SHARE, source)
@@ -155,7 +155,7 @@ def _fill(source: int, target: int, size: int) -> None:
             position += copied
 
 
-def _dress(source: int, target: int) -> None:
+def _copy_metadata(source: int, target: int) -> None:
     """Copies owner, xattrs and ACLs, mode and times, in an order in which none resets another."""
     found = os.fstat(source)
     os.chown(target, found.st_uid, found.st_gid)
@@ -169,7 +169,7 @@ def _dress(source: int, target: int) -> None:
     os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
-def _date(found: os.stat_result, name: str, folder: int) -> None:
+def _copy_times(found: os.stat_result, name: str, folder: int) -> None:
     os.chown(name, found.st_uid, found.st_gid, dir_fd=folder, follow_symlinks=False)
     os.utime(name, ns=(found.st_atime_ns, found.st_mtime_ns), dir_fd=folder, follow_symlinks=False)
 

@@ -37,7 +37,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 class Copies:
     """Creates and removes clones and snapshots. ``snapshots`` has the existing ones by name."""
 
-    def __init__(self, disk: directories.Folders) -> None:
+    def __init__(self, disk: directories.VolumeDirectories) -> None:
         """Loads the metadata of the existing snapshots.
 
         Raises: OSError.

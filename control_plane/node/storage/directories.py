@@ -32,7 +32,7 @@ class InUse(Exception):
     """A pod still has the volume mounted, or it is being copied."""
 
 
-class Folders:
+class VolumeDirectories:
     """The volume directories. ``enforced`` says whether quotas limit their size."""
 
     def __init__(self, path: str) -> None:
@@ -129,7 +129,7 @@ class Folders:
         project = project_quota.project_of(path) if self.enforced else 0
         await remove_tree(path)
         if project:
-            project_quota.forget(self.path, project)
+            project_quota.remove_limit(self.path, project)
 
     def sweep(self, name: str) -> bool:
         """Removes an orphaned volume directory if it is empty, and returns whether it is gone.
@@ -150,7 +150,7 @@ class Folders:
                 raise
             return False
         if project:
-            project_quota.forget(self.path, project)
+            project_quota.remove_limit(self.path, project)
         return True
 
     def available(self, sizes: Mapping[str, int]) -> int:

@@ -62,7 +62,7 @@ def _method(request: type[_Request], handler: Callable[[_Request], Message | Awa
     return answer
 
 
-def _refused(capabilities: Iterable[csi.VolumeCapability]) -> str:
+def _unsupported_reason(capabilities: Iterable[csi.VolumeCapability]) -> str:
     """Returns why a directory cannot provide these capabilities, or an empty string."""
     for one in capabilities:
         if one.HasField("block"):
@@ -81,7 +81,7 @@ def _refused(capabilities: Iterable[csi.VolumeCapability]) -> str:
 
 
 def _check(*capabilities: csi.VolumeCapability) -> None:
-    if problem := _refused(capabilities):
+    if problem := _unsupported_reason(capabilities):
         raise RpcError(Code.INVALID_ARGUMENT, problem)
 
 
@@ -93,7 +93,7 @@ class Driver:
 
     def __init__(
         self,
-        disk: directories.Folders,
+        disk: directories.VolumeDirectories,
         copied: copies.Copies,
         node: str,
         sizes: Callable[[], Mapping[str, int]],
@@ -269,7 +269,7 @@ class Driver:
 
     def _capacity(self, request: csi.GetCapacityRequest) -> csi.GetCapacityResponse:
         elsewhere = request.HasField("accessible_topology") and request.accessible_topology != self._topology
-        if elsewhere or _refused(request.volume_capabilities):
+        if elsewhere or _unsupported_reason(request.volume_capabilities):
             return csi.GetCapacityResponse()
         return csi.GetCapacityResponse(available_capacity=self._disk.available(self._sizes()))
 
@@ -277,7 +277,7 @@ class Driver:
         self, request: csi.ValidateVolumeCapabilitiesRequest
     ) -> csi.ValidateVolumeCapabilitiesResponse:
         self._disk.where(request.volume_id)
-        if problem := _refused(request.volume_capabilities):
+        if problem := _unsupported_reason(request.volume_capabilities):
             return csi.ValidateVolumeCapabilitiesResponse(message=problem)
         confirmed = csi.ValidateVolumeCapabilitiesResponse.Confirmed(
             volume_capabilities=request.volume_capabilities

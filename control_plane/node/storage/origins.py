@@ -17,36 +17,36 @@ class Origin(NamedTuple):
     handle: str
 
 
-class Refused(Exception):
+class UnusableSource(Exception):
     """The PVC's data source cannot be used in its current state."""
 
 
 async def find(client: rest.Client, claim: meta.Object, source: data_sources.Source) -> Origin:
     """Looks up the snapshot or volume from which a PVC is populated.
 
-    Raises: Refused, StatusError, Unavailable.
+    Raises: UnusableSource, StatusError, Unavailable.
     """
     what = f"error getting handle for DataSource Type {source.kind} by Name {source.name}: "
     if source.is_snapshot:
         snapshot = await _get(client, data_sources.SNAPSHOTS, source.name, meta.namespace_of(claim))
         if snapshot is None:
-            raise Refused(f"{what}error getting snapshot {source.name} from api server: not found")
+            raise UnusableSource(f"{what}error getting snapshot {source.name} from api server: not found")
         bound = (snapshot.get("status") or {}).get("boundVolumeSnapshotContentName")
         content = await _get(client, data_sources.CONTENTS, str(bound)) if bound else None
         reason = data_sources.why_no_restore(claim, snapshot, content, DRIVER)
         if reason or content is None:
-            raise Refused(f"{what}{reason}")
+            raise UnusableSource(f"{what}{reason}")
         node = meta.labels_of(content).get(data_sources.MANAGED_BY, "")
         return Origin(node, str(content["status"]["snapshotHandle"]))
     other = await _get(client, PERSISTENT_VOLUME_CLAIMS, source.name, meta.namespace_of(claim))
     if other is None:
         where = f'PVC {source.name} (namespace "{meta.namespace_of(claim)}")'
-        raise Refused(f"{what}error getting {where} from api server: not found")
+        raise UnusableSource(f"{what}error getting {where} from api server: not found")
     bound = other["spec"].get("volumeName")
     volume = await _get(client, PERSISTENT_VOLUMES, str(bound)) if bound else None
     reason = data_sources.why_no_clone(claim, other, volume, DRIVER)
     if reason or volume is None:
-        raise Refused(f"{what}{reason}")
+        raise UnusableSource(f"{what}{reason}")
     return Origin(meta.labels_of(volume).get(NODE_LABEL, ""), str(volume["spec"]["csi"]["volumeHandle"]))
 
 

@@ -126,7 +126,7 @@ def limit(folder: str, project: int, size: int) -> None:
             fcntl.ioctl(descriptor, _SET_ATTRIBUTES, _ATTRIBUTES.pack(*attributes))
 
 
-def forget(folder: str, project: int) -> None:
+def remove_limit(folder: str, project: int) -> None:
     """Removes a project's limit. ``folder`` is any directory on the file system.
 
     Raises: OSError.

@@ -40,7 +40,7 @@ class Provisioner:
         self,
         client: rest.Client,
         informers: informer.SharedInformerFactory,
-        disk: directories.Folders,
+        disk: directories.VolumeDirectories,
         copied: copies.Copies,
         recorder: events.EventRecorder,
         node: str,
@@ -125,7 +125,7 @@ class Provisioner:
         step = volumes.next_step(self._node, claim, volume, has_folder=self._disk.has(name))
         if step == "make":
             assert claim is not None
-            if reason := volumes.why_not(claim):
+            if reason := volumes.unsupported_reason(claim):
                 self._recorder.event(claim, "Warning", "ProvisioningFailed", reason)
             elif data_sources.source_of(claim):
                 self._copier.enqueue(name)
@@ -148,7 +148,7 @@ class Provisioner:
         """Provisions the volume for a PVC whose data source is on this node."""
         claim, volume = self._claim(name), self._volumes.lister.get(name)
         source = data_sources.source_of(claim) if claim else None
-        if claim is None or source is None or volume or not volumes.is_wanted(claim, self._node):
+        if claim is None or source is None or volume or not volumes.should_provision(claim, self._node):
             # The process may have exited between creating the PersistentVolume and renaming the directory.
             if volume or await self._is_known(name):
                 self._copied.finish_volume(name)
@@ -161,7 +161,7 @@ class Provisioner:
             return None
         try:
             origin = await origins.find(self._client, claim, source)
-        except origins.Refused as error:
+        except origins.UnusableSource as error:
             text = f'failed to provision volume with StorageClass "{pvc_matching.class_of(claim)}": {error}'
             self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
             return _SOURCE_SECONDS

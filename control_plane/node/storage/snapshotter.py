@@ -71,7 +71,7 @@ class Snapshotter:
     def __init__(
         self,
         client: rest.Client,
-        disk: directories.Folders,
+        disk: directories.VolumeDirectories,
         copied: copies.Copies,
         recorder: events.EventRecorder,
         node: str,

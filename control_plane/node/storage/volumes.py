@@ -49,7 +49,7 @@ def slim(node: str, claim: meta.Object) -> meta.Object:
     }
 
 
-def is_wanted(claim: meta.Object, node: str) -> bool:
+def should_provision(claim: meta.Object, node: str) -> bool:
     """Whether this node should provision the PVC's volume."""
     annotations = meta.annotations_of(claim)
     provisioner = next((annotations[key] for key in _PROVISIONERS if key in annotations), "")
@@ -64,7 +64,7 @@ def is_wanted(claim: meta.Object, node: str) -> bool:
 def next_step(node: str, claim: meta.Object | None, volume: meta.Object | None, *, has_folder: bool) -> Step:
     """Decides the next action for a volume. ``claim`` is its PVC, if that selected this node."""
     if volume is None:
-        if claim is not None and is_wanted(claim, node):
+        if claim is not None and should_provision(claim, node):
             return "make"
         # Keep the directory of a bound PVC whose PersistentVolume is not cached yet or was lost.
         is_bound = claim is not None and claim["spec"].get("volumeName")
@@ -92,7 +92,7 @@ def _is_behind(claim: meta.Object, volume: meta.Object) -> bool:
     return status.get("phase") == "Bound" and quantity.compare(pvc_matching.capacity(volume), known) > 0
 
 
-def why_not(claim: meta.Object) -> str:
+def unsupported_reason(claim: meta.Object) -> str:
     """Returns why a local directory cannot satisfy the PVC, or an empty string."""
     spec = claim["spec"]
     if (spec.get("volumeMode") or "Filesystem") != "Filesystem":

@@ -10,7 +10,7 @@ from control_plane.api.meta import Object
 from control_plane.scheduler.devices.slices import DeviceId, full_name
 
 
-class Ledger:
+class AllocatedDevices:
     """The sum of all ResourceClaim allocations, updated one claim at a time."""
 
     def __init__(self) -> None:

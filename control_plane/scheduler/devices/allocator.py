@@ -12,20 +12,20 @@ from typing import Any, Final
 
 from control_plane.api import tolerations
 from control_plane.scheduler.devices import capacity
-from control_plane.scheduler.devices.allocated_devices import Ledger
-from control_plane.scheduler.devices.device_requests import MOST, Given, Order, Wish
-from control_plane.scheduler.devices.slices import INVALID, Device, DeviceId, Part, Pool
+from control_plane.scheduler.devices.allocated_devices import AllocatedDevices
+from control_plane.scheduler.devices.device_requests import MOST, ChosenDevice, ClaimRequests, SubRequest
+from control_plane.scheduler.devices.slices import INVALID, Device, DeviceId, NodeDevices, Pool
 
 IMPOSSIBLE: Final = "cannot allocate all claims"
 _INVALID: Final = "invalid resource pools were encountered"
 TIMED_OUT: Final = "timed out trying to allocate devices"
 
 
-class Refused(Exception):
+class AllocationFailed(Exception):
     """The devices cannot be allocated on this node. The message says why."""
 
 
-class Mistaken(Refused):
+class InvalidRequest(AllocationFailed):
     """A request is invalid or cannot be evaluated yet, which fails the pod on all nodes."""
 
 
@@ -39,19 +39,21 @@ class Deadline:
     def check(self) -> None:
         """Aborts the search if the time is up.
 
-        Raises: Refused.
+        Raises: AllocationFailed.
         """
         if self._timer() > self._end:
-            raise Refused(TIMED_OUT)
+            raise AllocationFailed(TIMED_OUT)
 
 
 class Search:
     """One allocation attempt on one node. After ``run``, ``given`` holds each claim's devices."""
 
-    def __init__(self, order: Order, parts: Sequence[Part], ledger: Ledger, deadline: Deadline) -> None:
+    def __init__(
+        self, order: ClaimRequests, parts: Sequence[NodeDevices], ledger: AllocatedDevices, deadline: Deadline
+    ) -> None:
         self._order, self._parts, self._ledger, self._deadline = order, parts, ledger, deadline
         self._pools = {device.id: part.pool for part in parts for device in part.devices}
-        self.given: list[list[Given]] = [[] for _ in order.claims]
+        self.given: list[list[ChosenDevice]] = [[] for _ in order.claims]
         self._candidates: dict[int, list[Device]] = {}
         #: For each device, the claims that it is allocated to in this search.
         self._users: dict[DeviceId, list[int]] = {}
@@ -62,10 +64,12 @@ class Search:
     def run(self) -> None:
         """Finds devices for all requests.
 
-        Raises: Refused.
+        Raises: AllocationFailed.
         """
         if not self._request(0):
-            raise Refused(_INVALID if any(part.problem == INVALID for part in self._parts) else IMPOSSIBLE)
+            raise AllocationFailed(
+                _INVALID if any(part.problem == INVALID for part in self._parts) else IMPOSSIBLE
+            )
 
     def _request(self, number: int) -> bool:
         """Allocates devices for this request and all later ones."""
@@ -81,7 +85,9 @@ class Search:
                 return True
         return False
 
-    def _devices(self, number: int, wish: Wish, candidates: list[Device], start: int, count: int) -> bool:
+    def _devices(
+        self, number: int, wish: SubRequest, candidates: list[Device], start: int, count: int
+    ) -> bool:
         """Picks ``count`` more candidates from index ``start`` on, since their order does not matter."""
         if not count:
             return self._request(number + 1)
@@ -96,41 +102,41 @@ class Search:
 
     # --- candidate selection
 
-    def _suitable(self, claim: int, wish: Wish) -> list[Device]:
+    def _suitable(self, claim: int, wish: SubRequest) -> list[Device]:
         """Returns the candidate devices that match the request's selectors.
 
-        Raises: Mistaken.
+        Raises: InvalidRequest.
         """
         found = self._candidates.get(id(wish))
         if found is None:
             found = []
             for part in self._parts:
                 if not part.problem:
-                    found += [device for device in part.devices if _is_wanted(device, wish)]
+                    found += [device for device in part.devices if _matches_selectors(device, wish)]
                 elif not wish.count:
                     meta = self._order.claims[claim]["metadata"]
-                    raise Mistaken(
+                    raise InvalidRequest(
                         f"claim {meta['namespace']}/{meta['name']}, request {wish.name}: "
                         f"asks for all devices, "
                         f"but resource pool {part.pool.name} is currently {part.problem}"
                     )
             if not wish.count:
-                found = [device for device in found if capacity.taken(device, wish.capacity) is not None]
+                found = [device for device in found if capacity.consumed(device, wish.capacity) is not None]
             elif not wish.admin:
                 found = [device for device in found if device.id not in self._ledger.taken]
             self._candidates[id(wish)] = found
         return found
 
-    def _take(self, claim: int, wish: Wish, device: Device) -> bool:
+    def _take(self, claim: int, wish: SubRequest, device: Device) -> bool:
         """Allocates a device unless its use, taints, capacity, constraints or counters prevent it."""
         users = self._users.get(device.id, ())
         if claim in users if wish.admin else (users or device.id in self._ledger.taken):
             return False
-        if device.taints and _is_repelled(device, wish):
+        if device.taints and _has_untolerated_taint(device, wish):
             return False
         amounts: capacity.Amounts = {}
         if device.shared or wish.capacity:
-            possible = capacity.taken(device, wish.capacity)
+            possible = capacity.consumed(device, wish.capacity)
             if possible is None or (device.shared and not self._has_left(device, possible)):
                 return False
             amounts = possible if device.shared else {}
@@ -148,7 +154,7 @@ class Search:
             self._users.setdefault(device.id, []).append(claim)
         for key, value in self._attributes(claim, wish, device):
             self._values.setdefault(key, []).append(value)
-        self.given[claim].append(Given(wish, device, amounts, counted))
+        self.given[claim].append(ChosenDevice(wish, device, amounts, counted))
         return True
 
     def _put_back(self, claim: int) -> None:
@@ -197,7 +203,7 @@ class Search:
 
     # --- constraints
 
-    def _attributes(self, claim: int, wish: Wish, device: Device) -> list[tuple[tuple[int, int], Any]]:
+    def _attributes(self, claim: int, wish: SubRequest, device: Device) -> list[tuple[tuple[int, int], Any]]:
         """Returns the device's attribute value for each constraint that applies to the request."""
         return [
             ((claim, number), device.attributes.get(constraint.attribute))
@@ -205,7 +211,7 @@ class Search:
             if constraint.is_about(wish)
         ]
 
-    def _agrees(self, claim: int, wish: Wish, device: Device) -> bool:
+    def _agrees(self, claim: int, wish: SubRequest, device: Device) -> bool:
         for key, value in self._attributes(claim, wish, device):
             others = self._values.get(key) or ()
             distinct = self._order.constraints[claim][key[1]].distinct
@@ -214,21 +220,21 @@ class Search:
         return True
 
 
-def _is_wanted(device: Device, wish: Wish) -> bool:
+def _matches_selectors(device: Device, wish: SubRequest) -> bool:
     """Returns whether the device matches all selectors of a request.
 
-    Raises: Mistaken if a selector cannot be evaluated, because any choice could then be wrong.
+    Raises: InvalidRequest if a selector cannot be evaluated, because any choice could then be wrong.
     """
     for what, expression in wish.selectors:
         found = device.selected(expression)
         if found is False:
             return False
         if found is not True:
-            raise Mistaken(f"{what} on device {device.id}: {found}")
+            raise InvalidRequest(f"{what} on device {device.id}: {found}")
     return True
 
 
-def _is_repelled(device: Device, wish: Wish) -> bool:
+def _has_untolerated_taint(device: Device, wish: SubRequest) -> bool:
     return any(
         taint.get("effect") in ("NoSchedule", "NoExecute")
         and not tolerations.any_tolerates(wish.tolerations, taint)

@@ -16,7 +16,7 @@ from control_plane.scheduler.devices.slices import Device, full_name
 Amounts = dict[str, Fraction]
 
 
-def taken(device: Device, wanted: Mapping[str, str]) -> Amounts | None:
+def consumed(device: Device, wanted: Mapping[str, str]) -> Amounts | None:
     """Returns the consumed amounts by qualified name, or None if even an idle device is too small."""
     asked = {full_name(name, device.id.driver): quantity.parse(text) for name, text in wanted.items()}
     if len(asked) < len(wanted) or not asked.keys() <= device.capacity.keys():
@@ -30,7 +30,7 @@ def taken(device: Device, wanted: Mapping[str, str]) -> Amounts | None:
     return amounts
 
 
-def shown(device: Device, amounts: Amounts) -> dict[str, str]:
+def format_amounts(device: Device, amounts: Amounts) -> dict[str, str]:
     """Formats amounts for a ResourceClaim's status, under the names that the driver published."""
     return {
         device.capacity[name][0]: quantity.render(

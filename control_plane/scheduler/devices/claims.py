@@ -27,8 +27,14 @@ from control_plane.api.meta import (
 from control_plane.scheduler import node_matching
 from control_plane.scheduler.arguments import DynamicResourcesArgs
 from control_plane.scheduler.devices import device_requests, extended
-from control_plane.scheduler.devices.allocated_devices import Ledger
-from control_plane.scheduler.devices.allocator import IMPOSSIBLE, Deadline, Mistaken, Refused, Search
+from control_plane.scheduler.devices.allocated_devices import AllocatedDevices
+from control_plane.scheduler.devices.allocator import (
+    IMPOSSIBLE,
+    AllocationFailed,
+    Deadline,
+    InvalidRequest,
+    Search,
+)
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.pod_info import PodInfo
@@ -41,7 +47,7 @@ LEFT_OVER = "cannot schedule extended resource claim"
 _MOST_USERS = 256
 
 
-class Mistake(str):
+class FatalReason(str):
     """A filter reason that fails the whole scheduling attempt, not only the affected nodes."""
 
 
@@ -90,7 +96,7 @@ class Devices:
         self._classes, self._left_over = classes, left_over
         self._by_resource: dict[str, Object] | None = None
         self.slices = slices or Slices()
-        self.ledger = Ledger()
+        self.ledger = AllocatedDevices()
         #: UIDs of the claims whose allocation is decided but not yet written.
         self.promised: set[str] = set()
 
@@ -154,7 +160,7 @@ class Devices:
         for claim in self.claims_of(info):
             if resource_claims.allocation_of(claim) is not None:
                 away |= self._unavailable(claim, table, args)
-        orders: dict[frozenset[str], device_requests.Order | str] = {}
+        orders: dict[frozenset[str], device_requests.ClaimRequests | str] = {}
         deadline = Deadline(self._timer, args.filter_seconds)
         for row in table.index.values():
             if away[row]:
@@ -167,8 +173,8 @@ class Devices:
                 continue
             try:
                 self._search(wanted, table, row, deadline)
-            except Refused as refused:
-                reason = Mistake(refused) if isinstance(refused, Mistaken) else str(refused)
+            except AllocationFailed as refused:
+                reason = FatalReason(refused) if isinstance(refused, InvalidRequest) else str(refused)
                 if reason not in reasons:
                     reasons[reason] = np.zeros(len(table.alive), dtype=np.bool_)
                 reasons[reason][row] = True
@@ -176,25 +182,25 @@ class Devices:
 
     def _order(
         self, info: PodInfo, lacking: Mapping[str, Object]
-    ) -> tuple[device_requests.Order | str, Object | None, list[v1.ContainerExtendedResourceRequest]]:
+    ) -> tuple[device_requests.ClaimRequests | str, Object | None, list[v1.ContainerExtendedResourceRequest]]:
         """Returns the requests to allocate, plus a new claim and its mappings for ``lacking`` resources."""
         claims = self._without_devices(info)
         if not lacking:
             return device_requests.read(claims, self._class), None, []
-        requests, mappings = extended.wanted(info.pod, lacking)
+        requests, mappings = extended.requests_for(info.pod, lacking)
         made = extended.claim_for(info.pod, requests)
         return device_requests.read([*claims, made], self._class), made, mappings
 
     def _search(
-        self, wanted: device_requests.Order, table: NodeTable, row: int, deadline: Deadline
+        self, wanted: device_requests.ClaimRequests, table: NodeTable, row: int, deadline: Deadline
     ) -> Search:
         """Runs the allocator on one node.
 
-        Raises: Refused.
+        Raises: AllocationFailed.
         """
         parts = self.slices.at(table.nodes[row] or {}, table.static_version)
         if not parts and wanted.requests:
-            raise Refused(IMPOSSIBLE)
+            raise AllocationFailed(IMPOSSIBLE)
         search = Search(wanted, parts, self.ledger, deadline)
         search.run()
         return search
@@ -202,12 +208,12 @@ class Devices:
     def plan(self, info: PodInfo, table: NodeTable, row: int, args: DynamicResourcesArgs) -> DevicePlan:
         """Computes the allocations for a node that has passed the filter.
 
-        Raises: Refused if the search times out.
+        Raises: AllocationFailed if the search times out.
         """
         lacking = {name: one for name, one in self.claimed(info).items() if lacks(table, name, row)}
         wanted, new, mappings = self._order(info, lacking)
         if isinstance(wanted, str):
-            raise Refused(wanted)
+            raise AllocationFailed(wanted)
         search = self._search(wanted, table, row, Deadline(self._timer, args.filter_seconds))
         made = {
             uid_of(claim): device_requests.allocation(claim, given, table.names[row])
@@ -230,7 +236,7 @@ class Devices:
         """
         points = np.zeros(len(table.alive), dtype=np.int64)
         claims = list(self.claims_of(info)) if info.resource_claims else []
-        if not any(device_requests.has_choice(claim) for claim in claims):
+        if not any(device_requests.has_alternatives(claim) for claim in claims):
             return points
         wanted = self._order(info, {})[0]
         if isinstance(wanted, str):
@@ -242,7 +248,7 @@ class Devices:
         for row in np.flatnonzero(fits) if wanted.requests else ():
             try:
                 found = self._search(wanted, table, int(row), deadline).given
-            except Refused:
+            except AllocationFailed:
                 continue
             for claim, given in zip(wanted.claims, found, strict=True):
                 points[row] += device_requests.preference(claim, {one.wish.name for one in given})

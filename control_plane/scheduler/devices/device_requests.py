@@ -21,7 +21,7 @@ MOST: Final = 32
 _MOST_ALTERNATIVES: Final = 8
 
 
-class Wish(msgspec.Struct, eq=False):
+class SubRequest(msgspec.Struct, eq=False):
     """An exact device request, or one alternative of a request.
 
     A ``count`` of 0 means all matching devices. Each selector is a label for messages and a CEL expression.
@@ -41,7 +41,7 @@ class Request(msgspec.Struct, frozen=True):
     """A request with its alternatives. ``claim`` is the index of its ResourceClaim."""
 
     claim: int
-    alternatives: tuple[Wish, ...]
+    alternatives: tuple[SubRequest, ...]
 
 
 class Constraint(msgspec.Struct, frozen=True):
@@ -54,11 +54,11 @@ class Constraint(msgspec.Struct, frozen=True):
     attribute: str
     distinct: bool
 
-    def is_about(self, wish: Wish) -> bool:
+    def is_about(self, wish: SubRequest) -> bool:
         return not self.requests or wish.name in self.requests or wish.request in self.requests
 
 
-class Order(msgspec.Struct, frozen=True):
+class ClaimRequests(msgspec.Struct, frozen=True):
     """The parsed requests and constraints of ResourceClaims that are allocated together."""
 
     claims: tuple[Object, ...]
@@ -66,20 +66,20 @@ class Order(msgspec.Struct, frozen=True):
     constraints: tuple[tuple[Constraint, ...], ...]
 
 
-class Given(msgspec.Struct, frozen=True):
+class ChosenDevice(msgspec.Struct, frozen=True):
     """A device that was chosen for a request.
 
     ``amounts`` is the consumed capacity of a shared device. ``counted`` says whether it consumed the pool's
     counters.
     """
 
-    wish: Wish
+    wish: SubRequest
     device: Device
     amounts: capacity.Amounts
     counted: bool
 
 
-def read(claims: Sequence[Object], device_class: Callable[[str], Object | None]) -> Order | str:
+def read(claims: Sequence[Object], device_class: Callable[[str], Object | None]) -> ClaimRequests | str:
     """Parses ResourceClaims, or returns why they cannot be allocated on any node."""
     requests, constraints = [], []
     for number, claim in enumerate(claims):
@@ -92,7 +92,7 @@ def read(claims: Sequence[Object], device_class: Callable[[str], Object | None])
                 found = device_class(spec["deviceClassName"])
                 if found is None:
                     return f"request {name}: device class {spec['deviceClassName']} does not exist"
-                wishes.append(_wish(claim, request["name"], name, spec, found))
+                wishes.append(_sub_request(claim, request["name"], name, spec, found))
             requests.append(Request(number, tuple(wishes)))
             count = min(wish.count for wish in wishes)
             if count > MOST - least:
@@ -109,15 +109,15 @@ def read(claims: Sequence[Object], device_class: Callable[[str], Object | None])
                 for one in devices.get("constraints") or ()
             )
         )
-    return Order(tuple(claims), tuple(requests), tuple(constraints))
+    return ClaimRequests(tuple(claims), tuple(requests), tuple(constraints))
 
 
-def _wish(claim: Object, request: str, name: str, spec: Object, device_class: Object) -> Wish:
+def _sub_request(claim: Object, request: str, name: str, spec: Object, device_class: Object) -> SubRequest:
     asked = [
         *((f"class {name_of(device_class)}", *one) for one in _selectors(device_class["spec"])),
         *((f"claim {key_of(claim)}", *one) for one in _selectors(spec)),
     ]
-    return Wish(
+    return SubRequest(
         name=name,
         request=request,
         count=0 if spec.get("allocationMode") == "All" else int(spec.get("count") or 1),
@@ -136,7 +136,7 @@ def _selectors(spec: Object) -> list[tuple[int, str]]:
 # --- allocation results
 
 
-def allocation(claim: Object, given: Sequence[Given], node: str) -> Object:
+def allocation(claim: Object, given: Sequence[ChosenDevice], node: str) -> Object:
     """Builds the ``status.allocation`` of a ResourceClaim."""
     devices: Object = {"results": [_result(one) for one in given]}
     config = _config(claim, given)
@@ -149,7 +149,7 @@ def allocation(claim: Object, given: Sequence[Given], node: str) -> Object:
     return made
 
 
-def _result(given: Given) -> Object:
+def _result(given: ChosenDevice) -> Object:
     device, wish = given.device, given.wish
     made: Object = {
         "request": wish.name,
@@ -164,18 +164,18 @@ def _result(given: Given) -> Object:
     if device.shared:
         made["shareID"] = new_uid()
         if given.amounts:
-            made["consumedCapacity"] = capacity.shown(device, given.amounts)
+            made["consumedCapacity"] = capacity.format_amounts(device, given.amounts)
     for field in ("bindingConditions", "bindingFailureConditions"):
         if device.spec.get(field):
             made[field] = device.spec[field]
     return made
 
 
-def _config(claim: Object, given: Sequence[Given]) -> list[Object]:
+def _config(claim: Object, given: Sequence[ChosenDevice]) -> list[Object]:
     """Collects the configuration for the chosen devices: each class's once, then the claim's own."""
     spec = claim["spec"].get("devices") or {}
     chosen = {one.wish.name: one.wish for one in given}
-    classes: dict[str, list[Wish]] = {}
+    classes: dict[str, list[SubRequest]] = {}
     for wish in chosen.values():
         classes.setdefault(name_of(wish.device_class), []).append(wish)
     found: list[tuple[str, list[str], Any]] = [
@@ -198,7 +198,7 @@ def _config(claim: Object, given: Sequence[Given]) -> list[Object]:
     return made
 
 
-def has_choice(claim: Object) -> bool:
+def has_alternatives(claim: Object) -> bool:
     """Returns whether any request lists alternatives."""
     return any("firstAvailable" in one for one in (claim["spec"].get("devices") or {}).get("requests") or ())
 
@@ -213,7 +213,7 @@ def preference(claim: Object, chosen: Container[str]) -> int:
     )
 
 
-def _node_selector(given: Sequence[Given], node: str) -> v1.NodeSelector | None:
+def _node_selector(given: Sequence[ChosenDevice], node: str) -> v1.NodeSelector | None:
     """Returns the selector for the nodes that can use the devices, or None if all nodes can."""
     term: Object = {}
     for one in given:

@@ -30,23 +30,23 @@ def by_resource(classes: Iterable[Object]) -> dict[str, Object]:
     for one in sorted(classes, key=name_of, reverse=True):
         found[CLASS_PREFIX + name_of(one)] = one
         resource = one["spec"].get("extendedResourceName")
-        if resource and (resource not in found or _made(one) >= _made(found[resource])):
+        if resource and (resource not in found or _creation_time(one) >= _creation_time(found[resource])):
             found[resource] = one
     return found
 
 
-def _made(one: Object) -> str:
+def _creation_time(one: Object) -> str:
     return str(metadata(one).get("creationTimestamp") or "")
 
 
-class Wanted(NamedTuple):
+class ExtendedRequests(NamedTuple):
     """The requests of a generated claim, and their mapping to containers for the pod's status."""
 
     requests: list[Object]
     mappings: list[v1.ContainerExtendedResourceRequest]
 
 
-def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
+def requests_for(pod: v1.Pod, classes: Mapping[str, Object]) -> ExtendedRequests:
     """Builds device requests for the extended resources that are the keys of ``classes``.
 
     Init containers exit before later containers start, so they reuse those containers' devices first.
@@ -94,7 +94,7 @@ def wanted(pod: v1.Pod, classes: Mapping[str, Object]) -> Wanted:
                     "requestName": given["name"],
                 }
             )
-    return Wanted(sorted(requests, key=lambda one: str(one["name"])), mappings)
+    return ExtendedRequests(sorted(requests, key=lambda one: str(one["name"])), mappings)
 
 
 def claim_for(pod: v1.Pod, requests: list[Object]) -> Object:

@@ -89,7 +89,7 @@ class Pool(msgspec.Struct, eq=False):
     problem: str
 
 
-class Part(msgspec.Struct, frozen=True):
+class NodeDevices(msgspec.Struct, frozen=True):
     """The devices of a pool that one node can access."""
 
     pool: Pool
@@ -155,7 +155,7 @@ class Slices:
         #: Each slice's devices and pool. Node-local slices are keyed by node name.
         self._local: dict[str, list[tuple[int, Pool, tuple[Device, ...]]]] = {}
         self._wide: list[tuple[int, Pool, tuple[Device, ...]]] = []
-        self._parts: dict[str, tuple[Part, ...]] = {}
+        self._parts: dict[str, tuple[NodeDevices, ...]] = {}
 
     def changed(self, *, rules: bool = False) -> None:
         """Invalidates the cache. ``rules`` means that a DeviceTaintRule changed, not a slice."""
@@ -163,7 +163,7 @@ class Slices:
         if rules:
             self._read.clear()
 
-    def at(self, node: v1.Node, version: int) -> tuple[Part, ...]:
+    def at(self, node: v1.Node, version: int) -> tuple[NodeDevices, ...]:
         """Returns a node's devices by pool. Pools with binding conditions come last.
 
         ``version`` must change whenever node labels do.
@@ -212,7 +212,7 @@ class Slices:
                 where = self._local.setdefault(node, []) if node else self._wide
                 where.append((number, pool, devices))
 
-    def _parts_of(self, node: v1.Node) -> tuple[Part, ...]:
+    def _parts_of(self, node: v1.Node) -> tuple[NodeDevices, ...]:
         reached: dict[int, tuple[Pool, list[Device]]] = {}
         for number, pool, devices in (*self._local.get(name_of(node), ()), *self._wide):
             here = [device for device in devices if _reaches(device.place, node)]
@@ -221,7 +221,7 @@ class Slices:
         found = []
         for _, (pool, all_devices) in sorted(reached.items(), key=lambda item: item[0]):
             twice = len({device.id for device in all_devices}) < len(all_devices)
-            found.append(Part(pool, tuple(all_devices), pool.problem or (INVALID if twice else "")))
+            found.append(NodeDevices(pool, tuple(all_devices), pool.problem or (INVALID if twice else "")))
         return tuple(found)
 
 

@@ -72,10 +72,10 @@ async def claim(client: Client, machine: str, now: datetime.datetime) -> bool:
         raise
 
 
-def make(settings: Settings, now: datetime.datetime) -> str:
+def take_backup(settings: Settings, now: datetime.datetime) -> str:
     """Takes a backup and returns its location. Only this cluster's old backups are pruned.
 
-    Raises: source.NoSource, targets.NoTarget, bucket.StoreError, OSError.
+    Raises: source.SnapshotError, targets.TargetError, bucket.StoreError, OSError.
     """
     target = targets.of(settings.target, settings.store, settings.machine)
     manifest = archive.Manifest(
@@ -106,19 +106,19 @@ async def run(client: Client, settings: Settings, now: datetime.datetime) -> boo
     except (Unavailable, errors.StatusError) as error:
         log.warning("cannot ask the API server which machine should take the backup: %s", error)
     try:
-        place = await asyncio.to_thread(make, settings, now)
-    except (source.NoSource, targets.NoTarget, bucket.StoreError, OSError) as error:
+        place = await asyncio.to_thread(take_backup, settings, now)
+    except (source.SnapshotError, targets.TargetError, bucket.StoreError, OSError) as error:
         log.error("the backup failed: %s", error)
-        await _tell(client, settings, {"failed": record.show(now), "reason": str(error)})
+        await _report_status(client, settings, {"failed": record.show(now), "reason": str(error)})
         await _event(client, settings, now, str(error))
         return False
     log.info("saved %s", place)
     done = record.Record(time=record.show(now), operator=settings.machine, file=place)
-    await _tell(client, settings, msgspec.to_builtins(done))
+    await _report_status(client, settings, msgspec.to_builtins(done))
     return True
 
 
-async def _tell(client: Client, settings: Settings, data: dict[str, str]) -> None:
+async def _report_status(client: Client, settings: Settings, data: dict[str, str]) -> None:
     body: Object = {
         "apiVersion": "v1",
         "kind": "ConfigMap",

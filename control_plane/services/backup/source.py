@@ -27,7 +27,7 @@ _TIMEOUT: Final = 60.0
 _SQLITE: Final = "sqlite://"
 
 
-class NoSource(Exception):
+class SnapshotError(Exception):
     """The datastore did not provide a valid snapshot."""
 
 
@@ -43,7 +43,7 @@ class Etcd(msgspec.Struct, frozen=True, kw_only=True):
 def save(datastore: str, etcd: Etcd, target: Path) -> None:
     """Snapshots the embedded datastore at the URL ``datastore``, or etcd if that is empty.
 
-    Raises: NoSource.
+    Raises: SnapshotError.
     """
     if datastore:
         _save_sqlite(datastore.removeprefix(_SQLITE), target)
@@ -55,19 +55,19 @@ def save(datastore: str, etcd: Etcd, target: Path) -> None:
             _save_etcd(server, etcd, target)
             _verify(target)
             return
-        except (OSError, http.client.HTTPException, msgspec.DecodeError, NoSource) as error:
+        except (OSError, http.client.HTTPException, msgspec.DecodeError, SnapshotError) as error:
             problems.append(f"{server}: {error}")
-    raise NoSource("; ".join(problems))
+    raise SnapshotError("; ".join(problems))
 
 
 def _verify(file: Path) -> None:
-    """Reads every object, so that a damaged copy never replaces a good backup. Raises: NoSource."""
+    """Reads every object, so that a damaged copy never replaces a good backup. Raises: SnapshotError."""
     try:
         with entries.opened(file) as found:
             for _ in found:
                 pass
     except entries.Damaged as error:
-        raise NoSource(f"the copy is damaged: {error}") from error
+        raise SnapshotError(f"the copy is damaged: {error}") from error
 
 
 def _save_sqlite(path: str, target: Path) -> None:
@@ -78,7 +78,7 @@ def _save_sqlite(path: str, target: Path) -> None:
         ):
             source.backup(copy)
     except sqlite3.Error as error:
-        raise NoSource(f"{path}: {error}") from error
+        raise SnapshotError(f"{path}: {error}") from error
 
 
 class _Part(msgspec.Struct, frozen=True):
@@ -101,10 +101,10 @@ def _save_etcd(server: str, etcd: Etcd, target: Path) -> None:
             if answer.status == http.HTTPStatus.NOT_FOUND:
                 continue
             if answer.status != http.HTTPStatus.OK:
-                raise NoSource(f"{answer.status} {answer.reason}")
+                raise SnapshotError(f"{answer.status} {answer.reason}")
             _receive(answer, target)
             return
-    raise NoSource("it has no gateway")
+    raise SnapshotError("it has no gateway")
 
 
 def _receive(answer: http.client.HTTPResponse, target: Path) -> None:
@@ -114,9 +114,9 @@ def _receive(answer: http.client.HTTPResponse, target: Path) -> None:
         for text in answer:
             line = msgspec.json.decode(text, type=_Line)
             if line.result is None:
-                raise NoSource(f"{line.error}")
+                raise SnapshotError(f"{line.error}")
             total.update(last)
             last = base64.b64decode(line.result.blob)
             file.write(last)
     if last != total.digest():
-        raise NoSource("the snapshot was interrupted")
+        raise SnapshotError("the snapshot was interrupted")

@@ -11,7 +11,7 @@ from control_plane.lib.datastore_files import archive
 from control_plane.lib.s3 import bucket, credentials, signature
 
 
-class NoTarget(Exception):
+class TargetError(Exception):
     """The destination is invalid or cannot accept the backup."""
 
 
@@ -31,7 +31,7 @@ class Target(Protocol):
     def remove(self, name: str) -> None: ...
 
 
-class Folder:
+class DirectoryTarget:
     """Stores backups in a directory on this machine."""
 
     def __init__(self, path: Path, machine: str) -> None:
@@ -47,10 +47,10 @@ class Folder:
         (self.scratch / name).unlink(missing_ok=True)
 
 
-class Store:
+class BucketTarget:
     """Stores backups in an S3-compatible bucket."""
 
-    def __init__(self, place: bucket.Place) -> None:
+    def __init__(self, place: bucket.Location) -> None:
         self.scratch = Path(archive.scratch())
         self._bucket = bucket.Bucket(place)
 
@@ -68,14 +68,14 @@ class Store:
 def of(target: str, store: Path, machine: str) -> Target:
     """Returns the destination for a directory or URL. ``store`` is the object storage settings file.
 
-    Raises: NoTarget, OSError.
+    Raises: TargetError, OSError.
     """
     if not target.startswith(bucket.SCHEME):
-        return Folder(Path(target), machine)
+        return DirectoryTarget(Path(target), machine)
     try:
-        place = msgspec.json.decode(store.read_bytes(), type=bucket.Place)
+        place = msgspec.json.decode(store.read_bytes(), type=bucket.Location)
         if place.credentials == signature.Credentials():
             place = msgspec.structs.replace(place, credentials=credentials.of_machine())
-        return Store(msgspec.structs.replace(place, url=target))
+        return BucketTarget(msgspec.structs.replace(place, url=target))
     except (ValueError, credentials.NoCredentials) as error:
-        raise NoTarget(f"{target}: {error}") from error
+        raise TargetError(f"{target}: {error}") from error

@@ -22,8 +22,8 @@ class Decision(msgspec.Struct, frozen=True):
     """The result of an iteration. ``since`` tells the next one when each node became unneeded."""
 
     healthy: bool = True
-    growth: scale_up.Growth = scale_up.Growth()
-    shrinking: scale_down.Shrinking = scale_down.Shrinking()
+    growth: scale_up.ScaleUpPlan = scale_up.ScaleUpPlan()
+    shrinking: scale_down.ScaleDownPlan = scale_down.ScaleDownPlan()
     removed: tuple[scale_down.Unneeded, ...] = ()
 
     @property

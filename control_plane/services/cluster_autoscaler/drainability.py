@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.api import v1
 from control_plane.api.meta import annotations_of, controller_of, name_of, namespace_of
 from control_plane.services.cluster_autoscaler.messages import Options
-from control_plane.services.cluster_autoscaler.simulation import is_over
+from control_plane.services.cluster_autoscaler.simulation import is_terminal
 
 SAFE = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 SAFE_VOLUMES = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
@@ -16,18 +16,18 @@ _MIRROR = "kubernetes.io/config.mirror"
 _REPLICATED = ("ReplicationController", "Job", "ReplicaSet", "StatefulSet")
 
 
-def stays(pod: v1.Pod, options: Options) -> bool:
+def needs_no_rescheduling(pod: v1.Pod, options: Options) -> bool:
     """Whether the pod needs no new node: it is a mirror or DaemonSet pod, finished, or expendable."""
     owner = controller_of(pod)
     return (
         _MIRROR in annotations_of(pod)
-        or is_over(pod)
+        or is_terminal(pod)
         or (owner is not None and owner["kind"] == "DaemonSet")
         or int(pod["spec"].get("priority") or 0) < options.expendable_pods_priority_cutoff
     )
 
 
-def obstacle(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
+def blocking_reason(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
     """Returns why the pod blocks its node's removal, or an empty string."""
     name = f"{namespace_of(pod)}/{name_of(pod)}"
     safe = annotations_of(pod).get(SAFE)

@@ -31,7 +31,7 @@ class Unneeded(msgspec.Struct, frozen=True):
     pods: tuple[v1.Pod, ...] = ()
 
 
-class Shrinking(msgspec.Struct, frozen=True):
+class ScaleDownPlan(msgspec.Struct, frozen=True):
     """The unneeded nodes in removal order, and the reasons why other nodes are ``kept``."""
 
     unneeded: tuple[Unneeded, ...] = ()
@@ -40,7 +40,7 @@ class Shrinking(msgspec.Struct, frozen=True):
 
 def find(
     simulation: Simulation, cluster: Cluster, request: Request, before: Mapping[str, float], now: float
-) -> Shrinking:
+) -> ScaleDownPlan:
     """Finds the unneeded nodes. ``before`` says when each became unneeded, in seconds like ``now``.
 
     Each one is removed from the simulation, so that later candidates do not rely on its capacity.
@@ -60,7 +60,9 @@ def find(
     with_volumes = {labels_of(one).get(NODE_LABEL) for one in cluster.volumes.all_volumes()}
     unneeded, kept = [], {}
     for utilization, name, pool in sorted(candidates, key=lambda one: one[:2]):
-        moving = [pod for pod in pods.get(name, ()) if not drainability.stays(pod, request.options)]
+        moving = [
+            pod for pod in pods.get(name, ()) if not drainability.needs_no_rescheduling(pod, request.options)
+        ]
         why = (
             _excluded(nodes[name], utilization, request.options)
             or ("has persistent volumes on its disk" if name in with_volumes else "")
@@ -73,10 +75,10 @@ def find(
             continue
         room[pool.name] -= 1
         unneeded.append(Unneeded(name, before.get(name, now), utilization, tuple(moving)))
-    return Shrinking(tuple(unneeded), kept)
+    return ScaleDownPlan(tuple(unneeded), kept)
 
 
-def chosen(found: Shrinking, request: Request, now: float) -> tuple[Unneeded, ...]:
+def chosen(found: ScaleDownPlan, request: Request, now: float) -> tuple[Unneeded, ...]:
     """Returns the nodes to remove now: a batch of empty nodes, or else a single node."""
     options = request.options
     too_early = request.since_add is not None and request.since_add < options.scale_down_delay_after_add
@@ -119,7 +121,7 @@ def _blocked(moving: Sequence[v1.Pod], budgets: Sequence[Budget], options: Optio
     for pod in moving:
         info = parse(pod)
         covering = [budget for budget in left if budget.covers(info)]
-        if why := drainability.obstacle(pod, options, has_budget=bool(covering)):
+        if why := drainability.blocking_reason(pod, options, has_budget=bool(covering)):
             return why
         for budget in covering:
             budget.allowed -= 1

@@ -32,7 +32,7 @@ MAXIMUM = "max node group size reached"
 PAUSED = "in backoff after failed scale-up"
 
 
-class Growth(msgspec.Struct, frozen=True):
+class ScaleUpPlan(msgspec.Struct, frozen=True):
     """The target pool ``sizes``, the pods that are ``helped``, and those ``left`` pending with reasons."""
 
     sizes: dict[str, int] = {}
@@ -40,7 +40,7 @@ class Growth(msgspec.Struct, frozen=True):
     left: tuple[tuple[PodInfo, str], ...] = ()
 
 
-def waits_for_room(pod: v1.Pod, cutoff: int, now: datetime) -> bool:
+def triggers_scale_up(pod: v1.Pod, cutoff: int, now: datetime) -> bool:
     """Whether the pod is unschedulable and may trigger a scale-up. Pods awaiting preemption do not."""
     spec, status = pod["spec"], pod.get("status") or {}
     if spec.get("nodeName") or is_deleting(pod) or status.get("nominatedNodeName"):
@@ -65,14 +65,14 @@ def _delay(pod: v1.Pod) -> float:
 
 def decide(
     simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], cutoff: int, now: datetime
-) -> Growth:
+) -> ScaleUpPlan:
     """Plans a scale-up. Pods that fit on existing nodes stay in the simulation; trial nodes do not."""
-    pending = [parse(pod) for pod in cluster.pods if waits_for_room(pod, cutoff, now)]
+    pending = [parse(pod) for pod in cluster.pods if triggers_scale_up(pod, cutoff, now)]
     pending.sort(key=lambda info: (-info.priority, info.namespace, info.name))
     # Some pods fit by now, and the scheduler is about to bind them.
     left = [info for info in pending if not simulation.place(info)]
     if not left:
-        return Growth()
+        return ScaleUpPlan()
     options = {pool.name: option for pool in pools if (option := _option(pool, cluster))}
     sizes: dict[str, int] = {}
     helped: list[PodInfo] = []
@@ -93,7 +93,7 @@ def decide(
         pool = best.option.pool
         sizes[pool.name] = best.size()
         del options[pool.name]
-    return Growth(sizes, tuple(helped), tuple(_explained(simulation, cluster, pools, left)))
+    return ScaleUpPlan(sizes, tuple(helped), tuple(_explained(simulation, cluster, pools, left)))
 
 
 class Option(msgspec.Struct, frozen=True):

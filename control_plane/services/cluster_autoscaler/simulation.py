@@ -43,7 +43,7 @@ class Simulation:
             self.table.set_node(node)
         for pod in cluster.pods:
             expected = pod["spec"].get("nodeName") or (pod.get("status") or {}).get("nominatedNodeName")
-            if expected and not is_over(pod):
+            if expected and not is_terminal(pod):
                 self.table.add_pod(parse(pod), expected)
 
     def look(self, info: PodInfo) -> FilterResult:
@@ -113,5 +113,5 @@ def _with_new_disks(cluster: Cluster) -> Volumes:
     return volumes
 
 
-def is_over(pod: v1.Pod) -> bool:
+def is_terminal(pod: v1.Pod) -> bool:
     return (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")

@@ -10,7 +10,7 @@ from typing import cast
 
 from control_plane.api import v1
 from control_plane.api.meta import Object, is_condition_true, labels_of, name_of, namespace_of, uid_of
-from control_plane.controller_manager.workload import daemon_util
+from control_plane.controller_manager.workload import daemonset_plan
 from control_plane.scheduler.pod_info import PodInfo, parse
 from control_plane.services.cluster_autoscaler.messages import Machine, Pool
 
@@ -48,9 +48,9 @@ def daemons(daemon_sets: Iterable[Object], node: v1.Node) -> list[PodInfo]:
     """Returns the DaemonSet pods that would run on the node."""
     found = []
     for one in daemon_sets:
-        if not daemon_util.should_run(one, node)[0]:
+        if not daemonset_plan.should_run(one, node)[0]:
             continue
-        template = daemon_util.pod_template(one, "", name_of(node))
+        template = daemonset_plan.pod_template(one, "", name_of(node))
         identity: v1.ObjectMeta = {
             "name": f"{name_of(one)}-{name_of(node)}",
             "namespace": namespace_of(one),

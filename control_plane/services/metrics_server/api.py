@@ -66,7 +66,7 @@ DOCUMENTS: Mapping[str, Object] = {
 }
 
 
-class _Asked(msgspec.Struct, frozen=True):
+class _MetricsRequest(msgspec.Struct, frozen=True):
     """A request for metrics; an empty name asks for a list."""
 
     resource: str
@@ -74,18 +74,18 @@ class _Asked(msgspec.Struct, frozen=True):
     name: str = ""
 
 
-def _asked(path: str) -> _Asked:
+def _parse_path(path: str) -> _MetricsRequest:
     """Parses a request path. Raises: StatusError 404."""
     parts = path.removeprefix(f"{ROOT}/").split("/")
     match parts:
         case [("nodes" | "pods") as resource]:
-            return _Asked(resource)
+            return _MetricsRequest(resource)
         case ["nodes", name]:
-            return _Asked("nodes", name=name)
+            return _MetricsRequest("nodes", name=name)
         case ["namespaces", namespace, "pods"]:
-            return _Asked("pods", namespace)
+            return _MetricsRequest("pods", namespace)
         case ["namespaces", namespace, "pods", name]:
-            return _Asked("pods", namespace, name)
+            return _MetricsRequest("pods", namespace, name)
     raise generic_not_found()
 
 
@@ -123,7 +123,7 @@ class MetricsApi:
             return http.json_response(DOCUMENTS[path])
         if not path.startswith(f"{ROOT}/"):
             raise generic_not_found()
-        asked = _asked(path)
+        asked = _parse_path(path)
         verb = "get" if asked.name else "list"
         if request.method != "GET" or request.query.get("watch", [""])[0] in ("true", "1"):
             action = "watch" if request.method == "GET" else request.method.lower()
@@ -136,7 +136,7 @@ class MetricsApi:
             return http.json_response(table(items, request.query.get("includeObject", ["Metadata"])[0]))
         return http.json_response(found)
 
-    def _one(self, asked: _Asked) -> Object:
+    def _one(self, asked: _MetricsRequest) -> Object:
         lister, build = self._source(asked.resource)
         item = lister.get(asked.name, asked.namespace)
         if item is None:
@@ -147,7 +147,7 @@ class MetricsApi:
             raise not_found(asked.resource, full, GROUP)
         return found
 
-    def _list(self, asked: _Asked, query: Mapping[str, Sequence[str]]) -> Object:
+    def _list(self, asked: _MetricsRequest, query: Mapping[str, Sequence[str]]) -> Object:
         lister, build = self._source(asked.resource)
         try:
             labels = selectors.parse_labels("".join(query.get("labelSelector", ())))

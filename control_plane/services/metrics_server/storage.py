@@ -65,7 +65,7 @@ class _Series(NamedTuple):
         return Usage(last.taken, window, (last.cpu - previous.cpu) / window, last.memory)
 
 
-def _followed(point: Point, series: _Series | None, resolution: float) -> _Series:
+def _with_point(point: Point, series: _Series | None, resolution: float) -> _Series:
     """Adds a sample. A restart resets the series, and a sample that is not newer replaces the last."""
     if _FRESH <= point.taken - point.started < resolution:
         return _Series(point, Point(point.started, point.started, 0.0, point.memory))
@@ -93,7 +93,7 @@ class Storage:
     def store(self, batches: Mapping[str, Batch]) -> None:
         """Stores one scrape, by node, and drops the nodes and pods that it does not include."""
         self._nodes = {
-            name: _followed(batch.node, self._nodes.get(name), self._resolution)
+            name: _with_point(batch.node, self._nodes.get(name), self._resolution)
             for name, batch in batches.items()
         }
         pods: dict[ObjectKey, dict[str, _Series]] = {}
@@ -101,7 +101,7 @@ class Storage:
             for key, containers in batch.pods.items():
                 known = self._pods.get(key, {})
                 pods[key] = {
-                    name: _followed(point, known.get(name), self._resolution)
+                    name: _with_point(point, known.get(name), self._resolution)
                     for name, point in containers.items()
                 }
         self._pods = pods

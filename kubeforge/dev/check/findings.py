@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from control_plane.api.errors import StatusError
 from kubeforge.dev.check.documents import Manifest
 from kubeforge.dev.check.model import Finding, Severity
-from kubeforge.dev.check.server import Answer, is_custom_group
+from kubeforge.dev.check.server import ServerResponse, is_custom_group
 
 _STRICT = "strict decoding error: "
 _UNKNOWN_FIELD = re.compile(r'unknown field "([^"]+)"')
@@ -21,7 +21,7 @@ _UNMARSHAL = re.compile(r"cannot unmarshal (\S+) into Go (?:struct field \w+\.(\
 _POD_SECURITY = "would violate PodSecurity"
 
 
-def of(manifest: Manifest, answer: Answer) -> Iterator[Finding]:
+def of(manifest: Manifest, answer: ServerResponse) -> Iterator[Finding]:
     """Yield the findings for one object."""
 
     def found(rule: str, message: str, field: str = "", severity: Severity = "error") -> Finding:
@@ -54,11 +54,11 @@ def of(manifest: Manifest, answer: Answer) -> Iterator[Finding]:
         else:
             yield found("warning", warning, severity="warning")
     if answer.error is not None:
-        for rule, field, message in _told(answer.error):
+        for rule, field, message in _causes(answer.error):
             yield found(rule, message, field)
 
 
-def _told(error: StatusError) -> Iterator[tuple[str, str, str]]:
+def _causes(error: StatusError) -> Iterator[tuple[str, str, str]]:
     """Yield the rule, field and message of each cause of an error."""
     causes = error.details.get("causes") or ()
     if error.code == 422 and causes:

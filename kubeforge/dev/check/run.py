@@ -24,13 +24,13 @@ def check(paths: Sequence[Path]) -> Report:
     Raises: errors.DevError: a path is not there, holds no manifest, or the server does not start.
     """
     began = time.monotonic()
-    sources.expect(paths)
+    sources.require_paths(paths)
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
         starting = pool.submit(launch.start, launch.Options(nodes=0))
         stack.callback(_stop, starting)
         manifests, found = _read(paths)
         kubeconfig = starting.result().kubeconfig
-        answers = asyncio.run(server.ask(kubeconfig, manifests)) if manifests else []
+        answers = asyncio.run(server.submit(kubeconfig, manifests)) if manifests else []
     for manifest, answer in zip(manifests, answers, strict=True):
         found += findings.of(manifest, answer)
     found += ingresses.findings(

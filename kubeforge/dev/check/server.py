@@ -47,7 +47,7 @@ _SIMULATED = (
 _ENFORCE, _WARN = "pod-security.kubernetes.io/enforce", "pod-security.kubernetes.io/warn"
 
 
-class Answer(msgspec.Struct, frozen=True, kw_only=True):
+class ServerResponse(msgspec.Struct, frozen=True, kw_only=True):
     """The server's response to one object.
 
     `unknown` means that the kind is not served, and `others` lists group versions that have a kind of that
@@ -66,7 +66,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
 Kinds = dict[tuple[str, str], GroupVersionResource]
 
 
-async def ask(kubeconfig: Path, manifests: Sequence[Manifest]) -> list[Answer]:
+async def submit(kubeconfig: Path, manifests: Sequence[Manifest]) -> list[ServerResponse]:
     """Submit the manifests and return the responses. Raises: errors.DevError if the server stops."""
     server = _Server(config.load_kubeconfig(str(kubeconfig)))
     try:
@@ -90,8 +90,8 @@ class _Server:
     def close(self) -> None:
         self._pool.close()
 
-    async def check(self, manifests: Sequence[Manifest]) -> list[Answer]:
-        answers: dict[int, Answer] = {}
+    async def check(self, manifests: Sequence[Manifest]) -> list[ServerResponse]:
+        answers: dict[int, ServerResponse] = {}
         for path in _SIMULATED:
             await self._request("DELETE", path)
         await self._discover()
@@ -154,12 +154,12 @@ class _Server:
         for name in sorted(names):
             status, _, body = await self._request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
             if status == 422:
-                self._unfit[name] = _of_namespace(rest.error_of(status, body))
+                self._unfit[name] = _namespace_error(rest.error_of(status, body))
                 continue
             account = {"metadata": {"name": "default"}}
             await self._request("POST", f"/api/v1/namespaces/{name}/serviceaccounts", account)
 
-    async def _send(self, manifest: Manifest, *, real: bool) -> Answer:
+    async def _send(self, manifest: Manifest, *, real: bool) -> ServerResponse:
         obj = manifest.object
         resource = self._kinds.get((str(obj["apiVersion"]), manifest.kind))
         if resource is None:
@@ -168,16 +168,16 @@ class _Server:
             obj = self._told_of_pods(obj)
         namespace = (manifest.namespace or "default") if resource.namespaced else ""
         if namespace in self._unfit:
-            return Answer(error=self._unfit[namespace])
+            return ServerResponse(error=self._unfit[namespace])
         params = {"fieldManager": _AGENT, "fieldValidation": "Strict", **({} if real else {"dryRun": "All"})}
         status, warnings, body = await self._request("POST", resource.path(namespace), obj, params)
         if status == 409 and manifest.name:
             path = resource.path(namespace, manifest.name)
             status, warnings, body = await self._request("PATCH", path, obj, params)
         error = rest.error_of(status, body) if status >= 300 else None
-        return Answer(warnings=warnings, error=error, enforced=namespace in self._enforced)
+        return ServerResponse(warnings=warnings, error=error, enforced=namespace in self._enforced)
 
-    def _unknown(self, api_version: str, kind: str) -> Answer:
+    def _unknown(self, api_version: str, kind: str) -> ServerResponse:
         """Suggests served kinds. A custom group's kind is unrelated to others of the same name."""
         group = api_version.rpartition("/")[0].lower()
         is_custom = is_custom_group(api_version)
@@ -186,7 +186,7 @@ class _Server:
         # A custom group often has similar kinds, whose CRDs may not all be among the files.
         close = difflib.get_close_matches(kind[:100].lower(), names, n=1, cutoff=1.0 if is_custom else 0.8)
         others = tuple(one.api_version for one in related if one.kind == kind)
-        return Answer(unknown=True, others=others, similar=names[close[0]] if close else "")
+        return ServerResponse(unknown=True, others=others, similar=names[close[0]] if close else "")
 
     def _told_of_pods(self, namespace: Object) -> Object:
         """Add a Pod Security `warn` label to a namespace, because `enforce` ignores pod templates."""
@@ -233,7 +233,7 @@ def _parameters(manifests: Iterable[Manifest]) -> Iterable[str]:
             yield str(spec["paramKind"].get("kind"))
 
 
-def _of_namespace(error: StatusError) -> StatusError:
+def _namespace_error(error: StatusError) -> StatusError:
     """Rewrite an invalid namespace's error as an error in an object's `metadata.namespace`."""
     causes = [{**cause, "field": "metadata.namespace"} for cause in error.details.get("causes") or ()]
     return StatusError(error.code, error.reason, error.message, {**error.details, "causes": causes})

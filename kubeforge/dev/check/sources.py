@@ -42,7 +42,7 @@ class Text(msgspec.Struct, frozen=True, kw_only=True):
     chart: str = ""
 
 
-def expect(paths: Sequence[Path]) -> None:
+def require_paths(paths: Sequence[Path]) -> None:
     """Raise errors.DevError if a path does not exist.
 
     Raises: errors.DevError for a path that is not there.
@@ -79,7 +79,7 @@ def _folder(path: Path) -> Iterator[Text | Finding]:
     try:
         names = sorted(os.listdir(path))
     except OSError as error:
-        yield _fault(path, f"cannot be read: {error.strerror}")
+        yield _error_finding(path, f"cannot be read: {error.strerror}")
         return
     if _CHART in names:
         if _LIBRARY.search((path / _CHART).read_bytes()):  # a library chart cannot be rendered alone
@@ -106,24 +106,24 @@ def _file(path: Path, *, named: bool = False) -> Text | Finding:
     try:
         return Text(path=str(path), data=path.read_bytes(), named=named)
     except OSError as error:
-        return _fault(path, f"cannot be read: {error.strerror}")
+        return _error_finding(path, f"cannot be read: {error.strerror}")
 
 
 def _rendered(program: str, arguments: list[str], path: Path, *, chart: str = "") -> Text | Finding:
     if shutil.which(program) is None:
-        return _fault(path, f"cannot be rendered: {program} is not on the PATH")
+        return _error_finding(path, f"cannot be rendered: {program} is not on the PATH")
     try:
         done = subprocess.run(
             [program, *arguments], capture_output=True, stdin=subprocess.DEVNULL, timeout=_SECONDS
         )
     except subprocess.TimeoutExpired:
-        return _fault(path, f"{program} took longer than {_SECONDS} seconds")
+        return _error_finding(path, f"{program} took longer than {_SECONDS} seconds")
     if done.returncode:
         lines = done.stderr.decode(errors="replace").split("\n")
         told = " ".join(line.strip() for line in lines if line.strip() and not line.startswith("Use --debug"))
-        return _fault(path, f"{program}: {told.removeprefix('Error: ').removeprefix('error: ')}")
+        return _error_finding(path, f"{program}: {told.removeprefix('Error: ').removeprefix('error: ')}")
     return Text(path=str(path), data=done.stdout, rendered=True, chart=chart)
 
 
-def _fault(path: Path, message: str) -> Finding:
+def _error_finding(path: Path, message: str) -> Finding:
     return Finding(path=str(path), line=1, rule="source", message=message)

@@ -18,7 +18,7 @@ from kubeforge import resources
 from kubeforge.inventory import model
 from kubeforge.operations.adoption import objects
 from kubeforge.stages.builtin_objects import manifests
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 
 LABEL = "kubeforge.io/adopted"
 _NEEDED = ("kubeforge-machines", "kubeforge:machines", "kubeforge:kubelet-api-admin")
@@ -50,7 +50,7 @@ async def _set_proxy(api: rest.Client, strategy: Any, affinity: Any) -> None:
 
 async def begin(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
     for one in _needed(inventory):
-        await addons.apply_object(api, one)
+        await builtin_objects.apply_object(api, one)
     if proxy:
         affinity = copy.deepcopy(proxy["affinity"] or {})
         required = affinity.setdefault("nodeAffinity", {}).setdefault(
@@ -63,13 +63,13 @@ async def begin(api: rest.Client, inventory: model.Inventory, proxy: dict[str, A
 
 async def label(api: rest.Client, names: Sequence[str], value: str | None) -> None:
     """Set the label on nodes, or remove it with None."""
-    await addons.wait_ready(api, addons.API_DEADLINE)
+    await builtin_objects.wait_ready(api, builtin_objects.API_DEADLINE)
     for name in names:
         await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
 
 
 async def undo(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
-    await addons.wait_ready(api, addons.API_DEADLINE)
+    await builtin_objects.wait_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
         await _set_proxy(api, **proxy)
     for one in _needed(inventory):

@@ -74,7 +74,7 @@ def inspect(
 
 def read_facts(inventory: model.Inventory, known_hosts: Path, progress: Progress) -> dict[str, facts.Facts]:
     """Return the facts of all machines. Raises: errors.MachineError if one is unreachable."""
-    found, unreachable = preflight.ask_all(inventory, known_hosts, progress)
+    found, unreachable = preflight.gather_all_facts(inventory, known_hosts, progress)
     if unreachable:
         raise errors.MachineError(list(map(str, unreachable)), hint=unreachable[0].hint)
     return found

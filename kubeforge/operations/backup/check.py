@@ -17,7 +17,7 @@ _LEASES = "/registry/leases/"
 def describe(found: contents.Contents) -> Iterator[str]:
     """Yield a human-readable summary.
 
-    Raises: contents.NoBackup or errors.StateError if the backup's keys do not decrypt its Secrets.
+    Raises: contents.InvalidBackup or errors.StateError if the backup's keys do not decrypt its Secrets.
     """
     try:
         manifest = found.backup.manifest or _manifest(found)
@@ -58,7 +58,7 @@ def _secrets(found: contents.Contents, sealed: int) -> str:
     keys = found.keys()
     closed = sum(keys.open(key, value) is None for key, value in found.found)
     if closed:
-        raise contents.NoBackup(
+        raise contents.InvalidBackup(
             f"{closed} of {sealed} encrypted objects cannot be decrypted with the backup's keys"
         )
     return f"{sealed} objects are encrypted, and can be decrypted with the keys in the backup"

@@ -33,10 +33,10 @@ class Contents(msgspec.Struct, frozen=True):
         """
         if not self.backup.keys:
             return NO_KEYS
-        return keys.Keys(encryption.unseal(self.backup.keys, encryption.passphrase()).decode())
+        return keys.Keys(encryption.decrypt(self.backup.keys, encryption.passphrase()).decode())
 
 
-class NoBackup(errors.ConvergeError):
+class InvalidBackup(errors.ConvergeError):
     """The file cannot be restored; nothing was touched."""
 
 
@@ -44,7 +44,7 @@ class NoBackup(errors.ConvergeError):
 def opened(file: Path, name: str = "") -> Iterator[Contents]:
     """Open a backup. `name` is its name in messages.
 
-    Raises: NoBackup.
+    Raises: InvalidBackup.
     """
     name = name or str(file)
     try:
@@ -53,26 +53,28 @@ def opened(file: Path, name: str = "") -> Iterator[Contents]:
                 backup = stack.enter_context(archive.opened(file))
                 found = stack.enter_context(entries.opened(backup.data))
             except OSError as error:
-                raise NoBackup(
+                raise InvalidBackup(
                     f"{name} cannot be read: {error.strerror}",
                     hint=f"it is unpacked in {archive.scratch()}; set TMPDIR to use another directory",
                 ) from error
             yield Contents(name, backup, found)
     except entries.Damaged as error:  # entries are read lazily, so damage can appear later
-        raise NoBackup(f"{name} is not an intact backup: {error}", hint="use another backup") from error
+        raise InvalidBackup(f"{name} is not an intact backup: {error}", hint="use another backup") from error
 
 
 def verify(file: Path, name: str) -> None:
     """Check a backup's checksums and read every object in it.
 
-    Raises: NoBackup.
+    Raises: InvalidBackup.
     """
     with opened(file, name) as backup:
         if not sum(1 for _ in backup.found):
-            raise NoBackup(f"{name} contains no objects", hint="check the datastore with: kubeforge status")
+            raise InvalidBackup(
+                f"{name} contains no objects", hint="check the datastore with: kubeforge status"
+            )
 
 
-def fit(
+def adapt(
     contents: Contents,
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -80,17 +82,17 @@ def fit(
     given: keys.Keys | None = None,
     without_unreadable: bool = False,
     live: Mapping[str, Object] | None = None,
-) -> foreign_backup.Adoption:
+) -> foreign_backup.Adaptation:
     """Return the changes that the backup's data needs for the cluster of `inventory`.
 
     `given` has the old cluster's keys, and `live` this cluster's Nodes by name.
 
-    Raises: NoBackup, errors.StateError.
+    Raises: InvalidBackup, errors.StateError.
     """
     settings = inventory.settings
     store = entries.kind(contents.backup.data)
     if store != settings.datastore:
-        raise NoBackup(
+        raise InvalidBackup(
             (f"{contents.file} is a backup of {store}, but this cluster's datastore is {settings.datastore}"),
             hint=f"restore it into a cluster with `datastore: {store}`",
         )
@@ -104,13 +106,13 @@ def fit(
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
     try:
-        found = foreign_backup.adopt(contents.found, here, given or NO_KEYS)
+        found = foreign_backup.adapt(contents.found, here, given or NO_KEYS)
         if found.unreadable and not given and contents.backup.keys:
-            found = foreign_backup.adopt(contents.found, here, contents.keys())
+            found = foreign_backup.adapt(contents.found, here, contents.keys())
     except entries.Damaged as error:
-        raise NoBackup(f"{contents.file} is not a backup of a cluster: {error}") from error
+        raise InvalidBackup(f"{contents.file} is not a backup of a cluster: {error}") from error
     if found.problems:
-        raise NoBackup(
+        raise InvalidBackup(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(found.problems)}",
             hint="create the new cluster with the old one's `service_cidr`",
         )
@@ -120,7 +122,7 @@ def fit(
     if without_unreadable:
         left_out: dict[str, bytes | None] = dict.fromkeys(found.unreadable)
         return msgspec.structs.replace(found, changes={**found.changes, **left_out})
-    raise NoBackup(
+    raise InvalidBackup(
         (
             f"{len(found.unreadable)} encrypted objects in {contents.file} cannot be read, because the "
             "backup lacks their keys"

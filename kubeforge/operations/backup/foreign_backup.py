@@ -58,7 +58,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
 
 
-class Adoption(msgspec.Struct, frozen=True, kw_only=True):
+class Adaptation(msgspec.Struct, frozen=True, kw_only=True):
     """The result of adapting a backup.
 
     `changes` maps keys to new values, or to None for deletion. `unreadable` lists entries that no key
@@ -76,20 +76,20 @@ def certificates(text: str) -> tuple[str, ...]:
     return tuple(_CERTIFICATE.findall(text))
 
 
-def authority(found: entries.Entries) -> tuple[str, ...]:
+def ca_certificates(found: entries.Entries) -> tuple[str, ...]:
     """Return the CA certificates of the backup's cluster."""
     path = f"/registry/configmaps/kube-system/{_ROOT_CA}"
     value = next((value for key, value in found if key == path), None)
     return certificates(entries.decode(value)["data"]["ca.crt"]) if value else ()
 
 
-def adopt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adoption:
+def adapt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adaptation:
     """Return what has to be changed in the data of a backup; `old` are the keys that came with it.
 
     Raises: entries.Damaged.
     """
-    before = authority(found)
-    work = _Adopting(here, before)
+    before = ca_certificates(found)
+    work = _Adapter(here, before)
     changes: dict[str, bytes | None] = {}
     unreadable = []
     for key, value in found:
@@ -114,7 +114,7 @@ def adopt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adoption:
         work.notes.append(
             f"omitted with their pods, because they are not in the inventory: {', '.join(work.gone)}"
         )
-    return Adoption(
+    return Adaptation(
         notes=tuple(work.notes),
         changes=changes,
         unreadable=tuple(unreadable),
@@ -134,7 +134,7 @@ def _problems(found: entries.Entries, here: Cluster) -> Iterable[str]:
         )
 
 
-class _Adopting:
+class _Adapter:
     def __init__(self, here: Cluster, before: tuple[str, ...]) -> None:
         self._here = here
         self._before = before

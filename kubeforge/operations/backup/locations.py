@@ -72,10 +72,10 @@ def fetch(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[
 
 
 def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
-    """Return all scheduled backups, oldest first and named as `found` expects, and any errors."""
+    """Return all scheduled backups, oldest first and named as `local_copy` expects, and any errors."""
     settings, name = inventory.settings.backup, inventory.settings.name
     if store := _store(settings):
-        with _told():
+        with _storage_errors():
             return [store.url(one) for one in record.own(name, store.names())], []
     there, problems = _on_machines(inventory, state)
     paths = {
@@ -87,10 +87,10 @@ def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[lis
 
 
 @contextlib.contextmanager
-def found(name: str, inventory: model.Inventory, state: states.ClusterState) -> Iterator[Path]:
+def local_copy(name: str, inventory: model.Inventory, state: states.ClusterState) -> Iterator[Path]:
     """Yield a backup as a local file, downloading it from object storage or `MACHINE:/path`.
 
-    Raises: errors.ConfigError, contents.NoBackup.
+    Raises: errors.ConfigError, contents.InvalidBackup.
     """
     here = folder(inventory)
     for path in (Path(name), *([here / name] if here else [])):
@@ -103,7 +103,7 @@ def found(name: str, inventory: model.Inventory, state: states.ClusterState) -> 
         machine, _, path_there = name.partition(":")
         store = _store(settings)
         if store and "/" not in (short := name.removeprefix(store.url(""))):
-            with _told():
+            with _storage_errors():
                 store.get(short, target)
         elif path_there.startswith("/") and inventory.machine(machine):
             _download(inventory, state, machine, path_there, target)
@@ -131,15 +131,15 @@ def _store(settings: backups.BackupSettings) -> bucket.Bucket | None:
 
 
 @contextlib.contextmanager
-def _told() -> Iterator[None]:
-    """Convert object storage errors to contents.NoBackup.
+def _storage_errors() -> Iterator[None]:
+    """Convert object storage errors to contents.InvalidBackup.
 
-    Raises: contents.NoBackup for what the store refuses.
+    Raises: contents.InvalidBackup for what the store refuses.
     """
     try:
         yield
     except bucket.StoreError as error:
-        raise contents.NoBackup(
+        raise contents.InvalidBackup(
             str(error), hint="see backup.target and backup.s3 in the inventory"
         ) from error
 
@@ -151,7 +151,7 @@ def _on_machines(
     there: dict[str, list[str]] = {}
     problems = []
     place = shlex.quote(inventory.settings.backup.on_machines)
-    for machine in provisioning.reached(inventory, state).control_plane:
+    for machine in provisioning.with_connections(inventory, state).control_plane:
         command, password = connection.as_root(
             machine, f"sh -c {shlex.quote(f'ls {place} 2>/dev/null || true')}"
         )
@@ -176,9 +176,9 @@ def _download(
 ) -> None:
     """Copy a machine's file, readable only by its owner. It gets its name once it is complete and verified.
 
-    Raises: contents.NoBackup.
+    Raises: contents.InvalidBackup.
     """
-    machine = provisioning.reached(inventory, state).machine(name)
+    machine = provisioning.with_connections(inventory, state).machine(name)
     assert machine is not None
     command, password = connection.as_root(machine, f"cat -- {shlex.quote(path)}")
     with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.parent) as folder:
@@ -190,14 +190,14 @@ def _download(
                 shutil.copyfileobj(running.stdout, out, 1 << 20)
                 code, said = running.finish()
         except ssh.Unreachable as error:
-            raise contents.NoBackup(str(error), hint=error.hint) from error
+            raise contents.InvalidBackup(str(error), hint=error.hint) from error
         except (OSError, EOFError, paramiko.SSHException) as error:
-            raise contents.NoBackup(
+            raise contents.InvalidBackup(
                 f"{name}: {path} could not be downloaded: {str(error) or type(error).__name__}",
                 hint="try again",
             ) from error
         if code:
-            raise contents.NoBackup(
+            raise contents.InvalidBackup(
                 f"{name}: {said.strip() or f'exit code {code}'}", hint="see: kubeforge backup --list"
             )
         part.chmod(0o600)

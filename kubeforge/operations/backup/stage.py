@@ -32,7 +32,7 @@ PLACES = {
 """The location and owner of each datastore's data on a machine."""
 
 
-def holders(inventory: model.Inventory) -> tuple[model.Machine, ...]:
+def datastore_machines(inventory: model.Inventory) -> tuple[model.Machine, ...]:
     """Return the machines that hold the cluster's data."""
     return inventory.etcd if inventory.settings.datastore == "etcd" else inventory.control_plane
 
@@ -53,7 +53,7 @@ def save(inventory: model.Inventory, state: states.ClusterState, file: Path, pro
     problem: errors.ConvergeError | None = None
     with tempfile.TemporaryDirectory(prefix=f".{file.name}.", dir=file.absolute().parent) as folder:
         data, made = Path(folder, "data"), Path(folder, "backup.tar")
-        for machine in holders(inventory):
+        for machine in datastore_machines(inventory):
             arguments = _arguments(inventory, kubeforge_data_file=str(data), kubeforge_holder=machine.name)
             try:
                 converge.play(
@@ -75,12 +75,12 @@ def _pack(
 ) -> None:
     """Write the backup archive and verify it.
 
-    Raises: contents.NoBackup when `data` cannot be restored.
+    Raises: contents.InvalidBackup when `data` cannot be restored.
     """
     try:
         archive.write(target, manifest(inventory, datetime.datetime.now(datetime.UTC)), data, _keys(state))
     except entries.Damaged as error:
-        raise contents.NoBackup(f"{name} is damaged: {error}", hint="run the command again") from error
+        raise contents.InvalidBackup(f"{name} is damaged: {error}", hint="run the command again") from error
     contents.verify(target, name)
 
 
@@ -100,7 +100,7 @@ def _keys(state: states.ClusterState) -> bytes:
     passphrase = encryption.passphrase()
     if not passphrase or not state.encryption.exists():
         return b""
-    return encryption.seal(state.encryption.read_bytes(), passphrase)
+    return encryption.encrypt(state.encryption.read_bytes(), passphrase)
 
 
 def restore(
@@ -114,7 +114,7 @@ def restore(
 
     Raises: errors.ConvergeError; run again, it starts over.
     """
-    names = [machine.name for machine in holders(inventory)]
+    names = [machine.name for machine in datastore_machines(inventory)]
     with tempfile.TemporaryDirectory(prefix="restore.", dir=state.root) as folder:
         changed = Path(folder, "changes")
         states.write_atomic(changed, msgspec.json.encode(changes))

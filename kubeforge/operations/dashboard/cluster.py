@@ -24,7 +24,7 @@ from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
 from kubeforge.operations.dashboard import alerts, pending, rows
 from kubeforge.operations.membership import changes
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -73,7 +73,7 @@ class Cluster:
         """Runs until cancelled."""
         filters = pending.Reasons(self._state.super_kubeconfig)
         try:
-            async with addons.client(self._state) as api:
+            async with builtin_objects.client(self._state) as api:
                 informers = SharedInformerFactory(api)
                 for name, resource in (("nodes", NODES), ("pods", PODS), ("events", EVENTS)):
                     informer = informers.informer(resource)
@@ -118,7 +118,7 @@ class Cluster:
             ]
             self._backup = {"known": True} | (msgspec.to_builtins(last) if last else {})
         except rest.Unavailable as error:
-            problem = f"The API is unavailable: {addons.reason(error)}"
+            problem = f"The API is unavailable: {builtin_objects.reason(error)}"
         except api_errors.StatusError as error:
             problem = f"The API returns an error: {error.message}"
         if problem != self._problem:
@@ -149,7 +149,7 @@ class Cluster:
         """Ask all machines over SSH, as `kubeforge status` does."""
         loop = asyncio.get_running_loop()
         try:
-            reached = provisioning.reached(self._inventory, self._state)
+            reached = provisioning.with_connections(self._inventory, self._state)
         except errors.KubeforgeError:
             return
         with futures.ThreadPoolExecutor(max_workers=min(16, len(reached.machines))) as pool:
@@ -263,7 +263,7 @@ class Cluster:
 
 
 @contextlib.asynccontextmanager
-async def kept(cluster: Cluster) -> AsyncIterator[asyncio.Task[None]]:
+async def updating(cluster: Cluster) -> AsyncIterator[asyncio.Task[None]]:
     """Keep `cluster` up to date during the block, and yield the task that does so."""
     task = asyncio.create_task(cluster.run())
     try:

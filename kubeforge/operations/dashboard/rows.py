@@ -71,7 +71,7 @@ def requests(pod: Object) -> tuple[float, float]:
     return cpu, memory
 
 
-def _word(pod: Object) -> tuple[str, str]:
+def _pod_status(pod: Object) -> tuple[str, str]:
     """Return a pod's one-word status and the runtime's message."""
     status = pod.get("status") or {}
     if "deletionTimestamp" in pod["metadata"]:
@@ -97,7 +97,7 @@ def _word(pod: Object) -> tuple[str, str]:
 
 def pod(found: Object, usage: tuple[float, float] | None, now: float) -> Row:
     metadata, status = found["metadata"], found.get("status") or {}
-    word, why = _word(found)
+    word, why = _pod_status(found)
     statuses = status.get("containerStatuses") or ()
     ready = sum(bool(one.get("ready")) for one in statuses)
     count = len(found["spec"].get("containers") or ())

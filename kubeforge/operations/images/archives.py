@@ -136,7 +136,7 @@ class Archive:
         layers = []
         for name, digest in zip(image["Layers"], json.loads(data)["rootfs"]["diff_ids"], strict=True):
             place, kind = files[name], _LAYER
-            if packed := _packing(os.pread(self._handle, 8, place[0])):
+            if packed := _compression(os.pread(self._handle, 8, place[0])):
                 digest, kind = self._hash(place), f"{_LAYER}+{packed}"
             self._places[digest] = place
             layers.append({"mediaType": kind, "digest": digest, "size": place[1]})
@@ -203,7 +203,7 @@ def opened(path: Path, name: str = "") -> Iterator[Archive]:
         )
     with contextlib.ExitStack() as stack:
         try:
-            plain = stack.enter_context(_unpacked(path))
+            plain = stack.enter_context(_decompressed(path))
             handle = os.open(plain, os.O_RDONLY)
             stack.callback(os.close, handle)
             archive = Archive(path, handle)
@@ -243,15 +243,15 @@ def _files(file: BinaryIO) -> Iterator[tuple[str, tuple[int, int]]]:
     yield from ((name, places[target]) for name, target in links.items() if target in places)
 
 
-def _packing(head: bytes) -> str:
+def _compression(head: bytes) -> str:
     return next((name for mark, name in _PACKED.items() if head.startswith(mark)), "")
 
 
 @contextlib.contextmanager
-def _unpacked(path: Path) -> Iterator[Path]:
+def _decompressed(path: Path) -> Iterator[Path]:
     """Yield the archive's path, decompressing it to a temporary file if necessary."""
     with path.open("rb") as file:
-        program = _packing(file.read(8))
+        program = _compression(file.read(8))
     if not program:
         yield path
         return

@@ -30,7 +30,7 @@ class Total(msgspec.Struct, frozen=True, kw_only=True):
 
 def rows(looked: Mapping[str, nodes.Contents]) -> tuple[Row, ...]:
     """Return the rows, omitting digest references to images that also have a tag."""
-    found: dict[str, dict[str, nodes.Held]] = {}
+    found: dict[str, dict[str, nodes.NodeImage]] = {}
     for machine, contents in looked.items():
         tagged = {held.digest for name, held in contents.images.items() if "@" not in name}
         for name, held in contents.images.items():

@@ -33,7 +33,7 @@ for what in 'images list' 'content list --quiet' 'containers list'; do echo '{_C
 """
 
 
-class Held(msgspec.Struct, frozen=True, kw_only=True):
+class NodeImage(msgspec.Struct, frozen=True, kw_only=True):
     """An image on a node, by one of its names; `config` is the ID that the runtime gives it."""
 
     digest: str
@@ -50,7 +50,7 @@ class Contents(msgspec.Struct, frozen=True, kw_only=True):
 
     architecture: str
     pins: bool
-    images: Mapping[str, Held]
+    images: Mapping[str, NodeImage]
     blobs: frozenset[str]
     used: tuple[str, ...]
 
@@ -65,7 +65,7 @@ def parse(text: str) -> Contents:
     rows = [row for line in images.splitlines()[1:] if len(row := line.split()) > 4]
     configs = {row[2]: row[0] for row in rows if row[0].startswith("sha256:")}
     found = {
-        row[0]: Held(
+        row[0]: NodeImage(
             digest=row[2],
             size=_size(row[3], row[4]),
             config=configs.get(row[2], ""),
@@ -87,7 +87,7 @@ def _size(number: str, unit: str) -> int:
     return int(float(number) * _UNITS[unit]) if unit in _UNITS and re.fullmatch(r"[\d.]+", number) else 0
 
 
-def look(client: paramiko.SSHClient, machine: model.Machine) -> Contents:
+def read_contents(client: paramiko.SSHClient, machine: model.Machine) -> Contents:
     """Return the contents of a node's containerd.
 
     Raises: ssh.Unreachable.

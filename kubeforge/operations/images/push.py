@@ -20,7 +20,7 @@ AT_ONCE = 8
 Source = tuple[archives.Archive, archives.Image]
 
 
-class Sent(msgspec.Struct, frozen=True, kw_only=True):
+class PushResult(msgspec.Struct, frozen=True, kw_only=True):
     """The image names and bytes sent to a node. `ignores_pins` means its containerd is too old to pin."""
 
     machine: str
@@ -29,7 +29,7 @@ class Sent(msgspec.Struct, frozen=True, kw_only=True):
     ignores_pins: bool = False
 
 
-class Parcel(msgspec.Struct, frozen=True, kw_only=True):
+class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """The upload for one node: an index, and each blob with its source archive."""
 
     names: tuple[str, ...] = ()
@@ -41,7 +41,7 @@ class Parcel(msgspec.Struct, frozen=True, kw_only=True):
         return sum(blob.size for blob in self.blobs)
 
 
-def unfit(sources: Sequence[Source], architectures: Mapping[str, str]) -> Iterator[str]:
+def architecture_problems(sources: Sequence[Source], architectures: Mapping[str, str]) -> Iterator[str]:
     """Yield an error for each image that lacks the architecture of some machines."""
     offered: dict[str, set[str]] = {}
     for _, image in sources:
@@ -58,7 +58,7 @@ def _several(machines: Sequence[str]) -> str:
     return f"{shown} {'is' if len(machines) == 1 else 'are'}"
 
 
-def parcel(sources: Sequence[Source], contents: nodes.Contents) -> Parcel:
+def plan_upload(sources: Sequence[Source], contents: nodes.Contents) -> Upload:
     """Decide what to send to a node. If several images have the same name, the last wins."""
     own = contents.architecture
     chosen = {image.name: (archive, image) for archive, image in sources if own in image.variants}
@@ -75,10 +75,10 @@ def parcel(sources: Sequence[Source], contents: nodes.Contents) -> Parcel:
         also = dict.fromkeys((name, references.by_digest(name, digest)))
         index += [layout.named(image.descriptor, one) for one in also]
         blobs |= {blob: archive for blob in variant.blobs if blob.digest not in contents.blobs}
-    return Parcel(names=tuple(names), index=tuple(index), blobs=blobs)
+    return Upload(names=tuple(names), index=tuple(index), blobs=blobs)
 
 
-def stream(sent: Parcel, tell: Callable[[int], None]) -> Iterator[bytes]:
+def stream(sent: Upload, tell: Callable[[int], None]) -> Iterator[bytes]:
     """Yield the upload as an archive, calling `tell` with the number of blob bytes sent so far."""
     done = 0
 
@@ -102,14 +102,16 @@ def run(
     progress: Progress,
     *,
     pin: bool = False,
-) -> tuple[Sent, ...]:
+) -> tuple[PushResult, ...]:
     """Send the images to all machines.
 
     Raises: errors.BundleError, before any upload, if an image lacks an architecture; errors.MachineError
     naming the machines that failed, after the others have finished.
     """
-    looked = nodes.each(machines, state, nodes.look)
-    if problems := tuple(unfit(sources, {name: one.architecture for name, one in looked.items()})):
+    looked = nodes.each(machines, state, nodes.read_contents)
+    if problems := tuple(
+        architecture_problems(sources, {name: one.architecture for name, one in looked.items()})
+    ):
         raise errors.BundleError(
             "\n".join(problems),
             hint=(
@@ -118,14 +120,14 @@ def run(
             ),
         )
 
-    def send(client: paramiko.SSHClient, machine: model.Machine) -> Sent:
+    def send(client: paramiko.SSHClient, machine: model.Machine) -> PushResult:
         contents = looked[machine.name]
-        sent = parcel(sources, contents)
+        sent = plan_upload(sources, contents)
         try:
             _import(client, machine, sent, progress)
         except ssh.Unreachable:
             # The node may have lost layers in the meantime, when an image was deleted.
-            whole = parcel(sources, msgspec.structs.replace(contents, blobs=frozenset()))
+            whole = plan_upload(sources, msgspec.structs.replace(contents, blobs=frozenset()))
             if whole.blobs == sent.blobs:
                 raise
             sent = whole
@@ -133,14 +135,14 @@ def run(
         pinned = {references.full(name) for name in contents.images if contents.images[name].pinned}
         if pin and (unpinned := [image.name for _, image in sources if image.name not in pinned]):
             _pin(client, machine, unpinned)
-        return Sent(
+        return PushResult(
             machine=machine.name, images=sent.names, size=sent.size, ignores_pins=pin and not contents.pins
         )
 
     return tuple(nodes.each(machines, state, send, at_once=AT_ONCE).values())
 
 
-def _import(client: paramiko.SSHClient, machine: model.Machine, sent: Parcel, progress: Progress) -> None:
+def _import(client: paramiko.SSHClient, machine: model.Machine, sent: Upload, progress: Progress) -> None:
     if not sent.names:
         progress(machine.name, "up to date")
         return

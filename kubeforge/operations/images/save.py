@@ -24,7 +24,7 @@ from kubeforge.state import local as states
 _MAX_MANIFEST = 8 << 20
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class ImageSource(msgspec.Struct, frozen=True, kw_only=True):
     """An image for one architecture, and the node to download it from."""
 
     name: str
@@ -50,16 +50,16 @@ def of_pods(pods: Iterable[Object]) -> tuple[str, ...]:
 
 def choose(
     names: Sequence[str], looked: Mapping[str, nodes.Contents]
-) -> tuple[tuple[Wanted, ...], tuple[str, ...]]:
+) -> tuple[tuple[ImageSource, ...], tuple[str, ...]]:
     """Return a source for each image and architecture, and the names that no node has."""
-    found: dict[tuple[str, str], Wanted] = {}
+    found: dict[tuple[str, str], ImageSource] = {}
     for machine, contents in looked.items():
         for name in names:
             if held := contents.images.get(name):
                 key = (name, contents.architecture)
                 found.setdefault(
                     key,
-                    Wanted(
+                    ImageSource(
                         name=name, digest=held.digest, architecture=contents.architecture, machine=machine
                     ),
                 )
@@ -80,7 +80,7 @@ class Writer:
             self._file.write(chunk)
             self.size += len(chunk)
 
-    def image(self, wanted: Wanted, fetch: Callable[[str], Iterator[bytes]]) -> layout.Descriptor:
+    def image(self, wanted: ImageSource, fetch: Callable[[str], Iterator[bytes]]) -> layout.Descriptor:
         """Download an image for one architecture and return its descriptor."""
         top = self._manifest(wanted.digest, fetch)
         manifests = [top]
@@ -145,7 +145,7 @@ def _fetch(client: paramiko.SSHClient, machine: model.Machine, digest: str) -> I
 
 def run(
     target: Path,
-    wanted: Sequence[Wanted],
+    wanted: Sequence[ImageSource],
     machines: Sequence[model.Machine],
     state: states.ClusterState,
     progress: Callable[[str, str], None],

@@ -35,7 +35,7 @@ def _sources(inventory: model.Inventory) -> Iterator[list[push.Source]]:
 
 def run(
     inventory: model.Inventory, state: states.ClusterState, progress: push.Progress
-) -> tuple[push.Sent, ...]:
+) -> tuple[push.PushResult, ...]:
     """Send each node the images that it lacks.
 
     Raises: errors.ConfigError, errors.BundleError, errors.MachineError.
@@ -50,5 +50,5 @@ def plan(inventory: model.Inventory, state: states.ClusterState) -> Mapping[str,
     Raises: as `run`.
     """
     with _sources(inventory) as sources:
-        looked = nodes.each(inventory.cluster, state, nodes.look)
-        return {name: push.parcel(sources, contents).names for name, contents in looked.items()}
+        looked = nodes.each(inventory.cluster, state, nodes.read_contents)
+        return {name: push.plan_upload(sources, contents).names for name, contents in looked.items()}

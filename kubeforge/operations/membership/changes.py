@@ -38,7 +38,7 @@ def departures(inventory: model.Inventory, present: Members) -> Departures:
         own = member.own or not by_cloud
         if name not in wanted and (own or "control_plane" in member.roles):
             gone.append(member)
-        elif name in wanted and own and _is_another(member, wanted[name], present):
+        elif name in wanted and own and _must_rejoin(member, wanted[name], present):
             changed.append(member)
     return Departures(gone=tuple(gone), changed=tuple(changed))
 
@@ -57,7 +57,7 @@ def order(
     return tuple(member for member in found.all if member not in last), last
 
 
-def _is_another(before: members.Member, after: members.Member, present: Members) -> bool:
+def _must_rejoin(before: members.Member, after: members.Member, present: Members) -> bool:
     if set(before.roles) - set(after.roles):
         return True
     # A sole control-plane machine holds all data, so it changes its address in place.
@@ -65,7 +65,7 @@ def _is_another(before: members.Member, after: members.Member, present: Members)
     return before.address != after.address and not only
 
 
-def why(member: members.Member, inventory: model.Inventory) -> str:
+def describe_removal(member: members.Member, inventory: model.Inventory) -> str:
     """Say in a few words what `up` does to a machine that leaves."""
     after = inventory.machine(member.name)
     if after is None and clouds.is_cloud(inventory.settings) and not member.own:
@@ -164,7 +164,7 @@ def differences(inventory: model.Inventory, present: Members, nodes: Iterable[st
     if clouds.is_cloud(inventory.settings):
         return
     for member in departures(inventory, present).all:
-        yield f"{member.name} {why(member, inventory)}; `kubeforge up` does that."
+        yield f"{member.name} {describe_removal(member, inventory)}; `kubeforge up` does that."
     for machine in inventory.machines:
         if machine.name not in present:
             yield f"{machine.name} is in the inventory but not in the cluster; `kubeforge up` adds it."

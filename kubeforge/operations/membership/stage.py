@@ -49,7 +49,7 @@ def find(
     return tuple(present[name] for name in dict.fromkeys(names))
 
 
-def leave(
+def remove_machines(
     inventory: model.Inventory,
     state: states.ClusterState,
     leaving: Sequence[members.Member],
@@ -98,7 +98,7 @@ def leave(
         if provider and deleted:
             provider.retire(progress, deleted)
         notes += local_volume_cleanup.release(state, names)
-        drain.forget(state, names)
+        drain.delete_nodes(state, names)
         members.leave(state, names)
     return tuple(notes)
 
@@ -150,7 +150,7 @@ def _wipe(
     for member in leaving:
         machine = inventory.machine(member.name) or members.machine(member, inventory)
         try:
-            fact = preflight.ask(machine, state.known_hosts)
+            fact = preflight.gather_facts(machine, state.known_hosts)
         except ssh.Unreachable as error:
             notes.append(
                 f"{error}; KubeForge is still installed on it. If it comes back, run again: "

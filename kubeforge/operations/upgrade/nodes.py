@@ -13,7 +13,7 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import drain
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.state import local as states
 
 EMPTIED = "kubeforge.io/emptied"
@@ -24,32 +24,33 @@ EMPTIED = "kubeforge.io/emptied"
 def drained(
     inventory: model.Inventory, state: states.ClusterState, names: Collection[str], progress: drain.Progress
 ) -> Iterator[None]:
-    """Drain nodes for the block, respecting PDBs. After a failure they stay cordoned until `reopen`.
+    """Drain nodes for the block, respecting PDBs. After a failure they stay cordoned until
+    `uncordon_drained`.
 
     Raises: errors.VerifyError.
     """
-    with _told():
-        open_ones = asyncio.run(_note(state, names))
+    with _api_errors():
+        open_ones = asyncio.run(_mark_schedulable(state, names))
     drain.drain_all(inventory, state, open_ones, progress, control_plane=True)
     yield
-    with _told():
+    with _api_errors():
         asyncio.run(uncordon(state, open_ones))
 
 
-def reopen(state: states.ClusterState) -> tuple[str, ...]:
+def uncordon_drained(state: states.ClusterState) -> tuple[str, ...]:
     """Uncordon the nodes that a failed run drained, and return their names.
 
     Raises: errors.VerifyError.
     """
 
     async def change() -> tuple[str, ...]:
-        async with addons.client(state) as api:
+        async with builtin_objects.client(state) as api:
             nodes = (await api.list(NODES)).items
         names = tuple(meta.name_of(node) for node in nodes if EMPTIED in meta.annotations_of(node))
         await uncordon(state, names)
         return names
 
-    with _told():
+    with _api_errors():
         return asyncio.run(change())
 
 
@@ -58,15 +59,15 @@ async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
-    async with addons.client(state) as api:
+    async with builtin_objects.client(state) as api:
         for name in names:
             change = {"metadata": {"annotations": {EMPTIED: None}}, "spec": {"unschedulable": None}}
             await api.patch(NODES, name, change)
 
 
-async def _note(state: states.ClusterState, names: Collection[str]) -> list[str]:
+async def _mark_schedulable(state: states.ClusterState, names: Collection[str]) -> list[str]:
     """Annotate those of the nodes that are schedulable, and return their names."""
-    async with addons.client(state) as api:
+    async with builtin_objects.client(state) as api:
         nodes = (await api.list(NODES)).items
         open_ones = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
         chosen = [name for name in open_ones if name in names]
@@ -76,7 +77,7 @@ async def _note(state: states.ClusterState, names: Collection[str]) -> list[str]
 
 
 @contextlib.contextmanager
-def _told() -> Iterator[None]:
+def _api_errors() -> Iterator[None]:
     """Convert API errors to errors.VerifyError.
 
     Raises: errors.VerifyError for what the API says.
@@ -84,6 +85,6 @@ def _told() -> Iterator[None]:
     try:
         yield
     except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {addons.reason(error)}") from error
+        raise errors.VerifyError(f"the API is unavailable: {builtin_objects.reason(error)}") from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(f"the API rejected a request: {error.message}") from error

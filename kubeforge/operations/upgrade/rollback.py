@@ -26,7 +26,7 @@ class Rollback(msgspec.Struct, frozen=True, kw_only=True):
     waves: tuple[Wave, ...]
 
 
-def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own) -> Rollback:
+def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Fingerprint) -> Rollback:
     """Plan a rollback, skipping machines that have already been rolled back.
 
     Raises: errors.StateError if no rollback is possible.
@@ -70,4 +70,4 @@ def run(
     # Report blockers before anything is changed.
     play("check", "--check", "--limit", "control_plane")
     rollout.run(state, back.waves, change, progress, f"the rollback to {back.to}")
-    nodes.reopen(state)  # a failed upgrade may have left nodes drained
+    nodes.uncordon_drained(state)  # a failed upgrade may have left nodes drained

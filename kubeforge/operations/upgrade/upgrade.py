@@ -14,7 +14,7 @@ from kubeforge.inventory import model
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import nodes, rollout
 from kubeforge.operations.upgrade.waves import Wave, order
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import release
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import stage as converge
@@ -44,26 +44,28 @@ class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
         return waves == {machine.name for machine in inventory.machines}
 
 
-def find(inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own) -> Upgrade | None:
+def find(
+    inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Fingerprint
+) -> Upgrade | None:
     """Plan the upgrade, or return None if all machines already run this release.
 
     It is also None if rolling would not help: no API server runs, or the only one is changing its datastore.
     """
     running, to = releases(found, own), release.name()
     changed = [name for name, old in running.items() if old != to]
-    moves = any(immutable_settings.moves(inventory, fact) for fact in found.values())
+    moves = any(immutable_settings.migrates_to_etcd(inventory, fact) for fact in found.values())
     if not changed or moves or not any(_serves(fact) for fact in found.values()):
         return None
     waves = order(inventory.machines, changed, inventory.settings.upgrade.batch)
     return Upgrade(releases=running, to=to, waves=waves)
 
 
-def releases(found: Mapping[str, facts.Facts], own: identity.Own) -> dict[str, str]:
+def releases(found: Mapping[str, facts.Facts], own: identity.Fingerprint) -> dict[str, str]:
     """Return what each machine of this cluster runs."""
     return {name: old for name, fact in found.items() if (old := _release(fact, own))}
 
 
-def _release(fact: facts.Facts, own: identity.Own) -> str:
+def _release(fact: facts.Facts, own: identity.Fingerprint) -> str:
     """Return a machine's release, or an empty string if no installation was ever completed."""
     if not ownership.is_ours(fact, own):
         return ""
@@ -95,7 +97,7 @@ def run(
     reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now)}")
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
-        addons.apply(present, state, reporter.step)
+        builtin_objects.apply(present, state, reporter.step)
     except errors.VerifyError as error:
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")
     changed: dict[str, int] = {}

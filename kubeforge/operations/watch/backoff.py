@@ -6,7 +6,7 @@ FIRST, LONGEST = 30.0, 1800.0
 """The initial and maximum delay, in seconds."""
 
 
-class Patience:
+class Backoff:
     """Tracks failures by key and decides when each action may be retried."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Patience:
         self._failures.pop(key, None)
 
 
-class Told:
+class MessageDeduplicator:
     """Suppresses a message that repeats the last one about the same subject."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from kubeforge import errors
 SECONDS = 60.0
 
 
-def follows(path: Path) -> bool:
+def has_upstream(path: Path) -> bool:
     """Return whether the inventory is tracked on a git branch that has an upstream.
 
     A checkout that contains KubeForge itself is excluded, because pulling it would change the release.

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 
-class Seen(msgspec.Struct, frozen=True, kw_only=True):
+class ObservedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """A machine's observed state.
 
     `exists` and `runs` come from its provider, and `ready` from its Node. None means unknown.
@@ -36,12 +36,14 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-def since(seen: Sequence[Seen], before: Mapping[str, float], now: float) -> dict[str, float]:
+def since(seen: Sequence[ObservedMachine], before: Mapping[str, float], now: float) -> dict[str, float]:
     """Return the time at which each unhealthy machine was first seen down."""
     return {one.name: before.get(one.name, now) for one in seen if one.down}
 
 
-def judge(seen: Sequence[Seen], down_since: Mapping[str, float], now: float, after: float) -> Verdict:
+def assess(
+    seen: Sequence[ObservedMachine], down_since: Mapping[str, float], now: float, after: float
+) -> Verdict:
     """Return which machines have been down for `after` seconds."""
     if problem := _lost(seen):
         return Verdict(problem=problem)
@@ -61,7 +63,7 @@ def judge(seen: Sequence[Seen], down_since: Mapping[str, float], now: float, aft
     )
 
 
-def _lost(seen: Sequence[Seen]) -> str:
+def _lost(seen: Sequence[ObservedMachine]) -> str:
     """Report the loss of half or more of the control plane. Replacing it would create an empty cluster."""
     control_plane = [one for one in seen if one.control_plane]
     lost = [one.name for one in control_plane if not one.exists]
@@ -73,7 +75,7 @@ def _lost(seen: Sequence[Seen]) -> str:
     )
 
 
-def replaceable(seen: Sequence[Seen], name: str) -> str:
+def replacement_blocker(seen: Sequence[ObservedMachine], name: str) -> str:
     """Return why an unhealthy machine must not be replaced, or an empty string if it may be."""
     control_plane = [one for one in seen if one.control_plane]
     if not any(one.name == name for one in control_plane):

@@ -23,12 +23,12 @@ from kubeforge.operations import replacement
 from kubeforge.operations.membership import changes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.watch import autoscaler, checkout, health, observations, pools
-from kubeforge.operations.watch.backoff import Patience, Told
+from kubeforge.operations.watch.backoff import Backoff, MessageDeduplicator
 from kubeforge.stages import pipeline
 from kubeforge.stages.addons import sources
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
-from kubeforge.state.remote import stage as shared
+from kubeforge.state.remote import stage as remote_state
 
 Working = Callable[
     [model.Inventory, states.ClusterState], contextlib.AbstractContextManager[pipeline.Context]
@@ -46,7 +46,7 @@ class Action(msgspec.Struct, frozen=True, kw_only=True):
 
     key: str
     text: str
-    notes: dict[str, pool_sizes.Scaled] | None = None
+    notes: dict[str, pool_sizes.PoolSize] | None = None
     dead: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
     grown: tuple[str, ...] = ()
@@ -73,8 +73,8 @@ class Watch:
         self._say = say
         self._report = report
         self._clock = clock
-        self._patience = Patience()
-        self._told = Told()
+        self._patience = Backoff()
+        self._told = MessageDeduplicator()
         self._inventory: model.Inventory | None = None
         self._autoscaler: autoscaler.Autoscaler | None = None
         self._down: dict[str, float] = {}
@@ -104,7 +104,7 @@ class Watch:
         state = states.ClusterState.beside(inventory.path, inventory.settings.name)
         try:
             if self._is_time("state", PULL_SECONDS):
-                shared.refresh(inventory, state, datetime.datetime.now(datetime.UTC))
+                remote_state.refresh(inventory, state, datetime.datetime.now(datetime.UTC))
             action = self._find(inventory, state)
         except errors.KubeforgeError as error:
             self._tell("look", _line(error))
@@ -136,7 +136,7 @@ class Watch:
             if (
                 self._inventory
                 and self._is_time("pull", PULL_SECONDS)
-                and checkout.follows(self._inventory.path)
+                and checkout.has_upstream(self._inventory.path)
             ):
                 checkout.pull(self._inventory.path)
             self._told.news("pull", "")
@@ -168,7 +168,7 @@ class Watch:
         self._down = health.since(seen, self._down, now)
         self._repaired &= set(self._down)
         after = inventory.settings.watch.replace_after.total_seconds()
-        verdict = health.judge(seen, self._down, now, after)
+        verdict = health.assess(seen, self._down, now, after)
         self._tell("health", verdict.problem)
         if verdict.problem:
             return None
@@ -185,7 +185,7 @@ class Watch:
         )
 
     def _changed(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
-        lines, applied = observations.unlike(inventory, state), _applied(state)
+        lines, applied = observations.membership_differences(inventory, state), _applied(state)
         if (not lines and applied == _digest(inventory)) or not self._may("inventory"):
             return None
         present = members.read(state)
@@ -204,7 +204,7 @@ class Watch:
         self,
         inventory: model.Inventory,
         state: states.ClusterState,
-        seen: tuple[health.Seen, ...],
+        seen: tuple[health.ObservedMachine, ...],
         silent: tuple[str, ...],
     ) -> Action | None:
         """Choose how to repair machines that run but are unhealthy.
@@ -216,7 +216,7 @@ class Watch:
         for name in silent:
             if name not in self._repaired and observations.answers(inventory, state, name):
                 repaired.append(name)
-            elif why := health.replaceable(seen, name) or _unreplaceable(inventory, name):
+            elif why := health.replacement_blocker(seen, name) or _unreplaceable(inventory, name):
                 self._tell(f"machine {name}", f"{name} is unhealthy and is not replaced: {why}")
             else:
                 replaced.append(name)
@@ -236,7 +236,7 @@ class Watch:
         if not interval or not self._is_time("drift", interval):
             return None
         now = datetime.datetime.now(datetime.UTC)
-        due, authorities = observations.ending(inventory, state, now)
+        due, authorities = observations.expiring(inventory, state, now)
         for line in authorities:
             self._tell(line, f"{line}: see kubeforge rotate")
         if due and self._may("certificates"):
@@ -342,9 +342,11 @@ class Watch:
     def _take_out(self, dead: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context) -> None:
         if context.held:
             context.held.leave(*dead)
-        reached = provisioning.reached(inventory, context.state)
+        reached = provisioning.with_connections(inventory, context.state)
         leaving = membership.find(reached, context.state, dead)
-        for note in membership.leave(reached, context.state, leaving, context.reporter.step, force=True):
+        for note in membership.remove_machines(
+            reached, context.state, leaving, context.reporter.step, force=True
+        ):
             context.reporter.note(f"warning: {note}")
 
     def _undo(
@@ -376,7 +378,7 @@ def _unreplaceable(inventory: model.Inventory, name: str) -> str:
     """Return why KubeForge cannot replace a machine, or an empty string if it can."""
     settings = inventory.settings
     machine = inventory.machine(name)
-    if settings.provider == "none" or (machine and hybrid.is_own(machine)):
+    if settings.provider == "none" or (machine and hybrid.is_outside_cloud(machine)):
         return f"KubeForge did not create it; repair it, or remove it with: kubeforge remove {name} --force"
     if clouds.is_cloud(settings) and machine and clouds.POOL_LABEL not in machine.labels:
         return "delete it in the cloud, and a new one is created"

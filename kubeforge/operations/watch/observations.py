@@ -20,7 +20,7 @@ from kubeforge.operations.upgrade import nodes as emptied
 from kubeforge.operations.watch import health
 from kubeforge.progress import Silent
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.pki import expiry
 from kubeforge.stages.plan import stage as plans
 from kubeforge.stages.provision import stage as provisioning
@@ -36,7 +36,7 @@ _MARGIN = datetime.timedelta(days=2)
 """Machines renew their own certificates. One that is due for longer than this has failed to renew."""
 
 
-def works(settings: schema.ClusterSettings, node: meta.Object) -> bool:
+def is_healthy(settings: schema.ClusterSettings, node: meta.Object) -> bool:
     """Return whether a node is Ready, or only lacks a third-party network that we cannot fix."""
     found = verify.node_info(node)
     return found.ready or external_cni.lack_network(settings, {found.name: found.reason}, [found.name])
@@ -49,16 +49,16 @@ def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[
     """
 
     async def ask() -> dict[str, bool]:
-        async with addons.client(state) as api, asyncio.timeout(_SECONDS):
+        async with builtin_objects.client(state) as api, asyncio.timeout(_SECONDS):
             nodes = (await api.list(NODES)).items
-            return {meta.name_of(node): works(settings, node) for node in nodes}
+            return {meta.name_of(node): is_healthy(settings, node) for node in nodes}
 
     try:
         return asyncio.run(ask())
     except TimeoutError as error:
         raise errors.VerifyError(f"the API did not respond within {_SECONDS:.0f} s") from error
     except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {addons.reason(error)}") from error
+        raise errors.VerifyError(f"the API is unavailable: {builtin_objects.reason(error)}") from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(f"the API returns an error: {error.message}") from error
 
@@ -79,7 +79,7 @@ def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
 
 def machines_now(
     inventory: model.Inventory, state: states.ClusterState, nodes: dict[str, bool] | None
-) -> tuple[health.Seen, ...]:
+) -> tuple[health.ObservedMachine, ...]:
     """Return each machine's state from its provider and `nodes`, which is None if the API is down.
 
     Raises: errors.ProvisionFailed.
@@ -90,14 +90,14 @@ def machines_now(
         # The cloud controller deletes the Nodes of deleted machines. Only provisioning checks the other
         # machines.
         if nodes is not None:
-            others = (*inventory.load_balancer, *filter(hybrid.is_own, inventory.machines))
+            others = (*inventory.load_balancer, *filter(hybrid.is_outside_cloud, inventory.machines))
             known = dict.fromkeys((*(one.name for one in others), *nodes))
     elif provider is not None:
         known = {one.name: one.running for one in provider.describe()}
     present = members.read(state)
     joined = [one for one in inventory.machines if one.name in present]
     return tuple(
-        health.Seen(
+        health.ObservedMachine(
             name=one.name,
             control_plane=one in inventory.control_plane,
             exists=known is None or one.name in known,
@@ -110,7 +110,7 @@ def machines_now(
 
 def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
     """Return whether a machine accepts an SSH login."""
-    machine = provisioning.reached(inventory, state).machine(name)
+    machine = provisioning.with_connections(inventory, state).machine(name)
     if machine is None:
         return False
     try:
@@ -120,11 +120,12 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
         return False
 
 
-def unlike(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
+def membership_differences(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
     """Describe the machines that are only in the inventory or only in the cluster."""
     present = members.read(state)
     lines = [
-        f"{one.name} {changes.why(one, inventory)}" for one in changes.departures(inventory, present).all
+        f"{one.name} {changes.describe_removal(one, inventory)}"
+        for one in changes.departures(inventory, present).all
     ]
     lines += [f"{one.name} is new" for one in inventory.machines if one.name not in present]
     return lines
@@ -140,21 +141,23 @@ def drift(inventory: model.Inventory, state: states.ClusterState, now: datetime.
     return lines + [item.text for item in found.cluster]
 
 
-def ending(
+def expiring(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[list[str], list[str]]:
     """Return the certificates that need renewal, and the CAs that expire soon."""
     before = inventory.settings.pki.renew_before
-    due = [one.path for one in certificate_files.held(state.root) if one.is_due(now, before)]
-    reached = provisioning.reached(inventory, state)
+    due = [one.path for one in certificate_files.find_certificates(state.root) if one.is_due(now, before)]
+    reached = provisioning.with_connections(inventory, state)
     with futures.ThreadPoolExecutor(max_workers=min(64, len(reached.machines))) as pool:
-        found = [one for some in pool.map(lambda one: _endings(one, state), reached.machines) for one in some]
+        found = [
+            one for some in pool.map(lambda one: _expiries(one, state), reached.machines) for one in some
+        ]
     late, authorities = overdue(found, now, before)
     return due + late, authorities
 
 
 def overdue(
-    found: Iterable[expiry.Ending], now: datetime.datetime, renew_before: datetime.timedelta
+    found: Iterable[expiry.Expiry], now: datetime.datetime, renew_before: datetime.timedelta
 ) -> tuple[list[str], list[str]]:
     """Return the certificates that machines failed to renew, and the CAs that expire soon."""
     late = now + renew_before - min(_MARGIN, renew_before / 4)
@@ -168,7 +171,7 @@ def overdue(
     return due, authorities
 
 
-def _endings(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry.Ending]:
+def _expiries(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry.Expiry]:
     try:
         with ssh.connect(machine, state.known_hosts) as client:
             lines = machines.as_root(client, machine, expiry.SCRIPT).splitlines()

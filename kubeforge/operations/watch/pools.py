@@ -46,7 +46,7 @@ def described(
                 max=pool.max or 0,
                 nodes=have,
                 coming=tuple(coming),
-                allocatable=_offered(inventory.settings, pool)
+                allocatable=_allocatable(inventory.settings, pool)
                 if isinstance(pool, machines.LocalPool)
                 else {},
                 paused=pool.name in paused,
@@ -59,7 +59,7 @@ def _largest(inventory: model.Inventory, state: states.ClusterState) -> list[mes
     """Return the machines that the pools would have at their maximum size."""
     settings = inventory.settings
     notes = {
-        pool.name: pool_sizes.Scaled(asked=pool.count, count=pool.max or 0) for pool in scaling(inventory)
+        pool.name: pool_sizes.PoolSize(asked=pool.count, count=pool.max or 0) for pool in scaling(inventory)
     }
     settings = pool_sizes.apply(settings, notes)
     if not clouds.is_cloud(settings):
@@ -92,13 +92,13 @@ def _cloud_labels(settings: schema.ClusterSettings, machine: layout.Planned) -> 
     }
 
 
-def _offered(settings: schema.ClusterSettings, pool: machines.LocalPool) -> dict[str, str]:
+def _allocatable(settings: schema.ClusterSettings, pool: machines.LocalPool) -> dict[str, str]:
     if settings.provider == "libvirt":
         size = settings.libvirt.size(("workers",), pool.size)
         size = machines.Size(size.cpu, int((size.memory or 0) * _GUEST_MEMORY))
     else:
         size = machines.parse_size(pool.size)
-    kept = kubelets.kept(pool.kubelet)
+    kept = kubelets.total_reserved(pool.kubelet)
     memory = (size.memory or machines.computer_memory()) - EVICTION
     return {
         "cpu": quantity.subtract(str(size.cpu or os.cpu_count() or 1), kept.get("cpu", "0")),
@@ -126,7 +126,7 @@ def notes(
     sizes: Mapping[str, int] | None = None,
     removed: Sequence[str] = (),
     replaced: Sequence[str] = (),
-) -> dict[str, pool_sizes.Scaled]:
+) -> dict[str, pool_sizes.PoolSize]:
     """Return the pool size records for new `sizes`, excluding `removed` and `replaced` machines.
 
     An excluded name can be used again once its machine is no longer `present`.
@@ -139,7 +139,7 @@ def notes(
         if count == len(have) and not gone:
             continue
         going = before[pool.name].without if pool.name in before else ()
-        found[pool.name] = pool_sizes.Scaled(
+        found[pool.name] = pool_sizes.PoolSize(
             asked=inventory.counts.get(pool.name, pool.count),
             count=count,
             without=(*(name for name in going if name in present), *gone),

@@ -62,7 +62,7 @@ def find(kind: str, inputs: Mapping[str, Any]) -> str:
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     """Check that some source of credentials is set. Only AWS can tell whether they are valid.
 
-    Raises: credentials.Missing.
+    Raises: credentials.MissingCredentials.
     """
     if any(environment.get(name) for name in _VARIABLES) or credentials.runs_on("Amazon EC2"):
         return
@@ -75,7 +75,7 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     if any(_has_profile(file, profile) for file in files):
         return
     named = f"profile {profile} is in neither {files[0]} nor {files[1]}"
-    raise credentials.Missing(
+    raise credentials.MissingCredentials(
         f"there are no credentials for AWS: {named}, and AWS_ACCESS_KEY_ID is not set",
         hint="run `aws configure` or `aws sso login`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and "
         "AWS_SECRET_ACCESS_KEY",
@@ -87,7 +87,7 @@ def _has_profile(file: Path, profile: str) -> bool:
     try:
         parser.read(file)
     except (OSError, configparser.Error) as error:
-        raise credentials.Missing(
+        raise credentials.MissingCredentials(
             f"{file} cannot be read: {' '.join(str(error).split())}", hint="correct or remove the file"
         ) from error
     return parser.has_section(profile) or parser.has_section(f"profile {profile}")

@@ -117,7 +117,7 @@ def control_plane_identity(site: Site) -> azure.managedidentity.UserAssignedIden
     )
 
 
-def give_rights(
+def grant_permissions(
     site: Site,
     network: Network,
     identity: azure.managedidentity.UserAssignedIdentity,

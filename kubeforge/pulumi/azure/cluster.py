@@ -135,7 +135,7 @@ class AzureCluster(pulumi.ComponentResource):
         opened = rights.open_ports(
             [self.addresses[one.name] for one in planned if one.node and not site.private]
         )
-        access.give_rights(site, self.network, self._identity, after=opened)
+        access.grant_permissions(site, self.network, self._identity, after=opened)
         balancers = [balanced[0].ip_address] if balanced else self._balancers(planned)
         if settings.dns.name:
             balancer.record(site, balancers)

@@ -88,7 +88,7 @@ def _subscription() -> str:
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     """Check that some source of credentials is set. Only Azure can tell whether they are valid.
 
-    Raises: credentials.Missing.
+    Raises: credentials.MissingCredentials.
     """
     if any(environment.get(name) for name in _VARIABLES):
         return
@@ -96,7 +96,7 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     profile = Path(environment.get("AZURE_CONFIG_DIR") or home / ".azure") / "azureProfile.json"
     if profile.is_file():
         return
-    raise credentials.Missing(
+    raise credentials.MissingCredentials(
         f"there are no credentials for Azure: {profile} does not exist, and ARM_CLIENT_ID is not set",
         hint="run `az login`, or set ARM_CLIENT_ID, ARM_CLIENT_SECRET, ARM_TENANT_ID and ARM_SUBSCRIPTION_ID",
     )

@@ -66,14 +66,14 @@ def find(kind: str, inputs: Mapping[str, Any]) -> str:
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     """Check that some source of credentials is set. Only Google can tell whether they are valid.
 
-    Raises: credentials.Missing.
+    Raises: credentials.MissingCredentials.
     """
     if any(environment.get(name) for name in _VARIABLES) or credentials.runs_on("Google"):
         return
     if named := environment.get("GOOGLE_APPLICATION_CREDENTIALS"):
         if Path(named).is_file():
             return
-        raise credentials.Missing(
+        raise credentials.MissingCredentials(
             f"GOOGLE_APPLICATION_CREDENTIALS names {named}, which does not exist",
             hint="correct it, or unset it and run: gcloud auth application-default login",
         )
@@ -81,7 +81,7 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     folder = Path(environment.get("CLOUDSDK_CONFIG") or home / ".config" / "gcloud")
     if (folder / "application_default_credentials.json").is_file():
         return
-    raise credentials.Missing(
+    raise credentials.MissingCredentials(
         f"there are no credentials for Google Cloud: {folder} holds no application default credentials",
         hint="run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS",
     )

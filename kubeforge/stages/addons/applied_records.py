@@ -21,7 +21,7 @@ NAMESPACE = "kube-system"
 _PREFIX = "kubeforge-addon-"
 
 
-class Note(msgspec.Struct, frozen=True, kw_only=True):
+class AppliedRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The record of an applied add-on.
 
     `place` is its position in the list, and `objects` are those it may have created. A chart's release is in
@@ -45,14 +45,14 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
         return not self.unfinished and self.digest == digest
 
 
-async def read(api: rest.Client) -> dict[str, Note]:
+async def read(api: rest.Client) -> dict[str, AppliedRecord]:
     """Return the records by add-on name, in list order."""
     found = (await api.list(SECRETS, NAMESPACE, field_selector=f"type={_TYPE}")).items
-    notes = [msgspec.json.decode(base64.b64decode(one["data"]["note"]), type=Note) for one in found]
+    notes = [msgspec.json.decode(base64.b64decode(one["data"]["note"]), type=AppliedRecord) for one in found]
     return {note.name: note for note in sorted(notes, key=lambda note: note.place)}
 
 
-async def write(api: rest.Client, note: Note) -> None:
+async def write(api: rest.Client, note: AppliedRecord) -> None:
     secret: Object = {
         "apiVersion": "v1",
         "kind": "Secret",

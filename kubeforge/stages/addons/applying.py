@@ -129,7 +129,7 @@ async def _patch(
     return found
 
 
-def _patience(error: Exception) -> float:
+def _retry_seconds(error: Exception) -> float:
     """Return for how many seconds an error is worth retrying."""
     if isinstance(error, api_errors.StatusError):
         if _UNFIT.match(error.message):
@@ -140,7 +140,7 @@ def _patience(error: Exception) -> float:
     return math.inf
 
 
-async def persist(work: Callable[[], Awaitable[T]], deadline: float, tell: Callable[[str], None]) -> T:
+async def retry(work: Callable[[], Awaitable[T]], deadline: float, tell: Callable[[str], None]) -> T:
     """Retry `work` on transient errors until `deadline` (monotonic seconds), and return its result.
 
     Raises: its last error.
@@ -150,9 +150,9 @@ async def persist(work: Callable[[], Awaitable[T]], deadline: float, tell: Calla
         try:
             return await work()
         except (api_errors.StatusError, rest.Unavailable, kinds.UnknownKind) as error:
-            if time.monotonic() >= min(deadline, began + _patience(error)):
+            if time.monotonic() >= min(deadline, began + _retry_seconds(error)):
                 raise
-            tell(told(error))
+            tell(error_message(error))
         await asyncio.sleep(POLL)
 
 
@@ -165,7 +165,7 @@ def field(error: Exception) -> str:
     return str(((error.details.get("causes") or [{}])[0]).get("field") or "")
 
 
-def told(error: Exception) -> str:
+def error_message(error: Exception) -> str:
     """An error in one line."""
     text = str(getattr(error, "message", None) or error)
     if unfit := _UNFIT.match(text):

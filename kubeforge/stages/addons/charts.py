@@ -89,13 +89,13 @@ class Helm:
                 output, complaints = await process.communicate(given)
         finally:
             if process.returncode is None:
-                await _end(process)
+                await _terminate(process)
         if process.returncode:
-            raise HelmError(_last_word(complaints.decode(errors="replace")))
+            raise HelmError(_error_message(complaints.decode(errors="replace")))
         return output
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _terminate(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         process.terminate()
     try:
@@ -118,7 +118,7 @@ def _chart(addon: sources.Addon, namespace: str) -> list[str]:
     ]
 
 
-def _last_word(complaints: str) -> str:
+def _error_message(complaints: str) -> str:
     lines = [line.strip() for line in complaints.splitlines() if line.strip()]
     begins = [number for number, line in enumerate(lines) if line.startswith("Error: ")]
     text = " ".join(lines[begins[-1] :] if begins else lines[-1:])

@@ -19,7 +19,7 @@ from kubeforge.stages.addons import applied_records, applying, health, kinds, ob
 Tell = Callable[[str], None]
 
 
-class Part(msgspec.Struct, frozen=True):
+class ResolvedObject(msgspec.Struct, frozen=True):
     """An object with its API resource and its source manifest."""
 
     resource: GroupVersionResource
@@ -31,7 +31,7 @@ class Part(msgspec.Struct, frozen=True):
         return objects.key(self.object)
 
 
-class Deployment:
+class AddonDeployer:
     """Applies one add-on and collects the `changes`."""
 
     def __init__(
@@ -39,7 +39,7 @@ class Deployment:
         api: rest.Client,
         served: kinds.Kinds,
         addon: sources.Addon,
-        note: applied_records.Note,
+        note: applied_records.AppliedRecord,
         tell: Tell,
     ) -> None:
         self._api = api
@@ -53,7 +53,7 @@ class Deployment:
         self.made: list[objects.Key] = []
         self._jobs: dict[str, str] = {}
 
-    async def run(self) -> applied_records.Note:
+    async def run(self) -> applied_records.AppliedRecord:
         """Apply all objects, wait for them, and return the new record.
 
         Raises: errors.VerifyError naming the object and the reason.
@@ -78,7 +78,7 @@ class Deployment:
 
     async def _wave(
         self, manifests: Sequence[documents.Manifest], late: list[documents.Manifest]
-    ) -> list[Part]:
+    ) -> list[ResolvedObject]:
         parts = []
         for manifest in manifests:
             try:
@@ -87,15 +87,15 @@ class Deployment:
                 late.append(manifest)
         return await self._apply_all(parts)
 
-    async def _part(self, manifest: documents.Manifest) -> Part:
+    async def _part(self, manifest: documents.Manifest) -> ResolvedObject:
         """Wait for a kind that an operator of this add-on defines when it starts."""
         operators = any(health.is_workload(one.object) for one in self._addon.manifests)
-        seconds = applying.MOMENT if _may_come(manifest.object) else 0
+        seconds = applying.MOMENT if _may_be_custom(manifest.object) else 0
         deadline = (
             self._deadline if seconds and operators else min(self._deadline, time.monotonic() + seconds)
         )
         try:
-            return await applying.persist(
+            return await applying.retry(
                 lambda: resolve(self._served, self._addon, manifest),
                 deadline,
                 lambda text: self._tell(f"{manifest.shown}: {text}"),
@@ -103,7 +103,7 @@ class Deployment:
         except (kinds.UnknownKind, rest.Unavailable) as error:
             raise self._failure(manifest, error) from error
 
-    async def _apply_all(self, parts: list[Part]) -> list[Part]:
+    async def _apply_all(self, parts: list[ResolvedObject]) -> list[ResolvedObject]:
         """Apply objects, concurrently within each rank."""
         self.made += [part.key for part in parts]
         known = {*self.note.objects}
@@ -119,11 +119,11 @@ class Deployment:
             await applying.each(same, self._apply)
         return parts
 
-    async def _apply(self, part: Part) -> None:
+    async def _apply(self, part: ResolvedObject) -> None:
         if await self._is_done(part):
             return
         try:
-            change = await applying.persist(
+            change = await applying.retry(
                 lambda: applying.apply(self._api, part.resource, part.object, settled=self._settled),
                 self._deadline,
                 lambda text: self._tell(f"{part.key}: {text}"),
@@ -134,7 +134,7 @@ class Deployment:
             self.changes.append(change)
             self._tell(f"{change.action} {change.key}")
 
-    async def _is_done(self, part: Part) -> bool:
+    async def _is_done(self, part: ResolvedObject) -> bool:
         """Return whether this is an unchanged Job that has run and deleted itself, and must not run again."""
         if not removes_itself(part.object):
             return False
@@ -145,7 +145,7 @@ class Deployment:
             and await applying.current(self._api, part.resource, part.key) is None
         )
 
-    async def _ready(self, parts: Sequence[Part]) -> None:
+    async def _ready(self, parts: Sequence[ResolvedObject]) -> None:
         watched = [(part.resource, part.key) for part in parts if health.is_watched(part.object)]
         await waiting.until_ready(self._api, self._addon.name, watched, self._deadline, self._tell)
 
@@ -157,21 +157,22 @@ class Deployment:
             hint = f"to recreate it, run `{delete}` and then: kubeforge up"
         place = f"{manifest.path}:{manifest.line(applying.field(error))}"
         return errors.VerifyError(
-            f"add-on {self._addon.name}: {manifest.shown} ({place}): {applying.told(error)}", hint=hint
+            f"add-on {self._addon.name}: {manifest.shown} ({place}): {applying.error_message(error)}",
+            hint=hint,
         )
 
 
-async def resolve(served: kinds.Kinds, addon: sources.Addon, manifest: documents.Manifest) -> Part:
+async def resolve(served: kinds.Kinds, addon: sources.Addon, manifest: documents.Manifest) -> ResolvedObject:
     """Look up a manifest's resource, and add its namespace and add-on label.
 
     Raises: kinds.UnknownKind.
     """
     resource = await served.of(manifest.object)
     made = objects.complete(manifest.object, resource, addon.settings.namespace)
-    return Part(resource, objects.labelled(made, addon.name), manifest)
+    return ResolvedObject(resource, objects.labelled(made, addon.name), manifest)
 
 
-def _may_come(obj: Object) -> bool:
+def _may_be_custom(obj: Object) -> bool:
     """Return whether a CRD could add this kind. Groups without a dot are built in."""
     return "." in str(obj["apiVersion"]).rpartition("/")[0]
 

@@ -25,18 +25,18 @@ from kubeforge.stages.addons import (
 )
 
 
-def is_another(addon: sources.Addon, note: applied_records.Note) -> bool:
+def needs_reinstall(addon: sources.Addon, note: applied_records.AppliedRecord) -> bool:
     """Return whether to uninstall first, because Helm neither adopts objects nor moves a release."""
     if bool(addon.chart) != bool(note.chart):
         return True
     return bool(addon.chart) and note.namespace != addon.settings.namespace
 
 
-async def of_release(
+async def upgrade_reason(
     api: rest.Client,
     served: kinds.Kinds,
     addon: sources.Addon,
-    note: applied_records.Note,
+    note: applied_records.AppliedRecord,
     found: Sequence[releases.Release],
 ) -> str:
     """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
@@ -51,11 +51,11 @@ async def of_release(
         return "the chart or its values changed"
     if note.revision != now.revision:
         return f"revision {now.revision} was not installed by KubeForge"
-    drift = await rehearse(api, served, now.manifests, note.namespace, settled=True)
+    drift = await preview_changes(api, served, now.manifests, note.namespace, settled=True)
     return f"{drift[0].key} was {'deleted' if drift[0].action == 'create' else 'changed'}" if drift else ""
 
 
-async def rehearse(
+async def preview_changes(
     api: rest.Client,
     served: kinds.Kinds,
     wanted: Sequence[Object],
@@ -111,7 +111,7 @@ async def changes(
             if await applying.current(api, NAMESPACES, key) is None:
                 found.append((addon.name, applying.Change(action="create", key=key)))
             kept.append(key)
-        if note is not None and is_another(addon, note):
+        if note is not None and needs_reinstall(addon, note):
             found += [(addon.name, one) for one in await _removal(api, served, note, kept)]
             note = None
         if addon.chart:
@@ -122,7 +122,7 @@ async def changes(
         found += [(addon.name, one) for one in told]
     for addon in addons:
         note = noted.get(addon.name)
-        if note is not None and not is_another(addon, note):
+        if note is not None and not needs_reinstall(addon, note):
             gone = [key for key in note.objects if key not in kept]
             found += [(addon.name, _removed(one)) for one in await pruning.find(api, served, gone)]
     listed = {addon.name for addon in addons}
@@ -132,7 +132,7 @@ async def changes(
 
 
 async def _manifests(
-    api: rest.Client, served: kinds.Kinds, addon: sources.Addon, note: applied_records.Note | None
+    api: rest.Client, served: kinds.Kinds, addon: sources.Addon, note: applied_records.AppliedRecord | None
 ) -> tuple[list[objects.Key], list[applying.Change]]:
     jobs = note.jobs if note else {}
     settled = note is not None and note.settles(addon.digest)
@@ -150,7 +150,7 @@ async def _manifests(
                 return part.key, applying.Change(action="create", key=part.key)
             if "does not support dry run" in error.message:  # a webhook prevents the comparison
                 return part.key, None
-            told = f"! {applying.told(error)}"
+            told = f"! {applying.error_message(error)}"
             return part.key, applying.Change(action="cannot be compared:", key=part.key, diff=told)
         done = deploying.removes_itself(part.object) and jobs.get(str(part.key)) == objects.digest(
             part.object
@@ -166,12 +166,12 @@ async def _chart(
     served: kinds.Kinds,
     helm: charts.Helm,
     addon: sources.Addon,
-    note: applied_records.Note | None,
+    note: applied_records.AppliedRecord | None,
 ) -> list[applying.Change]:
     namespace = addon.settings.namespace or "default"
     found = await releases.history(api, addon.name, namespace)
-    before = note or applied_records.Note(name=addon.name, source="chart")
-    why = await of_release(api, served, addon, before, found)
+    before = note or applied_records.AppliedRecord(name=addon.name, source="chart")
+    why = await upgrade_reason(api, served, addon, before, found)
     if not why:
         return []
     release = objects.Key("helm.sh", "Release", namespace, addon.name)
@@ -180,12 +180,12 @@ async def _chart(
         wanted = await helm.preview(addon, namespace, new=not found)
     except charts.HelmError as error:
         return [applying.Change(action=action, key=release, diff=f"! {error}")]
-    inner = await rehearse(api, served, wanted, namespace)
+    inner = await preview_changes(api, served, wanted, namespace)
     return [applying.Change(action=action, key=release, diff=f"@ {why}"), *inner]
 
 
 async def _removal(
-    api: rest.Client, served: kinds.Kinds, note: applied_records.Note, kept: Sequence[objects.Key]
+    api: rest.Client, served: kinds.Kinds, note: applied_records.AppliedRecord, kept: Sequence[objects.Key]
 ) -> list[applying.Change]:
     found, going = [], []
     namespace = note.namespace or "default"

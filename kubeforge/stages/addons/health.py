@@ -51,7 +51,7 @@ def _condition(status: Object, kind: str) -> Object:
     return next((one for one in status.get("conditions") or () if one["type"] == kind), {})
 
 
-def _said(condition: Mapping[str, Any]) -> str:
+def _condition_text(condition: Mapping[str, Any]) -> str:
     return " ".join(str(condition.get("message") or condition.get("reason") or "").split())
 
 
@@ -63,9 +63,9 @@ def _deployment(spec: Object, status: Object) -> Health:
     wanted = spec.get("replicas", 1)
     progressing = _condition(status, "Progressing")
     if progressing.get("reason") == "ProgressDeadlineExceeded":
-        return Health(False, _said(progressing), failed=True)
+        return Health(False, _condition_text(progressing), failed=True)
     if (refused := _condition(status, "ReplicaFailure")).get("status") == "True":
-        return Health(False, _said(refused))
+        return Health(False, _condition_text(refused))
     if (updated := _count(status.get("updatedReplicas", 0), wanted, "pods are up to date")) != READY:
         return updated
     if (old := status.get("replicas", 0) - wanted) > 0:
@@ -95,7 +95,7 @@ def _daemon_set(spec: Object, status: Object) -> Health:
 
 def _job(spec: Object, status: Object) -> Health:
     if (failed := _condition(status, "Failed")).get("status") == "True":
-        return Health(False, _said(failed) or "it has failed", failed=True)
+        return Health(False, _condition_text(failed) or "it has failed", failed=True)
     if spec.get("suspend") or _condition(status, "Complete").get("status") == "True":
         return READY
     return Health(False, "it is still running" if status.get("active") else "it has not started")
@@ -112,7 +112,11 @@ def _pod(_: Object, status: Object) -> Health:
 def _holds(kind: str, otherwise: str) -> Callable[[Object, Object], Health]:
     def check(_: Object, status: Object) -> Health:
         condition = _condition(status, kind)
-        return READY if condition.get("status") == "True" else Health(False, _said(condition) or otherwise)
+        return (
+            READY
+            if condition.get("status") == "True"
+            else Health(False, _condition_text(condition) or otherwise)
+        )
 
     return check
 
@@ -134,13 +138,13 @@ def of_pod(pod: Object) -> str:
     status = pod.get("status") or {}
     scheduled = _condition(status, "PodScheduled")
     if scheduled.get("status") == "False":
-        return _said(scheduled)
+        return _condition_text(scheduled)
     for one in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
         waiting = (one.get("state") or {}).get("waiting") or {}
         if waiting and waiting.get("reason") not in _WAITING:
             last = (one.get("lastState") or {}).get("terminated") or {}
             ended = f", it exited with code {last['exitCode']}" if "exitCode" in last else ""
-            told = _said(last) if last.get("message") else str(waiting.get("message") or "")
+            told = _condition_text(last) if last.get("message") else str(waiting.get("message") or "")
             text = f"container {one['name']}: {waiting.get('reason')}{ended}"
             return f"{text}: {' '.join(told.split())}" if told else text
         ended_badly = (one.get("state") or {}).get("terminated") or {}

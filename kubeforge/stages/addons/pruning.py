@@ -57,7 +57,7 @@ async def find(
         if (key.group, key.kind) == objects.NAMESPACE:
             others = await _in_namespace(api, served, key.name)
         elif (key.group, key.kind) == objects.DEFINITION:
-            others = await _of_definition(api, served, obj)
+            others = await _custom_resources(api, served, obj)
         found.append(Removal(key, resource, _holding([one for one in others if one not in leaving])))
     return found
 
@@ -81,7 +81,7 @@ async def _in_namespace(api: rest.Client, served: kinds.Kinds, name: str) -> lis
     ]
 
 
-async def _of_definition(api: rest.Client, served: kinds.Kinds, definition: Object) -> list[objects.Key]:
+async def _custom_resources(api: rest.Client, served: kinds.Kinds, definition: Object) -> list[objects.Key]:
     resource = await served.of_group(definition["spec"]["group"], definition["spec"]["names"]["kind"])
     return await _list(api, resource) if resource else []
 

@@ -73,7 +73,9 @@ async def _own(api: rest.Client, inventory: model.Inventory) -> list[Row]:
         found.append(_row("cluster-dns", "" if ready else "Service kube-dns has no endpoints"))
     if inventory.settings.metrics_server:
         metrics = objects.Key(_API_SERVICES.group, "APIService", "", "v1beta1.metrics.k8s.io")
-        found.append(_row("metrics-server", _told(await waiting.unready(api, [(_API_SERVICES, metrics)]))))
+        found.append(
+            _row("metrics-server", _problem_text(await waiting.unready(api, [(_API_SERVICES, metrics)])))
+        )
     if node_storage.is_on(inventory.settings.node_storage, inventory.settings.provider):
         found.append(_row("node-storage", await _storage(api, inventory)))
     driver = csi.of(inventory.settings) if inventory.settings.cloud.csi else None
@@ -82,7 +84,7 @@ async def _own(api: rest.Client, inventory: model.Inventory) -> list[Row]:
             (resource, objects.Key("apps", resource.kind, _SYSTEM, name))
             for resource, name in ((DEPLOYMENTS, driver.controller), (DAEMON_SETS, driver.node))
         ]
-        found.append(_row("csi-driver", _told(await waiting.unready(api, watched))))
+        found.append(_row("csi-driver", _problem_text(await waiting.unready(api, watched))))
     return found
 
 
@@ -101,7 +103,7 @@ def _row(name: str, problem: str) -> Row:
     return Row(name=name, source=OWN, namespace=_SYSTEM, problem=problem)
 
 
-async def _listed(api: rest.Client, served: kinds.Kinds, note: applied_records.Note) -> Row:
+async def _listed(api: rest.Client, served: kinds.Kinds, note: applied_records.AppliedRecord) -> Row:
     problem = "the last run did not finish; `kubeforge up` resumes it" if note.unfinished else ""
     watched = [
         (resource, key)
@@ -115,10 +117,10 @@ async def _listed(api: rest.Client, served: kinds.Kinds, note: applied_records.N
         if releases.deployed(history) is None:
             problem = f"its release is {history[0].status if history else 'gone'}"
         watched += await dry_run.watched(served, history[0], namespace) if history else []
-    problem = _told(await waiting.unready(api, watched)) or problem
+    problem = _problem_text(await waiting.unready(api, watched)) or problem
     return Row(name=note.name, source=note.source, namespace=note.namespace, problem=problem)
 
 
-def _told(found: list[waiting.Unready]) -> str:
+def _problem_text(found: list[waiting.Unready]) -> str:
     more = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
     return f"{found[0]}{more}" if found else ""

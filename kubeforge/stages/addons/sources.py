@@ -87,9 +87,9 @@ def _read(addon: addons.AddonSettings, inventory: model.Inventory, problems: lis
                     manifests.append(found)
         if not manifests and not told:
             told.append("it contains no manifests (.yaml, .yml or .json files)")
-        told += _unfit(manifests)
+        told += _untrackable(manifests)
         if not told:
-            _tell_network(addon.name, manifests, inventory, told)
+            _configure_network(addon.name, manifests, inventory, told)
         digest = objects.digest([one.object for one in manifests])
         return Addon(settings=addon, manifests=tuple(manifests), digest=digest)
     except errors.ConfigError as error:
@@ -99,11 +99,11 @@ def _read(addon: addons.AddonSettings, inventory: model.Inventory, problems: lis
         problems += [f"add-on {addon.name}: {text}" for text in told]
 
 
-def _tell_network(
+def _configure_network(
     name: str, manifests: list[documents.Manifest], inventory: model.Inventory, told: list[str]
 ) -> None:
     try:
-        changed = cni_manifests.tell(name, [one.object for one in manifests], inventory.settings)
+        changed = cni_manifests.configure(name, [one.object for one in manifests], inventory.settings)
     except ValueError as error:
         told.append(str(error))
         return
@@ -134,7 +134,7 @@ def _texts(addon: addons.AddonSettings, home: Path, told: list[str]) -> Iterator
             yield from files.find([path])
 
 
-def _unfit(manifests: list[documents.Manifest]) -> Iterator[str]:
+def _untrackable(manifests: list[documents.Manifest]) -> Iterator[str]:
     """Yield an error for each object that cannot be tracked because it is unnamed or duplicated."""
     seen: dict[tuple[str, ...], str] = {}
     for one in manifests:

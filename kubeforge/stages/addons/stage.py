@@ -47,14 +47,14 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
 
-def is_noted(state: states.ClusterState) -> bool:
+def has_records(state: states.ClusterState) -> bool:
     """Return whether the cluster has records of applied add-ons. Raises: errors.VerifyError."""
 
     async def look() -> bool:
         async with own.client(state) as api:
             return bool(await notes.read(api))
 
-    with explained():
+    with translate_api_errors():
         return asyncio.run(look())
 
 
@@ -68,7 +68,7 @@ def plan(addons: Sequence[sources.Addon], state: states.ClusterState) -> list[tu
         async with own.client(state) as api:
             return await dry_run.changes(api, charts.Helm(state.super_kubeconfig), addons)
 
-    with explained():
+    with translate_api_errors():
         return asyncio.run(work())
 
 
@@ -82,12 +82,12 @@ def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: P
         async with own.client(state) as api:
             return await _Run(api, charts.Helm(state.super_kubeconfig), addons, progress).all()
 
-    with explained():
+    with translate_api_errors():
         return asyncio.run(work())
 
 
 @contextlib.contextmanager
-def explained() -> Iterator[None]:
+def translate_api_errors() -> Iterator[None]:
     """Turn errors of the API into errors.VerifyError."""
     try:
         yield
@@ -97,7 +97,7 @@ def explained() -> Iterator[None]:
         ) from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(
-            f"add-ons: the API rejected a request: {applying.told(error)}",
+            f"add-ons: the API rejected a request: {applying.error_message(error)}",
             hint="see: kubeforge logs -u kube-apiserver",
         ) from error
 
@@ -120,7 +120,7 @@ class _Run:
         noted = await notes.read(self._api)
         self._ours = {key for note in noted.values() for key in note.objects}
         listed = {addon.name for addon in self._addons}
-        done: list[tuple[notes.Note, notes.Note]] = []
+        done: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
         for place, addon in enumerate(self._addons):
             done.append(await self._apply(addon, place, noted.get(addon.name)))
         # Prune last, because objects may have moved between add-ons.
@@ -135,8 +135,8 @@ class _Run:
         return Result(changes=tuple(self._changes), notes=tuple(self._said))
 
     async def _apply(
-        self, addon: sources.Addon, place: int, before: notes.Note | None
-    ) -> tuple[notes.Note, notes.Note]:
+        self, addon: sources.Addon, place: int, before: notes.AppliedRecord | None
+    ) -> tuple[notes.AppliedRecord, notes.AppliedRecord]:
         """Apply an add-on, and return its records for before and after pruning."""
 
         def tell(text: str) -> None:
@@ -144,18 +144,18 @@ class _Run:
 
         namespace = addon.settings.namespace
         space = objects.Key(*objects.NAMESPACE, "", namespace)
-        note = before or notes.Note(name=addon.name, source=addon.settings.source)
-        if dry_run.is_another(addon, note) and before is not None:
+        note = before or notes.AppliedRecord(name=addon.name, source=addon.settings.source)
+        if dry_run.needs_reinstall(addon, note) and before is not None:
             await self._remove(note, [space])
             stays = tuple(key for key in note.objects if key == space)
-            note = notes.Note(name=addon.name, source=addon.settings.source, objects=stays)
+            note = notes.AppliedRecord(name=addon.name, source=addon.settings.source, objects=stays)
         note = msgspec.structs.replace(note, place=place, namespace=namespace, source=addon.settings.source)
         made = (space,) if namespace and await self._make(space, note) else ()
         if addon.chart:
             note = msgspec.structs.replace(note, objects=tuple(dict.fromkeys((*note.objects, *made))))
             after = msgspec.structs.replace(await self._release(addon, note, tell), objects=made)
         else:
-            deployment = deploying.Deployment(self._api, self._served, addon, note, tell)
+            deployment = deploying.AddonDeployer(self._api, self._served, addon, note, tell)
             try:
                 after = await deployment.run()
             finally:
@@ -168,7 +168,7 @@ class _Run:
         tell("as listed")
         return stored, after
 
-    async def _make(self, namespace: objects.Key, note: notes.Note) -> bool:
+    async def _make(self, namespace: objects.Key, note: notes.AppliedRecord) -> bool:
         """Create the namespace if it is missing, and return whether the add-on owns it."""
         deadline = time.monotonic() + _NAMESPACE_SECONDS
         while found := await applying.current(self._api, NAMESPACES, namespace):
@@ -183,8 +183,8 @@ class _Run:
         return True
 
     async def _release(
-        self, addon: sources.Addon, note: notes.Note, tell: Callable[[str], None]
-    ) -> notes.Note:
+        self, addon: sources.Addon, note: notes.AppliedRecord, tell: Callable[[str], None]
+    ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
         found = await releases.history(self._api, addon.name, namespace)
         if found and found[0].pending:
@@ -198,7 +198,7 @@ class _Run:
                     hint=(f"wait for it; if it was interrupted, run: helm {way} {addon.name} -n {namespace}"),
                 )
             await releases.unlock(self._api, found[0])
-        why = await dry_run.of_release(self._api, self._served, addon, note, found)
+        why = await dry_run.upgrade_reason(self._api, self._served, addon, note, found)
         if not why:
             return note
         tell(f"helm {'upgrade' if found else 'install'}: {why}")
@@ -240,7 +240,7 @@ class _Run:
             return []
         return await dry_run.watched(self._served, found[0], namespace)
 
-    async def _remove(self, note: notes.Note, kept: Sequence[objects.Key]) -> None:
+    async def _remove(self, note: notes.AppliedRecord, kept: Sequence[objects.Key]) -> None:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if note.chart:
             namespace = note.namespace or "default"

@@ -44,7 +44,7 @@ async def unready(api: rest.Client, watched: Iterable[Watched]) -> list[Unready]
         obj = {"apiVersion": resource.api_version, "kind": resource.kind, **obj}
         told = health.of(obj)
         if not told.ready:
-            why = await _of_pods(api, obj)
+            why = await _workload_reason(api, obj)
             found.append(Unready(key, f"{told.reason}; {why}" if why else told.reason, told.failed))
     return found
 
@@ -64,7 +64,7 @@ async def until_ready(
         except (api_errors.StatusError, rest.Unavailable) as error:
             if time.monotonic() > deadline:
                 raise
-            tell(f"waiting for the API: {applying.told(error)}")
+            tell(f"waiting for the API: {applying.error_message(error)}")
             await asyncio.sleep(_POLL)
             continue
         waiting = {one.key for one in found}
@@ -95,7 +95,7 @@ def failure(addon: str, found: Sequence[Unready], what: str) -> errors.VerifyErr
     )
 
 
-async def _of_pods(api: rest.Client, obj: Object) -> str:
+async def _workload_reason(api: rest.Client, obj: Object) -> str:
     """Explain a workload's state from its pods' status, or else from the latest warning Event."""
     namespace = obj["metadata"].get("namespace", "")
     selector = ((obj.get("spec") or {}).get("selector") or {}) if obj["kind"] != "Pod" else {}

@@ -112,7 +112,7 @@ def clear(found: Sequence[Webhook], state: states.ClusterState) -> list[str]:
         async with own.client(state) as api:
             return await _clear(api, found)
 
-    with stage.explained():
+    with stage.translate_api_errors():
         return asyncio.run(work())
 
 
@@ -136,7 +136,9 @@ async def _clear(api: rest.Client, found: Sequence[Webhook]) -> list[str]:
     return lines
 
 
-def _belongs(resource: resources.GroupVersionResource, obj: Object, note: applied_records.Note) -> bool:
+def _belongs(
+    resource: resources.GroupVersionResource, obj: Object, note: applied_records.AppliedRecord
+) -> bool:
     if not note.chart:
         key = objects.Key(_GROUP, resource.kind, "", name_of(obj))
         return key in note.objects and labels_of(obj).get(objects.LABEL) == note.name

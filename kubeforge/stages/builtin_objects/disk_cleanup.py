@@ -31,21 +31,21 @@ async def delete_all(api: rest.Client, progress: Progress) -> dict[str, int]:
 
     Raises: errors.VerifyError after DEADLINE; rest.Unavailable, api_errors.StatusError.
     """
-    if not _made(await _volumes(api)):
+    if not _deletable(await _volumes(api)):
         return _retained(await _volumes(api))
     # Without a StorageClass, pods that restart meanwhile get no new disks.
-    drivers = {volume["spec"]["csi"]["driver"] for volume in _made(await _volumes(api))}
+    drivers = {volume["spec"]["csi"]["driver"] for volume in _deletable(await _volumes(api))}
     for one in (await api.list(STORAGE_CLASSES)).items:
         if one["provisioner"] in drivers:
             await _delete(api, STORAGE_CLASSES, one)
     try:
         async with asyncio.timeout(DEADLINE):
-            while made := _made(await _volumes(api)):
+            while made := _deletable(await _volumes(api)):
                 progress("", f"deleting the disks of {', '.join(sorted(map(_title, made)))}")
-                await _let_go(api, made)
+                await _delete_claims(api, made)
                 await asyncio.sleep(POLL)
     except TimeoutError:
-        left = _made(await _volumes(api))
+        left = _deletable(await _volumes(api))
         raise errors.VerifyError(
             (f"these disks still exist after {DEADLINE:.0f} s: {', '.join(sorted(map(_handle, left)))}"),
             hint=(
@@ -65,7 +65,7 @@ async def _volumes(api: rest.Client) -> list[Object]:
     ]
 
 
-def _made(volumes: list[Object]) -> list[Object]:
+def _deletable(volumes: list[Object]) -> list[Object]:
     return [volume for volume in volumes if volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"]
 
 
@@ -86,7 +86,7 @@ def _title(volume: Object) -> str:
     return f"{claim['namespace']}/{claim['name']}" if claim else name_of(volume)
 
 
-async def _let_go(api: rest.Client, volumes: list[Object]) -> None:
+async def _delete_claims(api: rest.Client, volumes: list[Object]) -> None:
     """Delete the volumes' PVCs and the pods that use them. Controllers and the driver do the rest."""
     owners = {volume["spec"]["claimRef"]["uid"] for volume in volumes if volume["spec"].get("claimRef")}
     claims = [one for one in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items if uid_of(one) in owners]

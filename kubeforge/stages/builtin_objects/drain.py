@@ -50,10 +50,10 @@ def drain_all(
     asyncio.run(_guarded(inventory, state, names, work, timeout))
 
 
-def forget(state: states.ClusterState, names: Sequence[str]) -> None:
+def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
     """Delete the Node objects of machines that are gone."""
     if names and state.super_kubeconfig.exists():
-        asyncio.run(_forget(state, names))
+        asyncio.run(_delete_nodes(state, names))
 
 
 async def _guarded(
@@ -133,8 +133,8 @@ class Drain:
         evicted: set[str] = set()
         while True:
             found = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
-            silent = await _is_silent(api, node)
-            left = [pod for pod in found if leaves(pod) and not (silent and meta.is_deleting(pod))]
+            silent = await _is_unreachable(api, node)
+            left = [pod for pod in found if needs_eviction(pod) and not (silent and meta.is_deleting(pod))]
             if not left:
                 return
             waiting = self.blocked[node] = {}
@@ -159,13 +159,13 @@ async def _node(api: rest.Client, name: str) -> Object | None:
         raise
 
 
-async def _is_silent(api: rest.Client, name: str) -> bool:
+async def _is_unreachable(api: rest.Client, name: str) -> bool:
     """Return whether a node has stopped reporting, so that no kubelet will terminate its pods."""
     ready = meta.get_condition(await _node(api, name) or {}, "Ready")
     return ready is not None and ready.get("status") == "Unknown"
 
 
-def leaves(pod: Object) -> bool:
+def needs_eviction(pod: Object) -> bool:
     """Return whether a pod must be evicted before its node is removed."""
     metadata = pod["metadata"]
     if _MIRROR in metadata.get("annotations", {}):
@@ -224,7 +224,7 @@ def nodes(state: states.ClusterState) -> dict[str, members.Member]:
     return found
 
 
-async def _forget(state: states.ClusterState, names: Sequence[str]) -> None:
+async def _delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
     # If this fails, a cloud-controller-manager deletes the Nodes a little later.
     with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
         async with stage.client(state) as api:

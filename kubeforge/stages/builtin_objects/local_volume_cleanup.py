@@ -45,10 +45,10 @@ async def release_node(api: rest.Client, name: str) -> str:
     for volume in found:
         # Delete first, because a driver that still runs would restore the finalizer on a live volume.
         await api.delete(PERSISTENT_VOLUMES, name_of(volume))
-        await _let_go(api, PERSISTENT_VOLUMES, name_of(volume), node_storage.FINALIZER)
+        await _remove_finalizer(api, PERSISTENT_VOLUMES, name_of(volume), node_storage.FINALIZER)
     for content in await _snapshots(api, name):
         await api.delete(CONTENTS, name_of(content))
-        await _let_go(api, CONTENTS, name_of(content), CONTENT_BOUND)
+        await _remove_finalizer(api, CONTENTS, name_of(content), CONTENT_BOUND)
     claims = sorted(title for volume in found if (title := _claim(volume)))
     if not claims:
         return ""
@@ -69,7 +69,9 @@ async def _snapshots(api: rest.Client, node: str) -> list[Object]:
     return [one for one in found if one["spec"]["driver"] == node_storage.DRIVER]
 
 
-async def _let_go(api: rest.Client, resource: GroupVersionResource, name: str, finalizer: str) -> None:
+async def _remove_finalizer(
+    api: rest.Client, resource: GroupVersionResource, name: str, finalizer: str
+) -> None:
     """Remove the driver's finalizer, retrying while other controllers remove theirs."""
     while True:
         try:

@@ -160,7 +160,7 @@ def values(
         "cloud_provider": inventory.cloud_provider,
         "control_plane_count": len(inventory.control_plane),
         "csi": optional["csi"] if settings.cloud.csi else None,
-        "outside": hybrid.OUTSIDE if any(map(hybrid.is_own, inventory.machines)) else "",
+        "outside": hybrid.OUTSIDE if any(map(hybrid.is_outside_cloud, inventory.machines)) else "",
         "csi_images": csi.sidecars(settings),
         "metrics_server": settings.metrics_server,
         "node_storage": has_storage,

@@ -24,7 +24,7 @@ _SERVED_SECONDS: Final = 20.0
 _POLL: Final = 0.1
 
 
-async def is_others(api: rest.Client, obj: Object, label: tuple[str, str]) -> bool:
+async def is_third_party(api: rest.Client, obj: Object, label: tuple[str, str]) -> bool:
     """Return whether a third party created or replaced this CRD. Ours have `label`."""
     if obj["kind"] != DEFINITIONS.kind:
         return False

@@ -145,7 +145,7 @@ async def _run(
         changes = await _apply(api, inventory, state, token, dry_run=False)
         changes += await _remove_all(api, manifests.RETIRED, dry_run=False)
         changes += await _label(api, inventory, progress)
-        await _end_tokens(api)
+        await _delete_bootstrap_tokens(api)
     return tuple(changes)
 
 
@@ -218,7 +218,7 @@ async def _apply(
     if inventory.settings.gateway.enabled:
         objects += await gateway_api.wanted(api)
     for obj in objects:
-        if await snapshot_crds.is_others(api, obj, manifests.MARK):
+        if await snapshot_crds.is_third_party(api, obj, manifests.MARK):
             continue
         change = await apply_object(api, obj, dry_run=dry_run)
         if change is not None:
@@ -273,7 +273,7 @@ async def _remove(api: rest.Client, obj: Object, *, dry_run: bool) -> bool:
     return True
 
 
-async def _end_tokens(api: rest.Client) -> None:
+async def _delete_bootstrap_tokens(api: rest.Client) -> None:
     """Delete KubeForge's bootstrap tokens, now that all nodes have joined."""
     found = await api.list(
         api_resources.SECRETS, "kube-system", field_selector="type=bootstrap.kubernetes.io/token"
@@ -300,7 +300,7 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
                     raise
         return Change(name=manifests.title(obj), action="create", addon=_addon(obj), patch=obj)
     wanted = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
-    if others := _fixed(obj, actual):
+    if others := _immutable_changes(obj, actual):
         # Existing volumes do not need their StorageClass.
         if not dry_run:
             await api.delete(resource, meta["name"], namespace)
@@ -314,7 +314,7 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
     return Change(name=manifests.title(obj), action="update", addon=_addon(obj), patch=patch)
 
 
-def _fixed(obj: Object, actual: Object) -> Object:
+def _immutable_changes(obj: Object, actual: Object) -> Object:
     """Return the differences that require the object to be recreated."""
     if (
         obj["kind"] == "Service"

@@ -42,14 +42,14 @@ def run(
     """
     if settings.plugins:
         files = {text: _wheel(home / text, progress) for text in settings.plugins}
-        states.write_atomic(state.scheduler_plugins, _joined(files))
+        states.write_atomic(state.scheduler_plugins, _merge_wheels(files))
     else:
         state.scheduler_plugins.unlink(missing_ok=True)
     if settings.config:
-        _judge(settings, state.scheduler_plugins if settings.plugins else None)
+        _validate_config(settings, state.scheduler_plugins if settings.plugins else None)
 
 
-def _refused(text: str) -> errors.ConfigError:
+def _config_error(text: str) -> errors.ConfigError:
     return errors.ConfigError([f"kubeforge.scheduler: {text}"], hint="nothing was changed")
 
 
@@ -58,7 +58,7 @@ def _wheel(path: Path, progress: Progress) -> Path:
     if path.suffix == ".whl" and path.is_file():
         return path
     if not (path / "pyproject.toml").is_file():
-        raise _refused(f"plugins: {path} is neither a wheel nor a directory with a pyproject.toml")
+        raise _config_error(f"plugins: {path} is neither a wheel nor a directory with a pyproject.toml")
     sources = {
         str(file.relative_to(path)): cache.file_digest(file)
         for file in sorted(path.rglob("*"))
@@ -76,38 +76,40 @@ def _wheel(path: Path, progress: Progress) -> Path:
 
     found = sorted(cache.Cache(cache.default_root()).entry("scheduler-plugins", sources, make).glob("*.whl"))
     if len(found) != 1:
-        raise _refused(f"plugins: {path} does not build exactly one wheel")
+        raise _config_error(f"plugins: {path} does not build exactly one wheel")
     return found[0]
 
 
-def _joined(files: Mapping[str, Path]) -> bytes:
+def _merge_wheels(files: Mapping[str, Path]) -> bytes:
     """Merge all wheels into one reproducible archive."""
     contents: dict[str, bytes] = {}
     needed: dict[str, list[Requirement]] = {}
-    present = {canonicalize_name(name) for name in _release()}
+    present = {canonicalize_name(name) for name in _node_packages()}
     for text, path in files.items():
         if not path.name.endswith("-none-any.whl"):
-            raise _refused(f"plugins: {text} is not pure Python ({path.name})")
+            raise _config_error(f"plugins: {text} is not pure Python ({path.name})")
         with zipfile.ZipFile(path) as packed:
             found = {name: packed.read(name) for name in packed.namelist() if not name.endswith("/")}
         if twice := sorted(contents.keys() & found.keys()):
-            raise _refused(f"plugins: {text} contains {twice[0]}, and so does another plugin")
+            raise _config_error(f"plugins: {text} contains {twice[0]}, and so does another plugin")
         contents |= found
         metadata = HeaderParser().parsestr(_metadata(found).decode())
         present.add(canonicalize_name(metadata["Name"]))
         try:
             needed[text] = [Requirement(line) for line in metadata.get_all("Requires-Dist") or ()]
         except InvalidRequirement as error:
-            raise _refused(f"plugins: {text}: {error}") from error
+            raise _config_error(f"plugins: {text}: {error}") from error
     for text, requirements in needed.items():
         for one in requirements:
             applies = one.marker is None or one.marker.evaluate({"extra": ""})
             if applies and canonicalize_name(one.name) not in present:
-                raise _refused(f"plugins: {text} needs {one}, which the scheduler lacks; list its wheel too")
+                raise _config_error(
+                    f"plugins: {text} needs {one}, which the scheduler lacks; list its wheel too"
+                )
     if not any(
         name.endswith("entry_points.txt") and GROUP.encode() in data for name, data in contents.items()
     ):
-        raise _refused(f"plugins: none of them has an entry point in the group {GROUP}")
+        raise _config_error(f"plugins: none of them has an entry point in the group {GROUP}")
     with tempfile.TemporaryFile() as file:
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
             for name, data in sorted(contents.items()):
@@ -120,12 +122,12 @@ def _metadata(found: Mapping[str, bytes]) -> bytes:
     return next((data for name, data in found.items() if name.endswith(".dist-info/METADATA")), b"Name: ?\n")
 
 
-def _release() -> Sequence[str]:
+def _node_packages() -> Sequence[str]:
     """Return the names of the packages that every node has."""
     return [re.split(r"[^\w.-]", one, maxsplit=1)[0] for one in wheel.inspect().requirements]
 
 
-def _judge(settings: scheduler.SchedulerSettings, plugins: Path | None) -> None:
+def _validate_config(settings: scheduler.SchedulerSettings, plugins: Path | None) -> None:
     """Validate the configuration with our scheduler, if its dependencies are on the admin host."""
     if importlib.util.find_spec("uvloop") is None:
         return
@@ -143,4 +145,4 @@ def _judge(settings: scheduler.SchedulerSettings, plugins: Path | None) -> None:
         if done.returncode:
             lines = [line for line in done.stderr.splitlines() if line.startswith("Error: ")]
             text = lines[-1].removeprefix("Error: ") if lines else f"exit code {done.returncode}"
-            raise _refused(f"config: {text.removeprefix(f'{path}: ')}")
+            raise _config_error(f"config: {text.removeprefix(f'{path}: ')}")

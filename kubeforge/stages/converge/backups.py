@@ -19,7 +19,7 @@ from kubeforge.state import encryption
 from kubeforge.state import local as states
 
 
-def _sealed(state: states.ClusterState) -> Path | None:
+def _encrypted_keys_path(state: states.ClusterState) -> Path | None:
     """Return the path for the current keys' encrypted copy, or None without encryption at rest."""
     if not state.encryption.exists():
         return None
@@ -27,26 +27,26 @@ def _sealed(state: states.ClusterState) -> Path | None:
     return state.pki / "backup-keys" / f"{digest}.vault"
 
 
-def seal(settings: schema.ClusterSettings, state: states.ClusterState) -> None:
+def encrypt_keys(settings: schema.ClusterSettings, state: states.ClusterState) -> None:
     """Encrypt the encryption-at-rest keys with the passphrase, unless that is already done.
 
     Raises: errors.StateError when a passphrase's file cannot be read.
     """
-    path, passphrase = _sealed(state), encryption.passphrase()
+    path, passphrase = _encrypted_keys_path(state), encryption.passphrase()
     if path is None or not passphrase or not settings.backup.schedule:
         return
     if path.exists():
         with contextlib.suppress(errors.StateError):  # encrypted with another passphrase
-            encryption.unseal(path.read_bytes(), passphrase)
+            encryption.decrypt(path.read_bytes(), passphrase)
             return
     for old in path.parent.glob("*.vault"):
         old.unlink()
-    states.write_atomic(path, encryption.seal(state.encryption.read_bytes(), passphrase))
+    states.write_atomic(path, encryption.encrypt(state.encryption.read_bytes(), passphrase))
 
 
 def lacks_keys(settings: schema.ClusterSettings, state: states.ClusterState) -> bool:
     """Return whether scheduled backups contain encrypted Secrets without their keys."""
-    path = _sealed(state)
+    path = _encrypted_keys_path(state)
     return bool(settings.backup.schedule) and path is not None and not path.exists()
 
 
@@ -55,7 +55,7 @@ def variables(settings: schema.ClusterSettings, state: states.ClusterState, *, h
     backup = settings.backup
     if not backup.schedule and not had:
         return {}
-    path, store = _sealed(state), backups.store(backup)
+    path, store = _encrypted_keys_path(state), backups.store(backup)
     return {
         "kubeforge_backup": {
             "calendar": list(backups.calendar(backup.schedule)) if backup.schedule else [],

@@ -58,7 +58,7 @@ def build(
         "backups": inventory.control_plane if "kubeforge_backup" in variables else (),
         "node_storage": inventory.cluster if "kubeforge_node_storage" in variables else (),
         "gateways": inventory.cluster if has_gateway else (),
-        "foreign_network": inventory.cluster if network_plugins.is_foreign(inventory.settings) else (),
+        "foreign_network": inventory.cluster if network_plugins.is_third_party(inventory.settings) else (),
         "without_kube_proxy": () if inventory.settings.kube_proxy else inventory.cluster,
         "log_shippers": inventory.cluster if has_logs else (),
         "metrics_relays": inventory.cluster if "kubeforge_relayed_metrics" in variables else (),
@@ -174,7 +174,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         **_monitoring(settings, state),
         **volume_tools.variables(settings.volume_tools),
         **cloud_variables(inventory, state),
-        **backups.variables(settings, state, had=_had(state, "kubeforge_backup:")),
+        **backups.variables(settings, state, had=_was_set(state, "kubeforge_backup:")),
         **_scheduler(settings, state),
         "kubeforge_component_flags": {name: dict(flags) for name, flags in settings.component_flags.items()},
     }
@@ -223,7 +223,7 @@ def _node_storage(settings: schema.ClusterSettings, state: states.ClusterState) 
     """Return the variables that enable node-storage, or remove it from a cluster that had it."""
     name = "kubeforge_node_storage"
     is_on = disks.is_on(settings.node_storage, settings.provider)
-    if not is_on and not _had(state, f"{name}:"):
+    if not is_on and not _was_set(state, f"{name}:"):
         return {}
     return {name: is_on, f"{name}_path": settings.node_storage.path}
 
@@ -233,21 +233,23 @@ def _monitoring(settings: schema.ClusterSettings, state: states.ClusterState) ->
     name = "kubeforge_relayed_metrics"
     if settings.monitoring.enabled:
         return {name: [f"{job}={port}" for job, port in monitoring.RELAYED.items()]}
-    return {name: []} if _had(state, f"{name}:") else {}
+    return {name: []} if _was_set(state, f"{name}:") else {}
 
 
 def _logs(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, Any]:
     """Return the variables that enable log shipping, or remove it from a cluster that had it."""
     if settings.logs.store:
         return {"kubeforge_logs": logs.variables(settings.logs)}
-    return {"kubeforge_logs_leave": True} if _had(state, "kubeforge_logs:", "kubeforge_logs_leave:") else {}
+    return (
+        {"kubeforge_logs_leave": True} if _was_set(state, "kubeforge_logs:", "kubeforge_logs_leave:") else {}
+    )
 
 
 def gateway_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
     """Return the variables that enable the gateway, or remove it from a cluster that had it."""
     settings = inventory.settings.gateway
     if not settings.enabled:
-        had = _had(state, "kubeforge_gateway:", "kubeforge_gateway_leaves:")
+        had = _was_set(state, "kubeforge_gateway:", "kubeforge_gateway_leaves:")
         return {"kubeforge_gateway_leaves": True} if had else {}
     return {
         "kubeforge_gateway": {
@@ -276,7 +278,7 @@ def _sources(inventory: model.Inventory, state: states.ClusterState) -> list[str
 def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> dict[str, Any]:
     """Return the variables that enable the cloud-controller-manager, or remove an existing one."""
     if not inventory.cloud_provider:
-        had = _had(state, "kubeforge_cloud_provider:", "kubeforge_cloud_leaves:")
+        had = _was_set(state, "kubeforge_cloud_provider:", "kubeforge_cloud_leaves:")
         return {"kubeforge_cloud_leaves": True} if had else {}
     outputs = inventory_clouds.read_outputs(state) if inventory.cloud_provider != "metal" else None
     found: dict[str, Any] = {
@@ -291,7 +293,7 @@ def cloud_variables(inventory: model.Inventory, state: states.ClusterState) -> d
     return found
 
 
-def _had(state: states.ClusterState, *keys: str) -> bool:
+def _was_set(state: states.ClusterState, *keys: str) -> bool:
     """Return whether the last run's generated inventory has one of these variables."""
     try:
         text = (state.ansible / "inventory.yml").read_text()
@@ -346,7 +348,7 @@ def host_variables(
         flags = inventory.settings.component_flags.get("kubelet", {})
         if "control_plane" in machine.groups and not kubelets.reserves_memory(machine.kubelet, flags):
             result["kubeforge_reserves_memory"] = True
-    if hybrid.is_own(machine):
+    if hybrid.is_outside_cloud(machine):
         result["kubelet_cloud_provider"] = ""
         result["kubeforge_provider_id"] = hybrid.provider_id(inventory.settings.name, machine.name)
     cluster = identity.read(state)

@@ -44,7 +44,7 @@ class Kubeconfig(msgspec.Struct, frozen=True, kw_only=True):
     subject: certificates.Subject
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class MachineFiles(msgspec.Struct, frozen=True, kw_only=True):
     """A machine's PKI files. `shared` lists paths that are copied from the cluster's pki directory."""
 
     shared: tuple[str, ...] = ()
@@ -90,7 +90,7 @@ METRICS_SERVER = Leaf(
 )
 
 
-def _of_node(name: str, machine: model.Machine) -> Kubeconfig:
+def _node_kubeconfig(name: str, machine: model.Machine) -> Kubeconfig:
     """Return a service's per-node kubeconfig, so that requests are attributable and no key is shared."""
     identity = f"system:{name}:{machine.name}"
     return Kubeconfig(path=f"{name}.conf", user=identity, subject=_client(identity, f"system:{name}s"))
@@ -98,9 +98,9 @@ def _of_node(name: str, machine: model.Machine) -> Kubeconfig:
 
 def _node_kubeconfigs(inventory: model.Inventory, machine: model.Machine) -> tuple[Kubeconfig, ...]:
     settings = inventory.settings
-    found = (_component("kube-proxy"), _of_node("kube-network", machine))
+    found = (_component("kube-proxy"), _node_kubeconfig("kube-network", machine))
     has_storage = node_storage.is_on(settings.node_storage, settings.provider)
-    return (*found, _of_node("node-storage", machine)) if has_storage else found
+    return (*found, _node_kubeconfig("node-storage", machine)) if has_storage else found
 
 
 def _etcd_leaves(machine: model.Machine) -> tuple[Leaf, ...]:
@@ -137,7 +137,7 @@ def kubelet_certificate(inventory: model.Inventory) -> str:
     return f"{flags.get('cert-dir', '/var/lib/kubelet/pki')}/kubelet-client-current.pem"
 
 
-def wanted(inventory: model.Inventory, machine: model.Machine) -> Wanted:
+def machine_files(inventory: model.Inventory, machine: model.Machine) -> MachineFiles:
     """Return the files that `machine` needs below /etc/kubernetes."""
     etcd = machine in inventory.etcd
     control_plane = machine in inventory.control_plane
@@ -159,13 +159,13 @@ def wanted(inventory: model.Inventory, machine: model.Machine) -> Wanted:
     if node:
         kubeconfigs += _node_kubeconfigs(inventory, machine)
         if inventory.settings.gateway.enabled:
-            kubeconfigs += (_of_node("gateway", machine),)
+            kubeconfigs += (_node_kubeconfig("gateway", machine),)
         if inventory.settings.logs.store and inventory.settings.logs.pod_labels:
-            kubeconfigs += (_of_node("log-shipper", machine),)
+            kubeconfigs += (_node_kubeconfig("log-shipper", machine),)
         if inventory.settings.monitoring.enabled:
-            kubeconfigs += (_of_node("metrics-relay", machine),)
+            kubeconfigs += (_node_kubeconfig("metrics-relay", machine),)
     if etcd or (control_plane and inventory.settings.datastore == "etcd"):
         shared.append("etcd/ca.crt")
     if etcd:
         leaves += _etcd_leaves(machine)
-    return Wanted(shared=tuple(shared), leaves=leaves, kubeconfigs=kubeconfigs)
+    return MachineFiles(shared=tuple(shared), leaves=leaves, kubeconfigs=kubeconfigs)

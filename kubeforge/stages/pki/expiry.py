@@ -24,7 +24,7 @@ true
 """Prints certificates, but never keys."""
 
 
-class Ending(msgspec.Struct, frozen=True, order=True):
+class Expiry(msgspec.Struct, frozen=True, order=True):
     """When a certificate or token expires. `renewed` means that its service renews it automatically."""
 
     when: datetime.datetime
@@ -33,7 +33,7 @@ class Ending(msgspec.Struct, frozen=True, order=True):
     renewed: bool = False
 
 
-def read(machine: str, lines: Iterable[str]) -> Iterator[Ending]:
+def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
     """Parse the script's output. Damaged certificates are left for their services to report."""
     for line in lines:
         kind, _, value = line.partition("=")
@@ -44,7 +44,7 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Ending]:
             certificate = x509.load_pem_x509_certificate(base64.b64decode(text))
         except ValueError:
             continue
-        yield Ending(
+        yield Expiry(
             certificate.not_valid_after_utc,
             f"{path} on {machine}",
             authority=certificate.issuer == certificate.subject,

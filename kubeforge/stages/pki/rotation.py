@@ -23,7 +23,7 @@ _LINK = "ca-link.crt"
 _FORGETTING = "forgetting"
 
 
-class Ring(Protocol):
+class Rotation(Protocol):
     """A key that can be rotated."""
 
     def begin(self) -> None: ...
@@ -37,7 +37,7 @@ class Ring(Protocol):
         """Remove the old key. Repeated calls do nothing."""
 
 
-class Forgetting:
+class CleanupMarker:
     """A marker file for the last step, whose interruption would otherwise be undetectable."""
 
     def __init__(self, state: states.ClusterState, what: str) -> None:
@@ -54,7 +54,7 @@ class Forgetting:
         self._path.unlink(missing_ok=True)
 
 
-class Encryption:
+class EncryptionKeyRotation:
     """Rotates the encryption-at-rest key. While there are two, the first encrypts."""
 
     def __init__(self, state: states.ClusterState) -> None:
@@ -96,7 +96,7 @@ class Encryption:
         states.write_atomic(self._path, encryption.write(keys))
 
 
-class ServiceAccounts:
+class ServiceAccountKeyRotation:
     """Rotates the service account signing key. The next or previous key is stored beside it."""
 
     def __init__(self, state: states.ClusterState, algorithm: str = "") -> None:
@@ -128,7 +128,7 @@ class ServiceAccounts:
         self._old.unlink(missing_ok=True)
 
 
-class Authority:
+class CaRotation:
     """Rotates a CA. All certificates in its file are trusted, and the one that matches the key signs.
 
     The next CA is stored beside it until the old one is removed. The old key cross-signs the new CA and is
@@ -156,7 +156,7 @@ class Authority:
 
     def use(self) -> None:
         if self._link:
-            states.write_atomic(self._link, certificates.link(self.new(), self._signer()))
+            states.write_atomic(self._link, certificates.cross_sign(self.new(), self._signer()))
         states.write_atomic(self._key, certificates.key_pem(certificates.load_key(self._next.read_bytes())))
 
     def new(self) -> x509.Certificate:
@@ -185,7 +185,7 @@ def _pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def link(state: states.ClusterState) -> bytes:
+def cross_certificate(state: states.ClusterState) -> bytes:
     """Return the cross-signed certificate that lets clients of the previous CA trust the current one."""
     path = state.pki / _LINK
     return path.read_bytes() if path.exists() else b""

@@ -60,7 +60,9 @@ def run(
     return _Run(inventory, state, now, dry_run, joining).run()
 
 
-def access(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
+def issue_admin_kubeconfigs(
+    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
+) -> None:
     """Issue the admin kubeconfigs from the cluster's CA.
 
     Raises: errors.StateError when the CA is expired or damaged.
@@ -71,7 +73,7 @@ def access(inventory: model.Inventory, state: states.ClusterState, now: datetime
         work.kubeconfig(state.root, OPERATOR, config, authority)
 
 
-def joined(state: states.ClusterState) -> None:
+def remove_bootstrap_token(state: states.ClusterState) -> None:
     """Delete the bootstrap token, now that every node has its own certificate."""
     for path in (state.bootstrap_token, *state.machines.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")):
         path.unlink(missing_ok=True)
@@ -178,7 +180,7 @@ class _Run:
             self._write(path, pem)
             self._note(OPERATOR, "pki/sa.key", "create", "missing")
         try:
-            trusted = (pem, *rotation.ServiceAccounts(self.state).trusted())
+            trusted = (pem, *rotation.ServiceAccountKeyRotation(self.state).trusted())
             public = b"".join(certificates.public_pem(certificates.load_key(key)) for key in trusted)
         except ValueError as error:
             raise errors.StateError(f"{path} is damaged: {error}", hint="restore it from a backup") from error
@@ -191,7 +193,7 @@ class _Run:
         wanted = hardening.encryption(self.inventory.settings, self.state)
         existed = path.exists()
         if existed:
-            keys = rotation.Encryption(self.state).keys()
+            keys = rotation.EncryptionKeyRotation(self.state).keys()
         elif wanted == "none":
             return
         else:
@@ -229,11 +231,11 @@ class _Run:
         self, machine: model.Machine, cas: dict[desired.Ca, certificates.Authority], token: str
     ) -> None:
         tree = self.state.machines / machine.name
-        want = desired.wanted(self.inventory, machine)
+        want = desired.machine_files(self.inventory, machine)
         keep: set[Path] = set()
         # etcd-only machines run no renewal service, so their certificates last as long as the CA.
         renews = machine in self.inventory.cluster
-        link = rotation.link(self.state)
+        link = rotation.cross_certificate(self.state)
         shared = want.shared
         if machine in self.inventory.control_plane and self.state.encryption.name in self.shared:
             shared = (*shared, self.state.encryption.name)

@@ -21,8 +21,8 @@ from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import changes
 from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.stages.addons import sources
-from kubeforge.stages.addons import stage as extensions
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.addons import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import scheduler_plugins, wheels
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, events
@@ -54,7 +54,7 @@ def run(
     found: dict[str, list[model.Item]] = {machine.name: [] for machine in inventory.machines}
     cluster = departures(inventory, state)
     found_upgrade: upgrade.Upgrade | None = None
-    with shadow(state) as copy:
+    with temporary_copy(state) as copy:
         identity.ensure(copy, inventory.settings.name, now)
         if clouds.is_cloud(inventory.settings):
             # A stack in a remote backend needs the real state's persistent passphrase.
@@ -67,7 +67,7 @@ def run(
         cluster += _keys(inventory, copy, now, found)
         present = [machine for machine in inventory.machines if machine.name not in missing]
         if present and not missing:
-            reached = provisioning.reached(inventory, state)
+            reached = provisioning.with_connections(inventory, state)
             found_upgrade, inventory = _check(reached, state, copy, now, found, cluster, progress)
             _images(inventory, state, found)
         elif present:
@@ -93,11 +93,14 @@ def departures(inventory: inventories.Inventory, state: states.ClusterState) -> 
     if problems := changes.problems(inventory, present):
         raise errors.ConfigError(problems)
     leaving = changes.departures(inventory, present).all
-    return [model.Item(kind="machine", text=f"{one.name} {changes.why(one, inventory)}") for one in leaving]
+    return [
+        model.Item(kind="machine", text=f"{one.name} {changes.describe_removal(one, inventory)}")
+        for one in leaving
+    ]
 
 
 @contextlib.contextmanager
-def shadow(state: states.ClusterState) -> Iterator[states.ClusterState]:
+def temporary_copy(state: states.ClusterState) -> Iterator[states.ClusterState]:
     """Yield a temporary copy of the state. The bundle is omitted, because it comes from the cache."""
     with tempfile.TemporaryDirectory(prefix="kubeforge-plan-") as name:
         copy = states.ClusterState(Path(name) / "state")
@@ -177,7 +180,7 @@ def _keys(
     """Plan key and certificate changes, unless new cloud machines have no addresses yet."""
     if all(machine.address for machine in inventory.machines):
         if (copy.ansible / "inventory.yml").exists():
-            renewals.take_over(provisioning.reached(inventory, copy), copy, now)
+            renewals.import_renewed(provisioning.with_connections(inventory, copy), copy, now)
         return _certificates(pki.run(inventory, copy, now), found)
     text = "issue the certificates that name the new machines, once their addresses are known"
     return [model.Item(kind="certificate", text=text)]
@@ -204,9 +207,9 @@ def _check(
     own = identity.own(state)
     facts = preflight.run(inventory, copy.known_hosts, progress, own)
     inventory = checks.with_second_addresses(inventory, facts)
-    kubelets.begin(inventory, facts, copy, now)
+    kubelets.enable_verification(inventory, facts, copy, now)
     for name, fact in facts.items():
-        if immutable_settings.moves(inventory, fact):
+        if immutable_settings.migrates_to_etcd(inventory, fact):
             text = "move the data from SQLite into etcd; the API is unavailable for a few seconds"
             found[name].append(model.Item(kind="other", text=text))
     pending = software.prepare(inventory, facts, copy, lambda text: progress("", text))
@@ -261,7 +264,7 @@ def _images(
     """Add missing images to the plan. Before the first `up`, there is no runtime to query."""
     if not inventory.settings.images.archives or not state.super_kubeconfig.exists():
         return
-    for name, missing in images.plan(provisioning.reached(inventory, state), state).items():
+    for name, missing in images.plan(provisioning.with_connections(inventory, state), state).items():
         found[name] += [model.Item(kind="image", text=f"import {one}") for one in missing]
 
 
@@ -276,7 +279,7 @@ def _objects(inventory: inventories.Inventory, state: states.ClusterState, *, go
     if gone:
         return [model.Item(kind="object", text="cannot be compared while no machine is running")]
     try:
-        changes = addons.differences(inventory, state)
+        changes = builtin_objects.differences(inventory, state)
     except errors.VerifyError as error:
         return [model.Item(kind="object", text=f"cannot be compared now: {error.message}")]
     return [
@@ -296,7 +299,7 @@ def _extensions(
     if gone or not state.super_kubeconfig.exists():
         return [model.Item(kind="add-on", text=f"install {addon.name}") for addon in listed]
     try:
-        changes = extensions.plan(listed, state)
+        changes = addons.plan(listed, state)
     except errors.VerifyError as error:
         # Without add-ons, it is enough that `_objects` reports the error.
         return [model.Item(kind="add-on", text=f"cannot be compared now: {error.message}")] if listed else []

@@ -68,7 +68,7 @@ def _cloud(
     nodes += [
         Node(title=machine.name, text=machine.address, role="workers", row="outside the cloud", column=None)
         for machine in inventory.machines
-        if hybrid.is_own(machine)
+        if hybrid.is_outside_cloud(machine)
     ]
     return zones, nodes
 

@@ -39,7 +39,7 @@ CLOCK_TOLERANCE = 60
 
 
 def problems(
-    inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Own = identity.NOBODY
+    inventory: model.Inventory, found: Mapping[str, facts.Facts], own: identity.Fingerprint = identity.NOBODY
 ) -> list[str]:
     """Return every error in the machines' facts. `own` identifies this cluster's machines."""
     lines: list[str] = []
@@ -52,7 +52,9 @@ def problems(
             if not whose:
                 ours = ownership.is_ours(fact, own)
                 further = (
-                    immutable_settings.problems(inventory, fact) if ours else _new(inventory, machine, fact)
+                    immutable_settings.problems(inventory, fact)
+                    if ours
+                    else _new_machine_problems(inventory, machine, fact)
                 )
                 lines += [f"{machine.name}: {text}" for text in further]
     return lines
@@ -106,13 +108,13 @@ def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Fac
     for name, is_used in (("etcd", "etcd" in roles and fact.has_etcd_data), ("containerd", runs_containerd)):
         if is_used and name in fact.programs:
             yield from installed.downgrade(inventory.settings.software, name, fact.programs[name])
-    yield from _second(inventory, machine, fact)
+    yield from _dual_stack_problems(inventory, machine, fact)
     yield from dict.fromkeys(listeners.conflicts(listeners.bindings(inventory, machine), fact.listeners))
 
 
 def _needs_nftables(inventory: model.Inventory) -> bool:
     settings = inventory.settings
-    return not network_plugins.is_foreign(settings) or (
+    return not network_plugins.is_third_party(settings) or (
         settings.kube_proxy and settings.proxy_mode != "iptables"
     )
 
@@ -128,7 +130,9 @@ def with_second_addresses(inventory: model.Inventory, found: Mapping[str, facts.
     return msgspec.structs.replace(inventory, machines=machines)
 
 
-def _second(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+def _dual_stack_problems(
+    inventory: model.Inventory, machine: model.Machine, fact: facts.Facts
+) -> Iterator[str]:
     """Check the secondary address, which dual-stack needs for direct routes and Service announcements."""
     if machine.second and fact.addresses and machine.second not in fact.addresses:
         yield f"no interface has the address {machine.second}; correct kubeforge_address"
@@ -149,7 +153,9 @@ def _second(inventory: model.Inventory, machine: model.Machine, fact: facts.Fact
         )
 
 
-def _new(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
+def _new_machine_problems(
+    inventory: model.Inventory, machine: model.Machine, fact: facts.Facts
+) -> Iterator[str]:
     """Check a new machine for conflicting software and data, which KubeForge never removes."""
     for other in fact.foreign:
         yield (

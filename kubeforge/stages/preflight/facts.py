@@ -122,7 +122,7 @@ class Listener(msgspec.Struct, frozen=True):
     address: str = ""
 
 
-class Found(msgspec.Struct, frozen=True):
+class FoundFile(msgspec.Struct, frozen=True):
     """A file found on the machine, and the software that it belongs to."""
 
     what: str
@@ -166,8 +166,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     identity: identity.Machine | None = None
     former: str = ""
     authorities: frozenset[str] = frozenset()
-    foreign: tuple[Found, ...] = ()
-    settings: tuple[Found, ...] = ()
+    foreign: tuple[FoundFile, ...] = ()
+    settings: tuple[FoundFile, ...] = ()
     network: str = ""
     network_plugin: str = ""
     kubelet_client: str = ""
@@ -200,7 +200,7 @@ def parse(text: str) -> Facts:
     """Parse the script's output, ignoring unknown lines."""
     values: dict[str, str] = {}
     listeners: list[Listener] = []
-    found: dict[str, list[Found]] = {"foreign": [], "settings": []}
+    found: dict[str, list[FoundFile]] = {"foreign": [], "settings": []}
     mounts: dict[str, int] = {}
     for line in text.splitlines():
         key, separator, value = line.partition("=")
@@ -216,7 +216,7 @@ def parse(text: str) -> Facts:
             continue
         what, _, path = value.partition(" ")
         if key in found:
-            found[key].append(Found(what, path))
+            found[key].append(FoundFile(what, path))
         elif key == "mount":
             mounts[what] = int(float(path or 0))
         else:
@@ -245,7 +245,7 @@ def parse(text: str) -> Facts:
         swap=number("swap"),
         time=number("time"),
         addresses=tuple(values.get("addresses", "").split()),
-        beside=_beside(values.get("interfaces", "").split()),
+        beside=_other_family_addresses(values.get("interfaces", "").split()),
         listeners=tuple(dict.fromkeys(listeners)),
         memory_free=number("memory_free"),
         identity=_identity(values.get("identity", "")),
@@ -265,7 +265,7 @@ def parse(text: str) -> Facts:
     )
 
 
-def _beside(words: list[str]) -> dict[str, str]:
+def _other_family_addresses(words: list[str]) -> dict[str, str]:
     """Map each address to the other IP family's address on the same interface.
 
     Host addresses (/32 and /128, from DHCP or a VIP) rank last, and dynamic addresses rank after static ones.

@@ -30,7 +30,7 @@ def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
         "cluster_domain": settings.cluster_domain,
         "datastore": settings.datastore,
     }
-    if machine_has := network_plugins.kept(settings, fact.network_plugin, fact.network):
+    if machine_has := network_plugins.change_problem(settings, fact.network_plugin, fact.network):
         yield machine_has
     own = {name for flags in settings.component_flags.values() for name in flags}
     if "cluster-dns" not in own and _moves_dns_service(
@@ -49,7 +49,7 @@ def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
                 f"pods and Services have addresses of both; put {runs} back into the inventory, or "
                 "create a new cluster"
             )
-        elif runs != wanted[name] and not (name == "datastore" and moves(inventory, fact)):
+        elif runs != wanted[name] and not (name == "datastore" and migrates_to_etcd(inventory, fact)):
             yield (
                 f"the cluster runs with {name}: {runs}, not {wanted[name]}, and cannot change it: "
                 f"{_REASONS[name]}; put {runs} back into the inventory, or create a new cluster"
@@ -66,7 +66,7 @@ def _moves_dns_service(inventory: model.Inventory, running: str) -> bool:
     return is_managed and address != inventory.dns_address
 
 
-def moves(inventory: model.Inventory, fact: facts.Facts) -> bool:
+def migrates_to_etcd(inventory: model.Inventory, fact: facts.Facts) -> bool:
     """Return whether `up` must migrate this machine's data from SQLite to etcd."""
     return inventory.settings.datastore == "etcd" and fact.flags.get("datastore", "").startswith("sqlite:")
 

@@ -31,7 +31,7 @@ def joining(
     )
 
 
-def begin(
+def enable_verification(
     inventory: model.Inventory, found: Found, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[str, ...]:
     """Enable the API servers' verification of kubelets, or return the machines that prevent it.
@@ -56,7 +56,7 @@ def begin(
     return waiting
 
 
-def are_known(fact: facts.Facts, authority: x509.Certificate, now: datetime.datetime) -> bool:
+def are_signed_by(fact: facts.Facts, authority: x509.Certificate, now: datetime.datetime) -> bool:
     """Return whether this CA signed all of the kubelet's certificates."""
     has = filter(None, (fact.kubelet_client, fact.kubelet_server))
     return all(_valid(text, (authority,), now) for text in has)

@@ -6,14 +6,14 @@ from kubeforge.stages.preflight import facts
 from kubeforge.state import identity
 
 
-def is_ours(fact: facts.Facts, own: identity.Own) -> bool:
+def is_ours(fact: facts.Facts, own: identity.Fingerprint) -> bool:
     """Compare cluster IDs. If either is missing, compare CAs, which several clusters may share."""
     if fact.identity and own.id:
         return fact.identity.cluster.id == own.id
     return bool(fact.authorities & own.authorities)
 
 
-def problem(fact: facts.Facts, own: identity.Own) -> str:
+def problem(fact: facts.Facts, own: identity.Fingerprint) -> str:
     """Return an error if the machine belongs to another cluster, or an empty string."""
     if is_ours(fact, own):
         return ""

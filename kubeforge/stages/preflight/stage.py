@@ -21,14 +21,17 @@ Progress = Callable[[str, str], None]
 
 
 def run(
-    inventory: model.Inventory, known_hosts: Path, progress: Progress, own: identity.Own = identity.NOBODY
+    inventory: model.Inventory,
+    known_hosts: Path,
+    progress: Progress,
+    own: identity.Fingerprint = identity.NOBODY,
 ) -> dict[str, facts.Facts]:
     """Check all machines and return their facts by name. `own` identifies this cluster's machines.
 
     Raises: errors.MachineError with one line for each error.
     """
     example_addresses.refuse(inventory)
-    found, unreachable = ask_all(inventory, known_hosts, progress)
+    found, unreachable = gather_all_facts(inventory, known_hosts, progress)
     problems = [str(error) for error in sorted(unreachable, key=lambda e: e.machine)]
     problems += checks.problems(inventory, found, own)
     if problems:
@@ -41,14 +44,14 @@ def run(
     return {machine.name: found[machine.name] for machine in inventory.machines}
 
 
-def ask_all(
+def gather_all_facts(
     inventory: model.Inventory, known_hosts: Path, progress: Progress
 ) -> tuple[dict[str, facts.Facts], list[ssh.Unreachable]]:
     """Return the facts of reachable machines, and the errors of the others."""
     found: dict[str, facts.Facts] = {}
     unreachable: list[ssh.Unreachable] = []
     with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.machines))) as pool:
-        asked = {pool.submit(ask, machine, known_hosts): machine for machine in inventory.machines}
+        asked = {pool.submit(gather_facts, machine, known_hosts): machine for machine in inventory.machines}
         for done in futures.as_completed(asked):
             machine = asked[done]
             try:
@@ -59,7 +62,7 @@ def ask_all(
     return found, unreachable
 
 
-def ask(machine: model.Machine, known_hosts: Path) -> facts.Facts:
+def gather_facts(machine: model.Machine, known_hosts: Path) -> facts.Facts:
     """Return one machine's facts.
 
     Raises: ssh.Unreachable.

@@ -71,7 +71,9 @@ def cost(inventory: model.Inventory, state: states.ClusterState) -> str:
 
 def specs(inventory: model.Inventory) -> tuple[interface.MachineSpec, ...]:
     """Return the specs of all machines that the provider creates."""
-    return tuple(_spec(inventory, machine) for machine in inventory.machines if not hybrid.is_own(machine))
+    return tuple(
+        _spec(inventory, machine) for machine in inventory.machines if not hybrid.is_outside_cloud(machine)
+    )
 
 
 def _spec(inventory: model.Inventory, machine: model.Machine) -> interface.MachineSpec:
@@ -100,11 +102,13 @@ def complete(
         _merge_known_hosts(known_hosts, state.known_hosts)
     return msgspec.structs.replace(
         inventory,
-        machines=tuple(_reached(machine, by_name.get(machine.name)) for machine in inventory.machines),
+        machines=tuple(
+            _with_connection(machine, by_name.get(machine.name)) for machine in inventory.machines
+        ),
     )
 
 
-def _reached(machine: model.Machine, made: interface.Machine | None) -> model.Machine:
+def _with_connection(machine: model.Machine, made: interface.Machine | None) -> model.Machine:
     if made is None:
         return machine
     variables = dict(machine.variables) | {"ansible_host": made.address, "ansible_port": made.ssh_port}
@@ -114,7 +118,7 @@ def _reached(machine: model.Machine, made: interface.Machine | None) -> model.Ma
     return msgspec.structs.replace(machine, address=made.address, variables=variables)
 
 
-def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+def with_saved_key(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
     """Add connection details from the state alone, without checking that the machines exist.
 
     If the state has no SSH key, the result has no machines.
@@ -128,7 +132,9 @@ def known(inventory: model.Inventory, state: states.ClusterState) -> model.Inven
     return msgspec.structs.replace(
         inventory,
         machines=tuple(
-            _reached(one, interface.Machine(name=one.name, address=one.address, ssh_user=user, ssh_key=key))
+            _with_connection(
+                one, interface.Machine(name=one.name, address=one.address, ssh_user=user, ssh_key=key)
+            )
             for one in inventory.machines
         ),
     )
@@ -149,7 +155,7 @@ def failed(error: interface.ProvisionError) -> errors.ProvisionFailed:
     return errors.ProvisionFailed(f"{error}\n{tail}" if tail else str(error), hint=error.hint)
 
 
-def reached(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
+def with_connections(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
     """Return the inventory with the SSH keys and addresses that the last `up` used.
 
     Raises: errors.ConfigError if a machine has an example address.

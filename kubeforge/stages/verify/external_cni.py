@@ -19,12 +19,12 @@ def lack_network(
     return mine and all(reasons.get(name, "").startswith(_MISSING) for name in waiting)
 
 
-def patience(settings: schema.ClusterSettings) -> float:
+def wait_seconds(settings: schema.ClusterSettings) -> float:
     """Return how many seconds to wait for the network, which an add-on may just have installed."""
     return _SECONDS if settings.addons else 0.0
 
 
-def awaited(names: Collection[str]) -> str:
+def waiting_message(names: Collection[str]) -> str:
     """Return the message that is shown instead of a verification result."""
     several = len(names) > 1
     return (
@@ -42,6 +42,6 @@ def hint(settings: schema.ClusterSettings) -> str:
             "kube_proxy is false; check that its replacement is running, and see: kubeforge logs -u "
             "cluster-dns"
         )
-    if network_plugins.is_foreign(settings):
+    if network_plugins.is_third_party(settings):
         return "check the pods of your CNI plugin, and see: kubeforge logs -u kube-proxy -u cluster-dns"
     return "see: kubeforge logs -u kube-proxy -u kube-network -u cluster-dns"

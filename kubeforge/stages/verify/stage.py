@@ -21,7 +21,7 @@ from kubeforge import errors, resources, waiting
 from kubeforge.config import families
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import manifests
-from kubeforge.stages.builtin_objects import stage as addons
+from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.verify import external_cni
 from kubeforge.state import local as states
 
@@ -74,7 +74,7 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: Progre
         return asyncio.run(_run(inventory, state, progress))
     except rest.Unavailable as error:
         raise errors.VerifyError(
-            f"the API at {inventory.api_url} became unavailable: {addons.reason(error)}",
+            f"the API at {inventory.api_url} became unavailable: {builtin_objects.reason(error)}",
             hint="see: kubeforge logs -u kube-apiserver",
         ) from error
     except api_errors.StatusError as error:
@@ -84,11 +84,11 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: Progre
 
 
 async def _run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
-    async with addons.client(state) as api:
+    async with builtin_objects.client(state) as api:
         nodes = await _nodes_ready(api, inventory, progress)
         await _kubelets_reached(api, nodes)
         if pending := [node.name for node in nodes if not node.ready]:
-            return Result(nodes=nodes, checks=(external_cni.awaited(pending),))
+            return Result(nodes=nodes, checks=(external_cni.waiting_message(pending),))
         checks = await _probe(api, inventory, progress)
     return Result(nodes=nodes, checks=checks)
 
@@ -133,7 +133,9 @@ async def _nodes_ready(
         bare = external_cni.lack_network(
             inventory.settings, {node.name: node.reason for node in nodes}, pending
         )
-        if not pending or (bare and time.monotonic() > started + external_cni.patience(inventory.settings)):
+        if not pending or (
+            bare and time.monotonic() > started + external_cni.wait_seconds(inventory.settings)
+        ):
             return tuple(sorted(nodes, key=lambda node: node.name))
         unknown = [node.name for node in nodes if node.name in pending and node.ready]
         cloud = len(unknown) == len(pending)
@@ -200,7 +202,7 @@ async def _probe(api: rest.Client, inventory: model.Inventory, progress: Progres
     try:
         await _cleanup(api)
         for obj in (namespace, service):
-            await addons.apply_object(api, obj)
+            await builtin_objects.apply_object(api, obj)
         await _service_account(api)
         addresses = (await api.get(api_resources.SERVICES, "server", NAMESPACE))["spec"]["clusterIPs"]
         values["server_address"] = families.in_url(addresses[0])

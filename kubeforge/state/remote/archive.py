@@ -92,7 +92,7 @@ def digest(content: Files) -> str:
     return total.hexdigest()[:16]
 
 
-def lasting(content: Files) -> dict[str, bytes]:
+def irreplaceable(content: Files) -> dict[str, bytes]:
     """Return the irreplaceable files, which are all but the machines' certificates."""
     return {name: data for name, data in content.items() if not name.startswith("files/")}
 
@@ -105,7 +105,7 @@ def pack(content: Files, passphrase: str) -> bytes:
             entry = tarfile.TarInfo(name)
             entry.mode, entry.size = states.PRIVATE_FILE, len(data)
             tar.addfile(entry, io.BytesIO(data))
-    return encryption.seal(buffer.getvalue(), passphrase) if passphrase else buffer.getvalue()
+    return encryption.encrypt(buffer.getvalue(), passphrase) if passphrase else buffer.getvalue()
 
 
 def unpack(data: bytes, passphrase: str) -> dict[str, bytes]:
@@ -113,8 +113,8 @@ def unpack(data: bytes, passphrase: str) -> dict[str, bytes]:
 
     Raises: errors.StateError if it is damaged or the passphrase is wrong.
     """
-    sealed = encryption.is_sealed(data)
-    plain = encryption.unseal(data, passphrase) if sealed else data
+    sealed = encryption.is_encrypted(data)
+    plain = encryption.decrypt(data, passphrase) if sealed else data
     found: dict[str, bytes] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(plain), mode="r:gz") as tar:

@@ -58,7 +58,7 @@ class Newest(msgspec.Struct, frozen=True):
 
     revision: archive.Revision | None
     source: Connection | None
-    found: dict[str, machines.Found]
+    found: dict[str, machines.StoredState]
 
 
 def newest(connections: Sequence[Connection], cluster: identity.Cluster | None, name: str) -> Newest:
@@ -67,14 +67,14 @@ def newest(connections: Sequence[Connection], cluster: identity.Cluster | None, 
     Machines without root access are ignored, as are those of another cluster, judged by ID or else by `name`.
     """
 
-    def ours(one: machines.Found) -> bool:
+    def ours(one: machines.StoredState) -> bool:
         if one.cluster is None:
             return True
         return one.cluster.id == cluster.id if cluster else one.cluster.name == name
 
-    def ask(one: Connection) -> machines.Found | None:
+    def ask(one: Connection) -> machines.StoredState | None:
         try:
-            return machines.look(one.client, one.machine)
+            return machines.read_status(one.client, one.machine)
         except ssh.Unreachable:
             return None
 
@@ -99,10 +99,10 @@ def fetch(
     here, lasting = _digests(state) if has_keys(state) else ("", "")
     verdict = revisions.compare(here, revisions.read(state), top.revision, lasting)
     if verdict == "apart" and not force:
-        raise _apart(state, top)
+        raise _diverged_error(state, top)
     if top.revision is None or top.source is None or (verdict != "fetch" and not force):
         if top.revision is not None and verdict == "same" and here:
-            revisions.note(state, revisions.Seen(top.revision, here, lasting))
+            revisions.write(state, revisions.LastSync(top.revision, here, lasting))
         return False
     if not top.revision.sealed and (state.root / "machines/backend").exists():
         raise errors.StateError(
@@ -125,12 +125,12 @@ def fetch(
             "the cluster's copy of the state is encrypted with a passphrase", hint=encryption.HINT
         )
     content = archive.unpack(data, passphrase)
-    _refuse_another(content, name, top.source.machine)
+    _check_cluster_name(content, name, top.source.machine)
     if force and here:
-        keep(state, archive.pack(archive.files(state, sealed=True), ""))
-    revisions.note(state, revisions.Seen(top.revision, ""))
+        save_replaced(state, archive.pack(archive.files(state, sealed=True), ""))
+    revisions.write(state, revisions.LastSync(top.revision, ""))
     archive.replace(state, content, sealed=top.revision.sealed)
-    revisions.note(state, revisions.Seen(top.revision, *_digests(state)))
+    revisions.write(state, revisions.LastSync(top.revision, *_digests(state)))
     return True
 
 
@@ -158,7 +158,7 @@ def publish(
     here, lasting = _digests(state)
     verdict = revisions.compare(here, seen, top.revision, lasting)
     if verdict in ("apart", "fetch") and not force:
-        raise _apart(state, top)
+        raise _diverged_error(state, top)
     content = archive.files(state, sealed=bool(passphrase))
     revision = top.revision
     if force or verdict != "same" or revision is None or (passphrase and not revision.sealed):
@@ -171,36 +171,36 @@ def publish(
             hint=encryption.HINT,
         )
     if force and top.revision and top.source and lacking:
-        keep(state, machines.read(top.source.client, top.source.machine, top.revision))
+        save_replaced(state, machines.read(top.source.client, top.source.machine, top.revision))
     if lacking:
         data = archive.pack(content, passphrase)
         with futures.ThreadPoolExecutor(max_workers=len(lacking)) as pool:
             list(pool.map(lambda one: machines.write(one.client, one.machine, revision, data), lacking))
-    revisions.note(state, revisions.Seen(revision, here, lasting))
+    revisions.write(state, revisions.LastSync(revision, here, lasting))
     return revision
 
 
 def _digests(state: states.ClusterState) -> tuple[str, str]:
     """Return the digests of all shared files and of the irreplaceable ones."""
     files = archive.files(state, sealed=True)
-    return archive.digest(files), archive.digest(archive.lasting(files))
+    return archive.digest(files), archive.digest(archive.irreplaceable(files))
 
 
 def has_keys(state: states.ClusterState) -> bool:
     return (state.pki / "ca.crt").exists()
 
 
-def is_there(state: states.ClusterState, name: str, connections: Sequence[Connection]) -> bool:
+def exists_remotely(state: states.ClusterState, name: str, connections: Sequence[Connection]) -> bool:
     """Return whether the control plane has a copy of the state."""
     return newest(connections, identity.read(state), name).revision is not None
 
 
-def keep(state: states.ClusterState, data: bytes) -> None:
+def save_replaced(state: states.ClusterState, data: bytes) -> None:
     """Save the state that a forced sync overwrites. Only the latest copy is kept."""
     states.write_atomic(state.replaced, data)
 
 
-def _refuse_another(content: archive.Files, name: str, machine: model.Machine) -> None:
+def _check_cluster_name(content: archive.Files, name: str, machine: model.Machine) -> None:
     """Raise errors.StateError if the archive belongs to a cluster with another name.
 
     Raises: errors.StateError: a machine can be in a cluster of another name.
@@ -216,7 +216,7 @@ def _refuse_another(content: archive.Files, name: str, machine: model.Machine) -
         )
 
 
-def _apart(state: states.ClusterState, top: Newest) -> errors.StateError:
+def _diverged_error(state: states.ClusterState, top: Newest) -> errors.StateError:
     where = (
         f"revision {top.revision.number}, on {top.source.machine.name}" if top.revision and top.source else ""
     )

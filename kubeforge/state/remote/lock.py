@@ -56,17 +56,17 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class Broken(Exception):
+class LockLost(Exception):
     """The connection to the machine was lost, or the lock expired."""
 
 
-class Held:
+class MachineLock:
     """The lock on one machine, over a connection of its own."""
 
     def __init__(self, client: paramiko.SSHClient, machine: model.Machine, holder: Holder) -> None:
         """Acquire the lock.
 
-        Raises: Broken; errors.StateError when somebody else holds it.
+        Raises: LockLost; errors.StateError when somebody else holds it.
         """
         line, password = connection.as_root(machine, command())
         try:
@@ -74,26 +74,26 @@ class Held:
             self._command.send(password + json.dumps(msgspec.to_builtins(holder)) + "\n")
             answer = self._command.stdout.readline().decode(errors="replace").strip()
         except (OSError, EOFError, paramiko.SSHException) as error:
-            raise Broken(str(error)) from error
+            raise LockLost(str(error)) from error
         if answer == "held":
             return
         try:
             other = msgspec.json.decode(answer, type=Holder)
         except msgspec.DecodeError as error:
-            raise Broken(answer) from error
+            raise LockLost(answer) from error
         if other.run == holder.run:
-            raise Broken("this run's previous connection is still open")
+            raise LockLost("this run's previous connection is still open")
         raise other.refusal()
 
     def beat(self) -> None:
-        """Send a heartbeat. Raises: Broken."""
+        """Send a heartbeat. Raises: LockLost."""
         try:
             self._command.send("\n")
             answer = self._command.stdout.readline()
         except (OSError, EOFError, paramiko.SSHException) as error:
-            raise Broken(str(error)) from error
+            raise LockLost(str(error)) from error
         if not answer:
-            raise Broken("the lock has expired")
+            raise LockLost("the lock has expired")
 
     def release(self) -> None:
         """Release the lock and wait for the remote process to exit."""

@@ -28,7 +28,7 @@ for old in {folder}/*.tar.gz*; do [ "$old" = {folder}/{file} ] || rm -f "$old"; 
 """
 
 
-class Found(msgspec.Struct, frozen=True):
+class StoredState(msgspec.Struct, frozen=True):
     """The cluster that a machine belongs to, and its newest archive."""
 
     cluster: identity.Cluster | None = None
@@ -55,7 +55,7 @@ def as_root(client: paramiko.SSHClient, machine: model.Machine, script: str, std
     return output.stdout
 
 
-def look(client: paramiko.SSHClient, machine: model.Machine) -> Found:
+def read_status(client: paramiko.SSHClient, machine: model.Machine) -> StoredState:
     """Read a machine's cluster identity and newest revision.
 
     Raises: ssh.Unreachable.
@@ -66,7 +66,7 @@ def look(client: paramiko.SSHClient, machine: model.Machine) -> Found:
         cluster = msgspec.json.decode(told, type=identity.Machine).cluster if told else None
     except msgspec.DecodeError:
         cluster = None
-    return Found(cluster, max(revisions, default=None))
+    return StoredState(cluster, max(revisions, default=None))
 
 
 def read(client: paramiko.SSHClient, machine: model.Machine, revision: archive.Revision) -> bytes:

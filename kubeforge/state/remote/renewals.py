@@ -22,13 +22,13 @@ from kubeforge.state.remote import machines
 _READ = "cd /etc/kubernetes && for file in {}; do [ -f $file ] && echo $file $(base64 -w0 $file); done; true"
 
 
-def take_over(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
+def import_renewed(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> None:
     """Fetch newer versions of certificates that are due. The `pki` stage reissues the rest."""
     before = inventory.settings.pki.renew_before
 
     def ask(machine: model.Machine) -> None:
         tree = state.machines / machine.name
-        due = {one.path: one for one in certificate_files.held(tree) if one.is_due(now, before)}
+        due = {one.path: one for one in certificate_files.find_certificates(tree) if one.is_due(now, before)}
         if not due or not machine.address or example_addresses.is_example(inventory, machine):
             return
         try:
@@ -38,7 +38,7 @@ def take_over(inventory: model.Inventory, state: states.ClusterState, now: datet
         with tempfile.TemporaryDirectory(prefix="kubeforge-") as folder:
             for file, data in found.items():
                 states.write_atomic(Path(folder) / file, data)
-            for new in certificate_files.held(Path(folder)):
+            for new in certificate_files.find_certificates(Path(folder)):
                 if not new.is_due(now, before) and _replaces(new, due[new.path]):
                     for file in new.files:
                         states.write_atomic(tree / file, found[file])
@@ -47,7 +47,7 @@ def take_over(inventory: model.Inventory, state: states.ClusterState, now: datet
         list(pool.map(ask, inventory.cluster))
 
 
-def _replaces(new: certificate_files.Held, old: certificate_files.Held) -> bool:
+def _replaces(new: certificate_files.StoredCertificate, old: certificate_files.StoredCertificate) -> bool:
     """Return whether `new` has the same subject and expires later. The `pki` stage checks the rest."""
     same = certificates.subject_of(new.certificate) == certificates.subject_of(old.certificate)
     return same and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc

@@ -13,7 +13,7 @@ Verdict = Literal["same", "fetch", "newer", "apart"]
 """`fetch`: the remote state is newer. `newer`: the local one is. `apart`: they have diverged."""
 
 
-class Seen(msgspec.Struct, frozen=True):
+class LastSync(msgspec.Struct, frozen=True):
     """The remote revision last synced, with the local files' digest at that time.
 
     `digest` is empty during a fetch. `lasting` is the digest of the irreplaceable files.
@@ -24,18 +24,18 @@ class Seen(msgspec.Struct, frozen=True):
     lasting: str = ""
 
 
-def read(state: states.ClusterState) -> Seen | None:
+def read(state: states.ClusterState) -> LastSync | None:
     try:
-        return msgspec.json.decode(state.revision.read_bytes(), type=Seen)
+        return msgspec.json.decode(state.revision.read_bytes(), type=LastSync)
     except (FileNotFoundError, msgspec.DecodeError):
         return None  # the contents are compared instead
 
 
-def note(state: states.ClusterState, seen: Seen) -> None:
+def write(state: states.ClusterState, seen: LastSync) -> None:
     states.write_atomic(state.revision, msgspec.json.encode(seen) + b"\n")
 
 
-def compare(here: str, seen: Seen | None, cluster: archive.Revision | None, lasting: str = "") -> Verdict:
+def compare(here: str, seen: LastSync | None, cluster: archive.Revision | None, lasting: str = "") -> Verdict:
     """Compare the local and remote states.
 
     `here` is the local files' digest, or empty without a state. `lasting` covers the irreplaceable ones.

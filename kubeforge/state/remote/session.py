@@ -31,7 +31,7 @@ class _Keeper:
         self._session = session
         self.machine = machine
         self.client: paramiko.SSHClient | None = None
-        self._held: lock.Held | None = None
+        self._held: lock.MachineLock | None = None
         self._connection = contextlib.ExitStack()
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._keep, name=f"lock {machine.name}", daemon=True)
@@ -45,8 +45,8 @@ class _Keeper:
             self.client = self._connection.enter_context(
                 ssh.connect(self.machine, self._session.state.known_hosts)
             )
-            self._held = lock.Held(self.client, self.machine, self._session.holder)
-        except (ssh.Unreachable, lock.Broken):
+            self._held = lock.MachineLock(self.client, self.machine, self._session.holder)
+        except (ssh.Unreachable, lock.LockLost):
             self._drop()
 
     def start(self) -> None:
@@ -68,7 +68,7 @@ class _Keeper:
                     self.take()
                 else:
                     self._held.beat()
-            except lock.Broken:
+            except lock.LockLost:
                 self._drop()
             except errors.StateError as error:
                 self._session.lost(error)

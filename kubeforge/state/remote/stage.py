@@ -17,7 +17,7 @@ from kubeforge.state.remote import exchange
 
 def control_plane(inventory: model.Inventory, state: states.ClusterState) -> tuple[model.Machine, ...]:
     """Return the control-plane machines for which connection details are known."""
-    found = provisioning.known(inventory, state).control_plane
+    found = provisioning.with_saved_key(inventory, state).control_plane
     return tuple(machine for machine in found if not example_addresses.is_example(inventory, machine))
 
 
@@ -31,7 +31,7 @@ def refresh(
     Raises: errors.StateError if the local and remote states have diverged.
     """
     with exchange.connected(control_plane(inventory, state), state) as (connections, problems):
-        if not connections or not exchange.is_there(state, inventory.settings.name, connections):
+        if not connections or not exchange.exists_remotely(state, inventory.settings.name, connections):
             return tuple(problems)
         try:
             with state.lock():
@@ -55,10 +55,11 @@ def update(
     """
     fetched = bool(connections) and exchange.fetch(state, inventory.settings.name, connections, force=force)
     if fetched or (state.revision.exists() and not state.super_kubeconfig.exists()):
-        pki.access(inventory, state, now)
-        converge.prepare(provisioning.known(inventory, state), state, {})
+        pki.issue_admin_kubeconfigs(inventory, state, now)
+        converge.prepare(provisioning.with_saved_key(inventory, state), state, {})
     elif any(
-        one.is_due(now, inventory.settings.pki.renew_before) for one in certificate_files.held(state.root)
+        one.is_due(now, inventory.settings.pki.renew_before)
+        for one in certificate_files.find_certificates(state.root)
     ):
-        pki.access(inventory, state, now)
+        pki.issue_admin_kubeconfigs(inventory, state, now)
     return fetched

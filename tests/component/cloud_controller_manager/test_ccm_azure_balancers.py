@@ -11,7 +11,7 @@ import pytest
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
 from control_plane.cloud_controller_manager.providers.azure import config
-from control_plane.cloud_controller_manager.providers.azure.api import Api, Refused
+from control_plane.cloud_controller_manager.providers.azure.api import Api, ApiError
 from control_plane.cloud_controller_manager.providers.azure.load_balancers import AzureLoadBalancers
 from tests.component.cloud_controller_manager.azure_world import LOCATION, NETWORK, AzureWorld
 
@@ -141,7 +141,7 @@ async def test_a_change_over_somebody_elses_is_refused(world: AzureWorld, api: A
     await AzureLoadBalancers(api).ensure("testing", service(), NODES)
     place = f"{NETWORK}/loadBalancers/testing"
     read = await api.get(place)
-    with pytest.raises(Refused, match="Azure returned 412 PreconditionFailed"):
+    with pytest.raises(ApiError, match="Azure returned 412 PreconditionFailed"):
         await api.put(place, read, etag="older")
 
 

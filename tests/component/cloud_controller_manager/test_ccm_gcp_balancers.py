@@ -111,7 +111,7 @@ async def test_what_was_made_halfway_is_found_completed_and_deleted(
         raise CloudError("Quota 'BACKEND_SERVICES' exceeded")
 
     with monkeypatch.context() as broken:
-        broken.setattr(load_balancer_spec.Wanted, "backend_service", full)
+        broken.setattr(load_balancer_spec.LoadBalancerSpec, "backend_service", full)
         with pytest.raises(CloudError, match="Quota"):
             await balancers.ensure("testing", service(), NODES)
     assert await balancers.find("testing", service()) == ()

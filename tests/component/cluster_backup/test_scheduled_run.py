@@ -95,7 +95,7 @@ def test_runs_into_a_store(run: Run, tmp_path: Path) -> None:
         there.create_bucket(Bucket="backups", CreateBucketConfiguration={"LocationConstraint": REGION})
         for name in ("one-20200101-000000.tar", "other"):
             there.put_object(Bucket="backups", Key=f"here/{name}", Body=b"")
-        place = bucket.Place(
+        place = bucket.Location(
             url="s3://backups/here",
             endpoint=server.url,
             region=REGION,

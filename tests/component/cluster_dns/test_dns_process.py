@@ -21,7 +21,7 @@ from control_plane.api.resources import ENDPOINT_SLICES
 from control_plane.client.config import load_kubeconfig
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.component_base.endpoints import RENEWAL, Instance, Registration, wanted_slice
+from control_plane.component_base.endpoints import RENEWAL, Instance, Registration, desired_slice
 from control_plane.lib.clock import MovableClock, RealClock
 from tests import waiting
 from tests.component.live_apiserver import RunningServer
@@ -149,7 +149,7 @@ async def test_an_instance_leaves_the_service_even_before_it_has_seen_its_own_sl
     instance = Instance(service="kube-dns", manager="m", node_name="n1", address="10.1.1.1", ports=())
     config = load_kubeconfig(str(server.kubeconfig()))
     async with Client(config, "test") as client:
-        made = wanted_slice(instance)
+        made = desired_slice(instance)
         await client.create(ENDPOINT_SLICES, made)
         clock = RealClock()
         await Registration(client, SharedInformerFactory(client, clock), clock, instance).withdraw()

@@ -54,7 +54,7 @@ class Proxy:
             socket=str(self._folder / "admin.sock"),
             max_connections=200,
         )
-        slots = haproxy_config.placed({}, outcome.plan.backends)
+        slots = haproxy_config.assign_slots({}, outcome.plan.backends)
         now, lifetime = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=2)
         pair = certificates.make_authority("nobody", "ecdsa-p256", lifetime, now).pair
         certificate = pair.certificate + pair.key

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.controller_manager.service import gateway as gateway_controller
+from control_plane.controller_manager.service import ingress_controller as gateway_controller
 from tests.component.gateway.test_gateways import gateway, route, states
 from tests.component.gateway.ways_in import NODE_ADDRESS, NODE_IPV6, WaysIn, to
 from tests.waiting import eventually

@@ -98,9 +98,9 @@ def test_nodes_that_a_failed_run_left_empty_take_pods_again_with_the_next(
         assert operator.closed() == {"w1", "w2"}
         raise errors.ConvergeError("w1 does not come back")
     assert operator.closed() == {"w1", "w2"}
-    assert nodes.reopen(operator.state) == ("w1",)
+    assert nodes.uncordon_drained(operator.state) == ("w1",)
     assert operator.closed() == {"w2"}
-    assert nodes.reopen(operator.state) == ()
+    assert nodes.uncordon_drained(operator.state) == ()
 
 
 def test_a_wave_whose_kubelet_stays_silent_is_reverted_and_the_rest_is_untouched(

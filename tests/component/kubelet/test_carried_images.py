@@ -32,10 +32,10 @@ def place(containerd: Containerd, tmp_path: Path) -> Iterator[Place]:
 
 def look(place: Place) -> nodes.Contents:
     machine, state = place
-    return nodes.each([machine], state, nodes.look)["w1"]
+    return nodes.each([machine], state, nodes.read_contents)["w1"]
 
 
-def send(path: Path, place: Place, *, pin: bool = False) -> push.Sent:
+def send(path: Path, place: Place, *, pin: bool = False) -> push.PushResult:
     machine, state = place
     with archives.opened(path) as archive:
         sources = [(archive, image) for image in archive.images]

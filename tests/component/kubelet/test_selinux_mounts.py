@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.node.kubelet.test_selinux import LABEL, LEVEL, machine
 
 from control_plane.node.kubelet.volumes import manager
 from tests.csi.driver import NodeDriver
 from tests.csi.node_volumes import NodeVolumes
+from tests.unit.control_plane.node.kubelet.test_selinux import LABEL, LEVEL, machine
 
 CONTEXT = f'context="{LABEL}"'
 

@@ -65,7 +65,7 @@ async def test_a_node_tells_its_own_key_and_nothing_else(launcher: Any) -> None:
                 await asyncio.sleep(0.05)
             else:
                 pytest.fail("the policy is not in force")
-            await wireguard.tell(client, "n1", wireguard.ANNOTATION, "key")
+            await wireguard.publish_annotation(client, "n1", wireguard.ANNOTATION, "key")
             told = annotations_of(await admin.get(NODES, "n1"))
             assert told == {"kept": "yes", wireguard.ANNOTATION: "key"}
             for metadata in (
@@ -76,7 +76,7 @@ async def test_a_node_tells_its_own_key_and_nothing_else(launcher: Any) -> None:
             ):
                 assert "may only change the key on its Node" in await refused(client, "n1", metadata)
             assert await refused(client, "n2", {"annotations": {wireguard.ANNOTATION: "key"}})
-            await wireguard.tell(client, "n1", wireguard.ANNOTATION, None)
+            await wireguard.publish_annotation(client, "n1", wireguard.ANNOTATION, None)
             assert annotations_of(await admin.get(NODES, "n1")) == {"kept": "yes"}
     finally:
         server.stop()

@@ -30,8 +30,8 @@ def server(pki: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[AwsSe
 
 
 @pytest.fixture
-def place(server: AwsServer, pki: Any) -> bucket.Place:
-    return bucket.Place(
+def place(server: AwsServer, pki: Any) -> bucket.Location:
+    return bucket.Location(
         url="s3://backups/production",
         endpoint=server.url,
         region=REGION,
@@ -43,7 +43,7 @@ def place(server: AwsServer, pki: Any) -> bucket.Place:
 
 @pytest.mark.parametrize("size", [0, 5, PART, 2 * PART + 1])
 def test_a_file_comes_back_as_it_went_in_whatever_its_size(
-    place: bucket.Place, tmp_path: Path, size: int
+    place: bucket.Location, tmp_path: Path, size: int
 ) -> None:
     store = bucket.Bucket(place, part=PART)
     sent, back = tmp_path / "sent", tmp_path / "back"
@@ -56,7 +56,7 @@ def test_a_file_comes_back_as_it_went_in_whatever_its_size(
     assert store.names() == []
 
 
-def test_only_files_of_the_folder_are_listed_however_many(place: bucket.Place, server: AwsServer) -> None:
+def test_only_files_of_the_folder_are_listed_however_many(place: bucket.Location, server: AwsServer) -> None:
     theirs, names = server.client("s3"), [str(number) for number in range(7)]
     for key in ("other", "production/deeper/x", *(f"production/{name}" for name in names)):
         theirs.put_object(Bucket="backups", Key=key, Body=b"")
@@ -64,7 +64,7 @@ def test_only_files_of_the_folder_are_listed_however_many(place: bucket.Place, s
     assert "other" in bucket.Bucket(msgspec.structs.replace(place, url="s3://backups")).names()
 
 
-def test_what_the_store_refuses_is_said_in_a_line(place: bucket.Place, tmp_path: Path) -> None:
+def test_what_the_store_refuses_is_said_in_a_line(place: bucket.Location, tmp_path: Path) -> None:
     missing = bucket.Bucket(msgspec.structs.replace(place, url="s3://missing"))
     with pytest.raises(bucket.StoreError, match=r"^s3://missing: 404 NoSuchBucket: .+$"):
         missing.names()
@@ -73,7 +73,7 @@ def test_what_the_store_refuses_is_said_in_a_line(place: bucket.Place, tmp_path:
         stranger.names()
 
 
-def test_a_store_that_is_away_is_asked_thrice(place: bucket.Place) -> None:
+def test_a_store_that_is_away_is_asked_thrice(place: bucket.Location) -> None:
     pauses: list[float] = []
     away = msgspec.structs.replace(place, endpoint="https://127.0.0.1:1")
     with pytest.raises(
@@ -95,7 +95,7 @@ def test_a_machine_on_aws_has_the_credentials_of_its_role(tmp_path: Path) -> Non
 
 
 def test_the_bucket_stands_in_the_hosts_name_unless_the_path_has_it() -> None:
-    place = bucket.Place(url="s3://one/two", region="eu-west-1")
+    place = bucket.Location(url="s3://one/two", region="eu-west-1")
     assert bucket.address(place) == ("https", "one.s3.eu-west-1.amazonaws.com", "/")
-    own = bucket.Place(url="s3://one/two", endpoint="http://store:9000/s3/", path_style=True)
+    own = bucket.Location(url="s3://one/two", endpoint="http://store:9000/s3/", path_style=True)
     assert bucket.address(own) == ("http", "store:9000", "/s3/one/")

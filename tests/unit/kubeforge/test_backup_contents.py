@@ -17,7 +17,7 @@ def test_a_database_of_something_else_is_no_backup(tmp_path: Path) -> None:
         database.execute("CREATE TABLE notes (text)")
         database.commit()
     with (
-        pytest.raises(contents.NoBackup, match=r"other\.db is not an intact backup: no such table"),
+        pytest.raises(contents.InvalidBackup, match=r"other\.db is not an intact backup: no such table"),
         contents.opened(file) as opened,
     ):
         list(opened.found)

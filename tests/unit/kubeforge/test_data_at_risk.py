@@ -113,7 +113,7 @@ def test_a_damaged_download_is_not_saved_as_a_backup(tmp_path, monkeypatch):
         monkeypatch.setattr(converge, "play", play)
         datastore.save(load.load(SINGLE), states.ClusterState(tmp_path), tmp_path / "b.tar", lambda *_: None)
 
-    with pytest.raises(contents.NoBackup):
+    with pytest.raises(contents.InvalidBackup):
         save(b"Hello from the login\n")
     assert list(tmp_path.iterdir()) == [good]
     save(b"")

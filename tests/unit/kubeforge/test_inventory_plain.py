@@ -48,7 +48,7 @@ def test_ansible_reads_the_same(tmp_path: Path, tree: dict[str, Any], top: dict[
     quick = fast_reader.read(sources)
     hypothesis.assume(quick is not None and quick.hosts)
     assert quick is not None
-    full = ansible_reader.Reading(sources)
+    full = ansible_reader.AnsibleInventory(sources)
     assert list(quick.hosts.items()) == list(full.hosts.items())
     for host in ("", *quick.hosts):
         ours, theirs = quick.variables(host), full.variables(host)

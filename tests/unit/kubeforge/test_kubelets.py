@@ -49,7 +49,7 @@ def begins(
     inventory: model.Inventory, state: states.ClusterState, certificate: str, now: datetime.datetime = NOW
 ) -> bool:
     found = facts.Facts(listeners=RUNNING, kubelet_server=certificate)
-    waiting = kubelets.begin(inventory, {"node1": found}, state, now)
+    waiting = kubelets.enable_verification(inventory, {"node1": found}, state, now)
     assert waiting == (() if state.verify_kubelets.exists() else ("node1",))
     return state.verify_kubelets.exists()
 
@@ -67,7 +67,7 @@ def test_a_node_joins_while_it_has_no_certificate_that_counts(
 def test_a_new_cluster_verifies_from_the_start(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
-    assert kubelets.begin(inventory, {"node1": facts.Facts()}, state, NOW) == ()
+    assert kubelets.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW) == ()
     assert state.verify_kubelets.exists()
 
 
@@ -90,7 +90,7 @@ def test_kubelets_with_certificates_of_somebodys_own_are_not_verified(
 ) -> None:
     flags = {"kubelet": {"tls-cert-file": "/etc/own.crt", "tls-private-key-file": "/etc/own.key"}}
     settings: schema.ClusterSettings = msgspec.structs.replace(inventory.settings, component_flags=flags)
-    kubelets.begin(inventory, {"node1": facts.Facts()}, state, NOW)
+    kubelets.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW)
     asked = msgspec.structs.replace(inventory, settings=settings)
-    assert kubelets.begin(asked, {"node1": facts.Facts(listeners=RUNNING)}, state, NOW) == ()
+    assert kubelets.enable_verification(asked, {"node1": facts.Facts(listeners=RUNNING)}, state, NOW) == ()
     assert not state.verify_kubelets.exists()

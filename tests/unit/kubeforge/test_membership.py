@@ -76,7 +76,7 @@ def test_a_worker_with_another_address_joins_anew_and_the_only_control_plane_sta
     old = present(inventory(tmp_path, "c1", "w1"))
     moved = inventory(tmp_path, "c1", "w1", addresses={"c1": 7, "w1": 8})
     assert names(changes.departures(moved, old).changed) == ["w1"]
-    assert "its address changed from" in changes.why(old["w1"], moved)
+    assert "its address changed from" in changes.describe_removal(old["w1"], moved)
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_the_lock_is_held_through_a_noisy_login(connect, tmp_path, monkeypatch):
     monkeypatch.setattr(lock, "command", lambda: command)
     machine, connection = connect(NOISY)
     with connection as client:
-        held = lock.Held(client, machine, lock.Holder(who="ana", since="now", what="up", run="1"))
+        held = lock.MachineLock(client, machine, lock.Holder(who="ana", since="now", what="up", run="1"))
         held.beat()
         assert "ana" in (tmp_path / "lock").read_text()
         held.release()
@@ -58,7 +58,7 @@ def test_the_lock_is_held_through_a_noisy_login(connect, tmp_path, monkeypatch):
 def test_a_login_that_runs_no_command_is_reported_with_its_words(connect, tmp_path):
     machine, _ = connect("echo 'Please login as the user admin'; exit 142; {}")
     with pytest.raises(ssh.Unreachable, match="did not run our command: Please login as the user admin"):
-        stage.ask(machine, tmp_path / "known_hosts")
+        stage.gather_facts(machine, tmp_path / "known_hosts")
 
 
 def test_a_sudo_that_waits_for_name_resolution_is_explained(connect, tmp_path, monkeypatch):
@@ -68,7 +68,7 @@ def test_a_sudo_that_waits_for_name_resolution_is_explained(connect, tmp_path, m
     monkeypatch.setattr(sudo, "PROBE", sudo.PROBE.replace("timeout 4", "timeout 0.5"))
     machine, _ = connect(user="admin")
     with pytest.raises(ssh.Unreachable, match=r"sudo is slow because .* does not resolve") as raised:
-        stage.ask(machine, tmp_path / "known_hosts")
+        stage.gather_facts(machine, tmp_path / "known_hosts")
     assert "/etc/hosts" in raised.value.hint
 
 

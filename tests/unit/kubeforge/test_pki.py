@@ -153,7 +153,7 @@ def test_each_run_makes_a_token_for_those_who_join_and_forgets_it_after(
     second = stage.run(inventory, state, NOW, joining=frozenset({"w2"})).bootstrap_token
     assert second not in ("", first) and holders() == {"w2"}
     assert second in (state.machines / "w2" / "bootstrap-kubelet.conf").read_text()
-    stage.joined(state)
+    stage.remove_bootstrap_token(state)
     assert not holders() and not (state.pki / "bootstrap-token").exists()
     result = stage.run(inventory, state, NOW, joining=frozenset())
     assert (result.bootstrap_token, result.changes) == ("", ())

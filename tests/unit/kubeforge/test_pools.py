@@ -105,7 +105,7 @@ def test_local_pools_need_the_local_provider(tmp_path: Path) -> None:
 
 def test_a_noted_size_holds_until_the_inventory_has_another_count(tmp_path: Path) -> None:
     inventory = read(tmp_path, ", max: 5")
-    note = pool_sizes.Scaled(asked=2, count=4, without=("burst-1",))
+    note = pool_sizes.PoolSize(asked=2, count=4, without=("burst-1",))
     pool_sizes.write(state_of(inventory), {"burst": note})
     assert names(read(tmp_path, ", max: 5")) == ["burst-2", "burst-3", "burst-4", "burst-5"]
     assert names(read(tmp_path, ", max: 3")) == ["burst-2", "burst-3", "burst-4"]

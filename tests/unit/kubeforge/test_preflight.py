@@ -127,8 +127,8 @@ network=05-cilium.conflist
 identity={"cluster":{"id":"1","name":"shop","created":"2026-12-20T10:00:00Z","operator":"ana@desk"},"role":"workers","release":"0.1.0"}
 """
     )
-    assert found.foreign == (facts.Found("k3s", "/var/lib/rancher/k3s"),)
-    assert found.settings == (facts.Found("haproxy", "/etc/haproxy/haproxy.cfg"),)
+    assert found.foreign == (facts.FoundFile("k3s", "/var/lib/rancher/k3s"),)
+    assert found.settings == (facts.FoundFile("haproxy", "/etc/haproxy/haproxy.cfg"),)
     assert (found.authorities, found.mounts) == ({"aa", "bb"}, {"/var/lib/etcd": 1500000000})
     assert (found.network, found.memory_free) == ("05-cilium.conflist", 1048576)
     assert found.identity is not None and found.identity.cluster.name == "shop"
@@ -138,7 +138,7 @@ SHOP = identity.Cluster(id="1", name="shop", created="2026-12-20T10:00:00Z", ope
 IN_SHOP = identity.Machine(cluster=SHOP, role="workers", release="0.1.0")
 
 
-def judged(own: identity.Own, **change: object) -> list[str]:
+def judged(own: identity.Fingerprint, **change: object) -> list[str]:
     """The faults of a control-plane machine with etcd."""
     found = msgspec.structs.replace(FIT, addresses=("10.77.0.11",), **change)
     return checks.problems(load.load(SHIPPED / "local.yml"), {"cp1": found}, own)
@@ -160,22 +160,22 @@ def judged(own: identity.Own, **change: object) -> list[str]:
 def test_a_machine_of_another_cluster_is_refused_and_one_of_this_is_not(
     change: dict[str, object], expected: str
 ) -> None:
-    for own in (identity.NOBODY, identity.Own("2", frozenset("b"))):
+    for own in (identity.NOBODY, identity.Fingerprint("2", frozenset("b"))):
         (problem,) = judged(own, **change)
         assert expected in problem
-    assert judged(identity.Own("1", frozenset("a")), **change) == []
+    assert judged(identity.Fingerprint("1", frozenset("a")), **change) == []
 
 
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
         pytest.param(
-            {"foreign": (facts.Found("k3s", "/var/lib/rancher/k3s"),)},
+            {"foreign": (facts.FoundFile("k3s", "/var/lib/rancher/k3s"),)},
             "k3s is or was installed here: /var/lib/rancher/k3s; uninstall it first (k3s-uninstall.sh",
             id="k3s",
         ),
         pytest.param(
-            {"settings": (facts.Found("etcd", "/var/lib/etcd"),)},
+            {"settings": (facts.FoundFile("etcd", "/var/lib/etcd"),)},
             "belongs to an existing etcd",
             id="etcd",
         ),
@@ -188,11 +188,13 @@ def test_what_is_in_the_way_is_named_on_a_new_machine_and_ours_on_an_old_one(
 ) -> None:
     (problem,) = judged(identity.NOBODY, **change)
     assert expected in problem
-    assert judged(identity.Own("1"), identity=IN_SHOP, **change) == []
+    assert judged(identity.Fingerprint("1"), identity=IN_SHOP, **change) == []
 
 
 def test_a_machine_of_another_cluster_with_the_same_authority_is_not_ours() -> None:
-    (problem,) = judged(identity.Own("2", frozenset("a")), identity=IN_SHOP, authorities=frozenset("a"))
+    (problem,) = judged(
+        identity.Fingerprint("2", frozenset("a")), identity=IN_SHOP, authorities=frozenset("a")
+    )
     assert "belongs to the cluster shop" in problem
 
 
@@ -218,7 +220,7 @@ def test_what_a_running_cluster_cannot_change_is_refused(change: dict[str, str],
     flags = {name: value for name, value in (RUNS | change).items() if value}
     text = " ".join(f"{name}={value}" for name, value in flags.items())
     read = facts.parse(f"flags={text}\n").flags
-    found = judged(identity.Own("1"), identity=IN_SHOP, flags=read)
+    found = judged(identity.Fingerprint("1"), identity=IN_SHOP, flags=read)
     assert len(found) == bool(expected) and all(expected in problem for problem in found)
 
 
@@ -244,10 +246,10 @@ def test_a_machine_without_ipv6_needs_the_tunnel_for_pods_that_have_it(tmp_path:
         )
         inventory = load.load(file)
         (machine,) = inventory.machines
-        found = list(checks._second(inventory, machine, facts.Facts()))
+        found = list(checks._dual_stack_problems(inventory, machine, facts.Facts()))
         assert len(found) == expected
         beside = facts.Facts(beside={machine.address: "2001:db8::1"})
-        assert not list(checks._second(inventory, machine, beside))
+        assert not list(checks._dual_stack_problems(inventory, machine, beside))
         assert (
             checks.with_second_addresses(inventory, {machine.name: beside}).machines[0].second
             == "2001:db8::1"
@@ -262,7 +264,7 @@ def test_a_machine_that_announces_ipv6_addresses_of_services_needs_one(tmp_path:
     file = tmp_path / "dual.yml"
     file.write_text((SHIPPED / "single.yml").read_text().replace("datastore:", f"{settings}datastore:"))
     inventory = load.load(file)
-    (problem,) = checks._second(inventory, inventory.machines[0], facts.Facts())
+    (problem,) = checks._dual_stack_problems(inventory, inventory.machines[0], facts.Facts())
     assert "10.79.0.11 has no IPv6 address, which keepalived needs to announce" in problem
 
 

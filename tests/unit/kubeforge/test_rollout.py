@@ -17,7 +17,7 @@ from kubeforge.state import identity
 
 SIX = load.load(Path(__file__).parents[3] / "inventories/local.yml")
 ALL = [machine.name for machine in SIX.machines]
-OWN = identity.Own(id="1", authorities=frozenset({"ours"}))
+OWN = identity.Fingerprint(id="1", authorities=frozenset({"ours"}))
 SERVES = (facts.Listener(6443, "kube-apiserver.service", "python3"),)
 
 

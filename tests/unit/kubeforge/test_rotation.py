@@ -46,7 +46,7 @@ def test_secrets_are_read_with_both_keys_before_the_new_one_writes(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     states.write_atomic(state.pki / "encryption.key", "A" * 43 + "=\n")
-    ring = rotation.Encryption(state)
+    ring = rotation.EncryptionKeyRotation(state)
     seen = []
     for step in (ring.begin, ring.begin, ring.use, ring.use, ring.forget):
         step()
@@ -73,7 +73,7 @@ def test_tokens_of_both_keys_count_until_the_old_one_is_forgotten(
         return (state.machines / "cp1/pki" / name).read_bytes()
 
     old = public("sa.key")
-    ring = rotation.ServiceAccounts(state, "ecdsa-p256")
+    ring = rotation.ServiceAccountKeyRotation(state, "ecdsa-p256")
     ring.begin()
     new = public("sa-next.key")
     assert there() == old + new and there("sa.key") == (state.pki / "sa.key").read_bytes()
@@ -90,21 +90,21 @@ def test_a_last_step_that_was_interrupted_is_seen_by_the_next_run(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     states.write_atomic(state.pki / "encryption.key", "A" * 43 + "=\n")
-    chosen: list[rotation.Ring] = [
-        rotation.Encryption(state),
-        rotation.ServiceAccounts(state, "ecdsa-p256"),
-        rotation.Authority(
+    chosen: list[rotation.Rotation] = [
+        rotation.EncryptionKeyRotation(state),
+        rotation.ServiceAccountKeyRotation(state, "ecdsa-p256"),
+        rotation.CaRotation(
             state, "ca", lambda: certificates.make_authority("new", "ecdsa-p256", 90 * DAY, NOW)
         ),
     ]
     for ring in chosen:
         ring.begin()
         ring.use()
-    rotation.Forgetting(state, "all").begin()
+    rotation.CleanupMarker(state, "all").begin()
     chosen[1].forget()
 
-    following = rotation.Forgetting(state, "all")
-    assert following.is_under_way() and not rotation.Forgetting(state, "ca").is_under_way()
+    following = rotation.CleanupMarker(state, "all")
+    assert following.is_under_way() and not rotation.CleanupMarker(state, "ca").is_under_way()
     files = {}
     for _ in range(2):
         for ring in chosen:
@@ -113,13 +113,13 @@ def test_a_last_step_that_was_interrupted_is_seen_by_the_next_run(
         assert files in ({}, found)
         files = found
     assert not {"ca-next.pem", "sa-old.key", "sa-next.key"} & files.keys()
-    rotation.Forgetting(state, "ca").end()  # as a replacement of something else does when it begins
+    rotation.CleanupMarker(state, "ca").end()  # as a replacement of something else does when it begins
     assert not following.is_under_way()
 
 
 def test_a_cluster_without_encryption_has_no_key_to_replace(tmp_path: Path) -> None:
     with pytest.raises(errors.StateError, match="no encryption key"):
-        rotation.Encryption(states.ClusterState(tmp_path)).begin()
+        rotation.EncryptionKeyRotation(states.ClusterState(tmp_path)).begin()
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ def test_both_authorities_are_trusted_while_everything_is_issued_anew(
 ) -> None:
     old = signer(state, path).certificate
     made = certificates.make_authority("new", "ecdsa-p256", 3650 * DAY, NOW)
-    ring = rotation.Authority(state, path, lambda: made)
+    ring = rotation.CaRotation(state, path, lambda: made)
     seen = []
     for step in (ring.begin, ring.begin, ring.use, ring.use, ring.forget):
         step()
@@ -172,7 +172,7 @@ def test_every_kubeconfig_trusts_both_authorities(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     made = certificates.make_authority("new", "ecdsa-p256", 3650 * DAY, NOW)
-    rotation.Authority(state, "ca", lambda: made).begin()
+    rotation.CaRotation(state, "ca", lambda: made).begin()
     stage.run(inventory, state, NOW, joining=frozenset({"w1"}))
     found = [*state.machines.glob("*/*.conf"), state.kubeconfig, state.super_kubeconfig]
     assert {path.name for path in found} >= {"kubelet.conf", "bootstrap-kubelet.conf", "scheduler.conf"}
@@ -186,7 +186,7 @@ def test_who_knows_the_old_authority_alone_believes_api_servers_of_the_new_one(
 ) -> None:
     old = signer(state, "ca").certificate
     made = certificates.make_authority("kubernetes", "ecdsa-p256", 3650 * DAY, NOW)
-    ring = rotation.Authority(state, "ca", lambda: made)
+    ring = rotation.CaRotation(state, "ca", lambda: made)
     for step in (ring.begin, ring.use, ring.forget):
         step()
         stage.run(inventory, state, NOW, joining=frozenset())
@@ -203,11 +203,11 @@ def test_kubelets_keep_counting_until_they_have_new_certificates(state: states.C
     text = "".join(pair.certificate.decode().splitlines()[1:-1])
     has = facts.Facts(kubelet_client=text)
     one = load.load(SHIPPED / "single.yml")
-    ring = rotation.Authority(state, "ca", lambda: made)
+    ring = rotation.CaRotation(state, "ca", lambda: made)
     for step in (ring.begin, ring.use):
         step()
         assert kubelets.joining(one, {"node1": has}, state, NOW) == set()
-        assert not kubelets.are_known(has, made.certificate, NOW)
+        assert not kubelets.are_signed_by(has, made.certificate, NOW)
     ring.forget()
     assert kubelets.joining(one, {"node1": has}, state, NOW) == {"node1"}
 
@@ -225,7 +225,7 @@ def test_an_authority_of_the_operators_own_is_looked_at_first(
 ) -> None:
     made = certificates.make_authority("Example", "rsa-2048", lifetime * DAY, NOW)
     root = certificates.make_authority("Root", "ecdsa-p256", lifetime * DAY, NOW)
-    pem = certificates.link(made.certificate, root) if signed_by_another else made.pair.certificate
+    pem = certificates.cross_sign(made.certificate, root) if signed_by_another else made.pair.certificate
     (tmp_path / "ca.crt").write_bytes(pem)
     (tmp_path / "ca.key").write_bytes(made.pair.key)
 

@@ -15,24 +15,24 @@ _KEYS = b"\x00\xff keys \r\n" * 1000
 
 
 def test_what_was_sealed_opens_with_the_passphrase_alone() -> None:
-    sealed = encryption.seal(_KEYS, "correct horse")
-    assert encryption.is_sealed(sealed) and b"keys" not in sealed
-    assert encryption.unseal(sealed, "correct horse") == _KEYS
+    sealed = encryption.encrypt(_KEYS, "correct horse")
+    assert encryption.is_encrypted(sealed) and b"keys" not in sealed
+    assert encryption.decrypt(sealed, "correct horse") == _KEYS
     for wrong in ("battery staple", ""):
         with pytest.raises(errors.StateError, match="passphrase") as caught:
-            encryption.unseal(sealed, wrong)
+            encryption.decrypt(sealed, wrong)
         assert "KUBEFORGE_PASSPHRASE_FILE" in caught.value.hint
 
 
 def test_what_is_no_vault_is_refused_by_name() -> None:
     with pytest.raises(errors.StateError, match="not encrypted"):
-        encryption.unseal(_KEYS, "correct horse")
+        encryption.decrypt(_KEYS, "correct horse")
     with pytest.raises(errors.StateError):
-        encryption.unseal(encryption.seal(_KEYS, "correct horse")[:200], "correct horse")
+        encryption.decrypt(encryption.encrypt(_KEYS, "correct horse")[:200], "correct horse")
 
 
 def test_ansible_vault_opens_it(tmp_path: Path) -> None:
-    (tmp_path / "keys.vault").write_bytes(encryption.seal(_KEYS, "correct horse"))
+    (tmp_path / "keys.vault").write_bytes(encryption.encrypt(_KEYS, "correct horse"))
     (tmp_path / "passphrase").write_text("correct horse\n")
     program = Path(sysconfig.get_path("scripts")) / "ansible-vault"
     subprocess.run(

@@ -90,20 +90,20 @@ _ONE, _TWO, _OTHER = (archive.Revision(n, d * 16) for n, d in ((1, "a"), (2, "b"
     [
         pytest.param("", None, None, "same", id="nothing-anywhere"),
         pytest.param("", None, _ONE, "fetch", id="no-folder"),
-        pytest.param("x", revisions.Seen(_ONE, ""), _ONE, "fetch", id="a-fetch-was-interrupted"),
+        pytest.param("x", revisions.LastSync(_ONE, ""), _ONE, "fetch", id="a-fetch-was-interrupted"),
         pytest.param("x", None, None, "newer", id="not-on-the-cluster-yet"),
         pytest.param(_ONE.digest, None, _ONE, "same", id="copied-by-hand"),
         pytest.param("x", None, _ONE, "apart", id="an-old-copy-by-hand"),
-        pytest.param("x", revisions.Seen(_ONE, "x"), _ONE, "same", id="nothing-new"),
-        pytest.param("x", revisions.Seen(_ONE, "x"), _TWO, "fetch", id="somebody-changed-it"),
-        pytest.param("x", revisions.Seen(_TWO, "x"), _OTHER, "fetch", id="somebody-replaced-it"),
-        pytest.param("x", revisions.Seen(_TWO, "x"), _ONE, "newer", id="only-an-older-machine-answers"),
-        pytest.param("y", revisions.Seen(_ONE, "x"), _ONE, "newer", id="changed-here"),
-        pytest.param("y", revisions.Seen(_ONE, "x"), _TWO, "apart", id="changed-here-and-there"),
+        pytest.param("x", revisions.LastSync(_ONE, "x"), _ONE, "same", id="nothing-new"),
+        pytest.param("x", revisions.LastSync(_ONE, "x"), _TWO, "fetch", id="somebody-changed-it"),
+        pytest.param("x", revisions.LastSync(_TWO, "x"), _OTHER, "fetch", id="somebody-replaced-it"),
+        pytest.param("x", revisions.LastSync(_TWO, "x"), _ONE, "newer", id="only-an-older-machine-answers"),
+        pytest.param("y", revisions.LastSync(_ONE, "x"), _ONE, "newer", id="changed-here"),
+        pytest.param("y", revisions.LastSync(_ONE, "x"), _TWO, "apart", id="changed-here-and-there"),
     ],
 )
 def test_the_newer_side_wins_and_two_that_went_apart_are_told(
-    here: str, seen: revisions.Seen | None, cluster: archive.Revision | None, verdict: str
+    here: str, seen: revisions.LastSync | None, cluster: archive.Revision | None, verdict: str
 ) -> None:
     assert revisions.compare(here, seen, cluster) == verdict
 
@@ -112,9 +112,9 @@ def test_the_newer_side_wins_and_two_that_went_apart_are_told(
 def test_certificates_of_an_interrupted_up_do_not_keep_the_clusters_state_out(
     lasting: str, verdict: str
 ) -> None:
-    seen = revisions.Seen(_ONE, "x", lasting="keys")
+    seen = revisions.LastSync(_ONE, "x", lasting="keys")
     assert revisions.compare("y", seen, _TWO, lasting) == verdict
-    assert revisions.compare("y", revisions.Seen(_ONE, "x"), _TWO, lasting) == "apart"
+    assert revisions.compare("y", revisions.LastSync(_ONE, "x"), _TWO, lasting) == "apart"
 
 
 def test_an_archives_name_says_its_revision() -> None:

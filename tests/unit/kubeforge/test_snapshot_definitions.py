@@ -58,9 +58,9 @@ def _definition(labels: Object, **annotations: str) -> Object:
 )
 async def test_definitions_of_others_are_known(present: tuple[Object, ...], found: bool) -> None:
     api = cast(Client, Api(*present))
-    assert await snapshot_crds.is_others(api, _definition(_OURS), manifests.MARK) is found
+    assert await snapshot_crds.is_third_party(api, _definition(_OURS), manifests.MARK) is found
     other = {"kind": "Service", "metadata": {"name": "x"}}
-    assert not await snapshot_crds.is_others(api, other, manifests.MARK)
+    assert not await snapshot_crds.is_third_party(api, other, manifests.MARK)
 
 
 @pytest.mark.parametrize(("name", "found"), [("node-storage", False), ("nightly", True)])

@@ -69,7 +69,7 @@ async def test_nodes_that_wait_for_the_users_own_network_are_no_fault() -> None:
     api: Any = BareApi()
     [node] = await stage._nodes_ready(api, inventory, lambda machine, text: None)
     assert not node.ready
-    assert external_cni.awaited([node.name]).startswith("1 node waits for a pod network")
+    assert external_cni.waiting_message([node.name]).startswith("1 node waits for a pod network")
 
 
 @pytest.mark.parametrize(
@@ -90,9 +90,9 @@ def test_only_a_missing_network_of_the_users_own_is_waited_for(
 
 
 def test_an_add_on_is_given_time_to_bring_the_network() -> None:
-    assert external_cni.patience(schema.ClusterSettings()) == 0
+    assert external_cni.wait_seconds(schema.ClusterSettings()) == 0
     listed = (addons.AddonSettings(name="weave", manifests=("weave.yaml",)),)
-    assert external_cni.patience(schema.ClusterSettings(addons=listed)) > 0
+    assert external_cni.wait_seconds(schema.ClusterSettings(addons=listed)) > 0
 
 
 def test_who_leaves_parts_out_is_not_sent_to_their_logs() -> None:

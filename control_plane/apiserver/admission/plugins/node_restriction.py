@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
-from control_plane.api import certificate_names, errors, meta
+from control_plane.api import certificate_names, errors, meta, v1
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
@@ -162,7 +162,9 @@ class NodeRestriction(plugin.Plugin):
         for problem in _references(spec):
             raise plugin.forbidden(attributes, f'node "{name}" can not create pods that reference {problem}')
 
-    async def _mirror_owner(self, name: str, attributes: AdmissionAttributes, owners: list[Object]) -> None:
+    async def _mirror_owner(
+        self, name: str, attributes: AdmissionAttributes, owners: list[v1.OwnerReference]
+    ) -> None:
         can_only = f'node "{name}" can only create pods with'
         if len(owners) > 1:
             raise plugin.forbidden(attributes, f"{can_only} a single owner reference set to itself")

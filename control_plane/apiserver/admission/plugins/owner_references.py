@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from control_plane.api import meta, scheme
+from control_plane.api import meta, scheme, v1
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.admission import plugin
@@ -61,7 +61,7 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
             detail = f"cannot set an ownerRef on a resource you can't delete: {decision.reason}, <nil>"
             raise plugin.forbidden(attributes, detail)
 
-    async def _check_owner(self, attributes: AdmissionAttributes, reference: Object) -> None:
+    async def _check_owner(self, attributes: AdmissionAttributes, reference: v1.OwnerReference) -> None:
         api_version, kind = str(reference.get("apiVersion") or ""), str(reference.get("kind") or "")
         group, _, version = api_version.rpartition("/")
         resource = self._find(group, version, kind)
@@ -91,10 +91,12 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
             )
 
 
-def _references(obj: Object | None) -> list[Object]:
+def _references(obj: Object | None) -> list[v1.OwnerReference]:
     return list(meta.owner_references(obj)) if obj is not None else []
 
 
-def _newly_blocking(new: Iterable[Object], old: Iterable[Object]) -> list[Object]:
+def _newly_blocking(
+    new: Iterable[v1.OwnerReference], old: Iterable[v1.OwnerReference]
+) -> list[v1.OwnerReference]:
     before = {reference.get("uid") for reference in old if reference.get("blockOwnerDeletion")}
     return [r for r in new if r.get("blockOwnerDeletion") and r.get("uid") not in before]

@@ -69,7 +69,7 @@ class PodSecurity(plugin.Plugin):
         template: Object | None = attributes.object
         if is_pod:
             old = attributes.old_object or {}
-            if attributes.operation == "UPDATE" and not _matters(old, attributes.object):
+            if attributes.operation == "UPDATE" and not _is_significant_update(old, attributes.object):
                 return
         else:
             for field in _TEMPLATES[plugin.Target(attributes.group, attributes.resource)]:
@@ -183,7 +183,7 @@ class PodSecurity(plugin.Plugin):
         return lines + sorted(pods)
 
 
-def _matters(old: Object, new: Object) -> bool:
+def _is_significant_update(old: Object, new: Object) -> bool:
     """Whether an update changes images, containers or seccomp annotations, and so needs a new check."""
     annotations, old_annotations = meta.annotations_of(new), meta.annotations_of(old)
     prefix = "seccomp.security.alpha.kubernetes.io/pod"

@@ -20,7 +20,7 @@ class AlwaysPullImages(plugin.Plugin):
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
-        if _brings_no_image(attributes):
+        if _is_update_without_new_image(attributes):
             return
         for container in node_graph.containers_of(attributes.object["spec"]):
             container["imagePullPolicy"] = "Always"
@@ -30,7 +30,7 @@ class AlwaysPullImages(plugin.Plugin):
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
-        if _brings_no_image(attributes):
+        if _is_update_without_new_image(attributes):
             return
         spec = attributes.object["spec"]
         problems = [
@@ -54,7 +54,7 @@ class AlwaysPullImages(plugin.Plugin):
             raise plugin.forbidden(attributes, plugin.joined(map(str, problems)))
 
 
-def _brings_no_image(attributes: AdmissionAttributes) -> bool:
+def _is_update_without_new_image(attributes: AdmissionAttributes) -> bool:
     """Whether this is an update without a new image, which keeps the existing pull policies."""
     if attributes.operation != "UPDATE":
         return False

@@ -40,7 +40,7 @@ async def apply(
     except errors.StatusError as error:
         raise errors.internal(error.message) from error
     await budget.run(kinds.default, result, matched)
-    own = matching.own(attributes)
+    own = matching.requested_resource(attributes)
     if matched.kind != own.kind:
         result = await kinds.convert(result, matched, own)
     attributes.object = result

@@ -22,7 +22,9 @@ class PolicyConfiguration(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     folder: str = msgspec.field(name=manifests.FIELD, default="")
 
 
-def _add_files(source: Source, plugin: str, document: Object | None, folders: manifests.Folders) -> None:
+def _add_files(
+    source: Source, plugin: str, document: Object | None, folders: manifests.ManifestDirectories
+) -> None:
     """Adds the configured static manifest directory to the source.
 
     Raises: UsageError.
@@ -47,7 +49,7 @@ def mutating_plugin(
     versions: matching.Versions,
     authorizer: Authorizer,
     document: Object | None,
-    folders: manifests.Folders,
+    folders: manifests.ManifestDirectories,
 ) -> mutating.MutatingAdmissionPolicy:
     source = Source(cache.store, mutating.POLICIES, mutating.BINDINGS)
     _add_files(source, mutating.NAME, document, folders)
@@ -59,7 +61,7 @@ def validating_plugin(
     versions: matching.Versions,
     authorizer: Authorizer,
     document: Object | None,
-    folders: manifests.Folders,
+    folders: manifests.ManifestDirectories,
 ) -> validating.ValidatingAdmissionPolicy:
     source = Source(cache.store, validating.POLICIES, validating.BINDINGS)
     _add_files(source, validating.NAME, document, folders)

@@ -1,7 +1,7 @@
 """Evaluates a policy's CEL expressions for one request.
 
 Only this module of the package imports the CEL engine, and it is loaded when a policy first matches.
-Evaluation is synchronous: authorization checks are resolved between runs (`authz.answering`), so `run`
+Evaluation is synchronous: authorization checks are resolved between runs (`authz.run_with_checks`), so `run`
 functions can be called repeatedly and must be stateless.
 
 Source: k8s.io/apiserver/pkg/admission/plugin/policy/validating/validator.go, policy/mutating/patch,
@@ -20,7 +20,7 @@ import msgspec
 
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.matching import Matched
+from control_plane.apiserver.admission.matching import MatchedResource
 from control_plane.apiserver.admission.policy import definition
 from control_plane.apiserver.admission.policy.definition import Policy
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer
@@ -33,7 +33,7 @@ _OUT_OF_BUDGET: Final = str(errors.BudgetExceeded())
 Compiled = Program | errors.CompileError
 
 
-class Failed(Exception):
+class EvaluationFailed(Exception):
     """An expression could not be evaluated."""
 
 
@@ -51,7 +51,7 @@ class Decision(msgspec.Struct, frozen=True):
         return error_type(self.message) if self.error else "no_error"
 
 
-class Noted(msgspec.Struct, frozen=True):
+class AuditAnnotationResult(msgspec.Struct, frozen=True):
     """The result of one audit annotation. An ``error`` denies the request."""
 
     key: str
@@ -76,7 +76,7 @@ class Result(msgspec.Struct, frozen=True):
     """The complete result of a validating policy."""
 
     decisions: tuple[Decision, ...] = ()
-    annotations: tuple[Noted, ...] = ()
+    annotations: tuple[AuditAnnotationResult, ...] = ()
     matching: Matching = Matching(True)
 
 
@@ -95,7 +95,7 @@ class Inputs(msgspec.Struct, frozen=True):
     request: Object
     params: Object | None
     namespace: Object | None
-    matched: Matched
+    matched: MatchedResource
     attributes: AdmissionAttributes
 
 
@@ -148,7 +148,7 @@ class Evaluator:
             for m in policy.mutations
         ]
 
-    def matches(self, inputs: Inputs, answers: authz.Answers) -> Matching:
+    def matches(self, inputs: Inputs, answers: authz.CheckCache) -> Matching:
         """Whether all match conditions are true."""
         if not self.conditions:
             return Matching(True)
@@ -161,7 +161,7 @@ class Evaluator:
                 value = _evaluate(condition.expression, program, bindings, budget)
             except errors.BudgetExceeded as error:
                 return Matching(False, len(problems), str(error))
-            except Failed as error:
+            except EvaluationFailed as error:
                 problems.append(str(error))
                 continue
             if value is False:
@@ -173,7 +173,7 @@ class Evaluator:
         failure = problems[0] if len(problems) == 1 else "[" + ", ".join(problems) + "]"
         return Matching(False, len(problems), failure)
 
-    def validate(self, inputs: Inputs, answers: authz.Answers) -> Result:
+    def validate(self, inputs: Inputs, answers: authz.CheckCache) -> Result:
         """Evaluates the match conditions, validations and audit annotations."""
         fail_closed = not self.policy.fail_open
         matching = self.matches(inputs, answers)
@@ -181,7 +181,7 @@ class Evaluator:
             return Result((Decision(fail_closed, matching.failure, error=True),), (), matching)
         if not matching.fulfilled:
             return Result((), (), matching)
-        budget = _Shared(limits.RUNTIME_CEL_COST_BUDGET)
+        budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
         bindings = self._bindings(inputs, answers, budget)
         decisions = []
         try:
@@ -192,7 +192,7 @@ class Evaluator:
                 decisions.append(msgspec.structs.replace(decision, seconds=seconds))
         except errors.BudgetExceeded:
             return Result((Decision(fail_closed, _OUT_OF_BUDGET, error=True),))
-        noted: list[Noted] = []
+        noted: list[AuditAnnotationResult] = []
         budget.now = Budget(limits.RUNTIME_CEL_COST_BUDGET)
         try:
             for annotation, program in self.annotations:
@@ -207,11 +207,11 @@ class Evaluator:
         program: Compiled,
         message: Compiled | None,
         bindings: dict[str, Any],
-        budget: _Shared,
+        budget: _CurrentBudget,
     ) -> Decision:
         try:
             value = _evaluate(validation.expression, program, bindings, budget.now)
-        except Failed as error:
+        except EvaluationFailed as error:
             return Decision(not self.policy.fail_open, str(error), error=True)
         if value is True:
             return Decision(False)
@@ -233,46 +233,46 @@ class Evaluator:
         annotation: definition.Annotation,
         program: Compiled,
         bindings: dict[str, Any],
-        budget: _Shared,
-    ) -> Iterable[Noted]:
+        budget: _CurrentBudget,
+    ) -> Iterable[AuditAnnotationResult]:
         try:
             value = _evaluate(annotation.expression, program, bindings, budget.now)
-        except Failed as error:
-            return () if self.policy.fail_open else (Noted(annotation.key, error=str(error)),)
+        except EvaluationFailed as error:
+            return () if self.policy.fail_open else (AuditAnnotationResult(annotation.key, error=str(error)),)
         if value is None or (isinstance(value, str) and not value.strip()):
             return ()
         if isinstance(value, str):
-            return (Noted(annotation.key, value.strip()),)
+            return (AuditAnnotationResult(annotation.key, value.strip()),)
         kind = _type_name(value)
         text = (
             f"valueExpression '{annotation.expression}' resulted in unsupported return type: {kind}. "
             "Return type must be either string or null."
         )
-        return (Noted(annotation.key, error=text),)
+        return (AuditAnnotationResult(annotation.key, error=text),)
 
-    def mutate(self, index: int, inputs: Inputs, answers: authz.Answers) -> Patch:
+    def mutate(self, index: int, inputs: Inputs, answers: authz.CheckCache) -> Patch:
         """Evaluates one mutation and returns its patch.
 
-        Raises: Failed.
+        Raises: EvaluationFailed.
         """
         mutation, program = self.mutations[index]
-        budget = _Shared(limits.RUNTIME_CEL_COST_BUDGET)
+        budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
         bindings = self._bindings(inputs, answers, budget)
         if isinstance(program, errors.CompileError):
-            raise Failed(str(program))
+            raise EvaluationFailed(str(program))
         try:
             value = _evaluate(mutation.expression, program, bindings, budget.now)
         except errors.BudgetExceeded as error:
-            raise Failed(str(error)) from error
+            raise EvaluationFailed(str(error)) from error
         if mutation.patch_type == "JSONPatch":
             return Patch(operations=[_operation(item) for item in value])
         problem = jsonpatch.check_names(value)
         if problem is not None:
-            raise Failed(f"type mismatch: {problem}")
+            raise EvaluationFailed(f"type mismatch: {problem}")
         return Patch(configuration=_json(value))
 
     def _bindings(
-        self, inputs: Inputs, answers: authz.Answers, budget: _Shared | None = None
+        self, inputs: Inputs, answers: authz.CheckCache, budget: _CurrentBudget | None = None
     ) -> dict[str, Any]:
         authorizer = authz.Authorizer(answers.ask)
         attributes = inputs.attributes
@@ -310,7 +310,7 @@ _RESULTS: Final = {
 }
 
 
-class _Shared:
+class _CurrentBudget:
     """The current cost budget. A variable is charged to the first expression that reads it."""
 
     __slots__ = ("now",)
@@ -329,17 +329,19 @@ def _compiled(compile_: Callable[[], Program]) -> Compiled:
 def _evaluate(expression: str, program: Compiled, bindings: dict[str, Any], budget: Budget) -> Any:
     """Evaluates one expression within the cost budget.
 
-    Raises: Failed, BudgetExceeded.
+    Raises: EvaluationFailed, BudgetExceeded.
     """
     if isinstance(program, errors.CompileError):
-        raise Failed(f"compilation error: {program}")
+        raise EvaluationFailed(f"compilation error: {program}")
     try:
         return program.evaluate(bindings, budget)
     except errors.EvaluationError as error:
-        raise Failed(f"expression '{expression}' resulted in error: {error}") from error
+        raise EvaluationFailed(f"expression '{expression}' resulted in error: {error}") from error
 
 
-def _variable(name: str, program: Compiled, bindings: dict[str, Any], budget: _Shared) -> Callable[[], Any]:
+def _variable(
+    name: str, program: Compiled, bindings: dict[str, Any], budget: _CurrentBudget
+) -> Callable[[], Any]:
     def value() -> Any:
         if isinstance(program, errors.CompileError):
             raise errors.EvaluationError(f'composited variable "{name}" fails to compile: {program}')
@@ -374,7 +376,7 @@ def _operation(item: dict[str, Any]) -> Object:
         if isinstance(value, values.ObjectValue):
             problem = jsonpatch.check_names(value)
             if problem is not None:
-                raise Failed(f"type mismatch: {problem}")
+                raise EvaluationFailed(f"type mismatch: {problem}")
         operation["value"] = _json(value)
     return operation
 
@@ -382,27 +384,29 @@ def _operation(item: dict[str, Any]) -> Object:
 def _json(value: Any) -> Any:
     """Converts a CEL value to JSON.
 
-    Raises: Failed for a type that JSON cannot represent.
+    Raises: EvaluationFailed for a type that JSON cannot represent.
     """
-    unfit = _unfit(value)
+    unfit = _non_json_type(value)
     if unfit:
-        raise Failed(f"JSONPath valueExpression evaluated to a type that could not marshal to JSON: {unfit}")
+        raise EvaluationFailed(
+            f"JSONPath valueExpression evaluated to a type that could not marshal to JSON: {unfit}"
+        )
     return values.to_json(value)
 
 
-def _unfit(value: Any) -> str:
+def _non_json_type(value: Any) -> str:
     if isinstance(value, values.Opaque):
         return f"unsupported type conversion from '{_type_name(value)}'"
     if isinstance(value, float) and not math.isfinite(value):
         return f"{values.format_double(value)} is not a number of JSON"
     inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return next(filter(None, map(_unfit, inner)), "")
+    return next(filter(None, map(_non_json_type, inner)), "")
 
 
 def authorize_with(authorizer: Authorizer, user: UserInfo) -> Callable[[authz.Check], Any]:
     """Returns a function that resolves CEL authorization checks for the user or a service account."""
 
-    async def authorize(check: authz.Check) -> authz.Answer:
+    async def authorize(check: authz.Check) -> authz.CheckResult:
         who = user
         if check.service_account is not None:
             namespace, name = check.service_account
@@ -433,6 +437,6 @@ def authorize_with(authorizer: Authorizer, user: UserInfo) -> Callable[[authz.Ch
                 label_selector=check.label_selector,
             )
         decision = await authorizer.authorize(asked)
-        return authz.Answer(decision.allowed, decision.reason, decision.error)
+        return authz.CheckResult(decision.allowed, decision.reason, decision.error)
 
     return authorize

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import expressions, matching
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.policy.selection import Chosen, Kinds
+from control_plane.apiserver.admission.policy.selection import Kinds, PolicyInvocation
 from control_plane.apiserver.admission.policy.source import Hook
 from control_plane.apiserver.admission.webhook import review
 from control_plane.apiserver.admission.webhook.metrics import METRICS
@@ -59,10 +59,10 @@ class Invocations:
         self._attributes = attributes
         self._kinds = kinds
         self._namespace = namespace
-        self._answers = authz.Answers()
+        self._answers = authz.CheckCache()
         self._authorize = evaluation.authorize_with(authorizer, attributes.context.user)
 
-    async def inputs(self, chosen: Chosen) -> evaluation.Inputs:
+    async def inputs(self, chosen: PolicyInvocation) -> evaluation.Inputs:
         """Builds the expression inputs in the version that matched.
 
         Raises: StatusError if the object cannot be converted.
@@ -70,7 +70,7 @@ class Invocations:
         from control_plane.apiserver.admission.policy import evaluation
 
         attributes, matched = self._attributes, chosen.matched
-        own = matching.own(attributes)
+        own = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object
         if matched.kind != own.kind:
             new = new and await self._kinds.convert(new, own, matched)
@@ -88,7 +88,7 @@ class Invocations:
             attributes=attributes,
         )
 
-    async def run(self, evaluate: Callable[[authz.Answers], T]) -> T:
+    async def run(self, evaluate: Callable[[authz.CheckCache], T]) -> T:
         """Runs an evaluation and resolves its authorization checks."""
         user = self._attributes.context.user.name
         return await expressions.evaluate(

@@ -27,7 +27,7 @@ BINDINGS = "mutatingadmissionpolicybindings"
 _Key = tuple[str, str, str, str]
 
 
-class _Seen:
+class _ReinvocationState:
     """The output of the first round and the policies to reinvoke in the second."""
 
     def __init__(self) -> None:
@@ -62,10 +62,10 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         if reinvocation is None:
             reinvocation = attributes.reinvocation = Reinvocation()
         problems: list[str] = []
-        invocations: list[selection.Chosen] = []
+        invocations: list[selection.PolicyInvocation] = []
         for hook in hooks:
             async for found in self._selector.select(hook, attributes):
-                if isinstance(found, selection.Problem):
+                if isinstance(found, selection.ConfigurationError):
                     if not hook.policy.fail_open:
                         problems.append(_denied(hook.policy, found.binding, str(found)))
                 else:
@@ -80,7 +80,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
 
     async def _mutate(
         self,
-        invocations: list[selection.Chosen],
+        invocations: list[selection.PolicyInvocation],
         attributes: AdmissionAttributes,
         reinvocation: Reinvocation,
     ) -> list[str]:
@@ -88,7 +88,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
 
         Raises: StatusError.
         """
-        seen: _Seen = reinvocation.values.setdefault(NAME, _Seen())
+        seen: _ReinvocationState = reinvocation.values.setdefault(NAME, _ReinvocationState())
         if reinvocation.again and attributes.object != seen.output:
             seen.require_again()
         namespace = await self._selector.namespace_of(attributes)
@@ -118,7 +118,10 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         return problems
 
     async def _one(
-        self, chosen: selection.Chosen, shared: invocation.Invocations, attributes: AdmissionAttributes
+        self,
+        chosen: selection.PolicyInvocation,
+        shared: invocation.Invocations,
+        attributes: AdmissionAttributes,
     ) -> bool:
         """Applies all mutations of one policy in order; False if its conditions exclude the request.
 
@@ -144,7 +147,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
             try:
                 patch = await shared.run(partial(evaluator.mutate, index, inputs))
                 await application.apply(patch, inputs, attributes, self._selector.kinds)
-            except (evaluation.Failed, application.NotApplicable) as error:
+            except (evaluation.EvaluationFailed, application.NotApplicable) as error:
                 kind = evaluation.error_type(str(error))
                 failure = failure or _Failed(str(error))
             finally:
@@ -165,7 +168,7 @@ def _denied(policy: Policy, binding: Binding | None, message: str) -> str:
     return f"policy '{policy.name}'{bound} denied request: {message}"
 
 
-def _key(chosen: selection.Chosen) -> _Key:
+def _key(chosen: selection.PolicyInvocation) -> _Key:
     metadata = (chosen.params or {}).get("metadata") or {}
     return (
         chosen.hook.policy.name,

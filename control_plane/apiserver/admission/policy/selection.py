@@ -15,7 +15,7 @@ from control_plane.api.meta import Object
 from control_plane.api.structured import schema as structured
 from control_plane.apiserver.admission import matching
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.matching import Matched
+from control_plane.apiserver.admission.matching import MatchedResource
 from control_plane.apiserver.admission.objects import Objects
 from control_plane.apiserver.admission.policy.definition import Binding, ParamKind, Policy
 from control_plane.apiserver.admission.policy.source import Hook
@@ -29,11 +29,11 @@ class Kinds(matching.Versions, Protocol):
     async def presented(self, obj: Object, resource: scheme.Resource) -> Object:
         """Converts a stored object to the resource's version."""
 
-    def field_type(self, matched: Matched) -> structured.Type | None:
+    def field_type(self, matched: MatchedResource) -> structured.Type | None:
         """Returns the server-side apply type that controls merging."""
 
 
-class Problem(Exception):
+class ConfigurationError(Exception):
     """A policy or binding is misconfigured. The failure policy decides the outcome."""
 
     def __init__(self, message: str, binding: Binding | None = None) -> None:
@@ -42,12 +42,12 @@ class Problem(Exception):
         self.binding = binding
 
 
-class Chosen(msgspec.Struct, frozen=True):
+class PolicyInvocation(msgspec.Struct, frozen=True):
     """A policy, a binding and an optional parameter object to evaluate together."""
 
     hook: Hook
     binding: Binding
-    matched: Matched
+    matched: MatchedResource
     params: Object | None
 
 
@@ -61,32 +61,32 @@ class Selector:
 
     async def select(
         self, hook: Hook, attributes: AdmissionAttributes
-    ) -> AsyncIterator[tuple[Binding, list[Chosen]] | Problem]:
+    ) -> AsyncIterator[tuple[Binding, list[PolicyInvocation]] | ConfigurationError]:
         """Yields the evaluations for each matching binding, or its configuration error."""
         policy = hook.policy
         try:
             matched = await self._matcher.match(policy.criteria, attributes)
         except errors.StatusError as error:
-            yield Problem(error.message)
+            yield ConfigurationError(error.message)
             return
         if matched is None:
             return
         if policy.problem:
-            yield Problem(policy.problem)
+            yield ConfigurationError(policy.problem)
             return
         try:
             resource = self._param_resource(policy)
-        except Problem as problem:
+        except ConfigurationError as problem:
             yield problem
             return
         for binding in hook.bindings:
             try:
                 found = await self._bound(policy, binding, resource, attributes)
-            except Problem as problem:
+            except ConfigurationError as problem:
                 yield problem
                 continue
             if found is not None:
-                yield binding, [Chosen(hook, binding, matched, params) for params in found]
+                yield binding, [PolicyInvocation(hook, binding, matched, params) for params in found]
 
     def _param_resource(self, policy: Policy) -> scheme.Resource | None:
         kind = policy.param_kind
@@ -95,7 +95,7 @@ class Selector:
         group, _, version = kind.api_version.rpartition("/")
         found = self.kinds.of_kind(group, version, kind.kind)
         if found is None:
-            raise Problem(f"failed to find resource referenced by paramKind: '{_gvk(kind)}'")
+            raise ConfigurationError(f"failed to find resource referenced by paramKind: '{_gvk(kind)}'")
         return found
 
     async def _bound(
@@ -107,22 +107,24 @@ class Selector:
     ) -> list[Object | None] | None:
         """Returns the binding's parameters, or None if it does not match the request.
 
-        Raises: Problem.
+        Raises: ConfigurationError.
         """
         try:
             matched = await self._matcher.match(binding.criteria, attributes)
         except errors.StatusError as error:
-            raise Problem(error.message, binding) from error
+            raise ConfigurationError(error.message, binding) from error
         if matched is None:
             return None
         if binding.problem:
-            raise Problem(binding.problem, binding)
+            raise ConfigurationError(binding.problem, binding)
         if resource is None or binding.param_ref is None:
             # A reference without a kind is ignored; a kind without a reference leaves params null.
             return [None]
         found = await self._params(binding, resource, attributes)
         if not found and binding.param_ref.deny:
-            raise Problem("no params found for policy binding with `Deny` parameterNotFoundAction", binding)
+            raise ConfigurationError(
+                "no params found for policy binding with `Deny` parameterNotFoundAction", binding
+            )
         return list(found)
 
     async def _params(
@@ -134,12 +136,14 @@ class Selector:
         if resource.namespaced:
             namespace = ref.namespace or attributes.namespace
             if not namespace:
-                raise Problem(
+                raise ConfigurationError(
                     "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources",
                     binding,
                 )
         elif ref.namespace:
-            raise Problem("paramRef.namespace must not be provided for a cluster-scoped `paramKind`", binding)
+            raise ConfigurationError(
+                "paramRef.namespace must not be provided for a cluster-scoped `paramKind`", binding
+            )
         prefix = resource.storage_prefix
         if ref.name:
             one = await self._objects.get(prefix, namespace, ref.name)
@@ -152,7 +156,7 @@ class Selector:
                 if selector.matches(meta.metadata(obj).get("labels"))
             ]
         else:
-            raise Problem("one of name or selector must be provided", binding)
+            raise ConfigurationError("one of name or selector must be provided", binding)
         return [await self.kinds.presented(obj, resource) for obj in found]
 
     async def namespace_of(self, attributes: AdmissionAttributes) -> Object | None:

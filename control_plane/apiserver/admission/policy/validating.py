@@ -58,7 +58,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
         for hook in hooks:
             notes: dict[str, list[str]] = {}
             async for found in self._selector.select(hook, attributes):
-                if isinstance(found, selection.Problem):
+                if isinstance(found, selection.ConfigurationError):
                     if not hook.policy.fail_open:
                         denied.append(_Denied(hook.policy, found.binding, str(found)))
                     continue
@@ -80,7 +80,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
         self,
         hook: Hook,
         binding: Binding,
-        chosen: selection.Chosen,
+        chosen: selection.PolicyInvocation,
         shared: invocation.Invocations,
         attributes: AdmissionAttributes,
         notes: dict[str, list[str]],

@@ -73,7 +73,7 @@ def complete(quota: Object, store: Store) -> usage.Usage:
     return used | count(quota, store, quota["metadata"]["namespace"], unknown) if unknown else used
 
 
-class Recount:
+class QuotaStatusController:
     """Watches quotas and the objects that they count, and updates their status."""
 
     def __init__(self, store: Store, clock: Clock) -> None:

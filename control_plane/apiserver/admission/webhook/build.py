@@ -72,7 +72,7 @@ class LazyConditions:
         self,
         webhook: Webhook,
         attributes: AdmissionAttributes,
-        matched: matching.Matched,
+        matched: matching.MatchedResource,
         obj: Object | None,
         old: Object | None,
     ) -> bool:
@@ -85,8 +85,8 @@ class LazyConditions:
 
 def _chooser(
     cache: objects.Objects, versions: matching.Versions, authorizer: Authorizer
-) -> invocation.Chooser:
-    return invocation.Chooser(matching.Matcher(cache, versions), versions, LazyConditions(authorizer))
+) -> invocation.WebhookMatcher:
+    return invocation.WebhookMatcher(matching.Matcher(cache, versions), versions, LazyConditions(authorizer))
 
 
 def mutating_plugin(
@@ -95,7 +95,7 @@ def mutating_plugin(
     authorizer: Authorizer,
     services: resolver.ServiceResolver,
     document: Object | None,
-    folders: manifests.Folders,
+    folders: manifests.ManifestDirectories,
 ) -> mutating.MutatingAdmissionWebhook:
     name = mutating.MutatingAdmissionWebhook.name
     found, source = read_configuration(document, name), Source(cache.store, "admit")
@@ -113,7 +113,7 @@ def validating_plugin(
     authorizer: Authorizer,
     services: resolver.ServiceResolver,
     document: Object | None,
-    folders: manifests.Folders,
+    folders: manifests.ManifestDirectories,
 ) -> validating.ValidatingAdmissionWebhook:
     name = validating.ValidatingAdmissionWebhook.name
     found, source = read_configuration(document, name), Source(cache.store, "validating")

@@ -14,7 +14,7 @@ import msgspec
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.matching import Matched
+from control_plane.apiserver.admission.matching import MatchedResource
 from control_plane.apiserver.admission.webhook import review
 from control_plane.apiserver.admission.webhook.configuration import Webhook
 from control_plane.apiserver.admission.webhook.metrics import CALLING_ERROR, INTERNAL_ERROR, METRICS, NO_ERROR
@@ -47,15 +47,15 @@ class Invocation(msgspec.Struct, frozen=True):
 
     webhook: Webhook
     index: int
-    matched: Matched
+    matched: MatchedResource
 
 
-def ready(obj: Object | None) -> Any:
+def encode_once(obj: Object | None) -> Any:
     """Encodes an object once for all webhooks that receive it."""
     return None if obj is None else msgspec.Raw(msgspec.json.encode(obj))
 
 
-async def ask(
+async def call_webhook(
     clients: client.ClientManager,
     invocation: Invocation,
     attributes: AdmissionAttributes,
@@ -105,7 +105,7 @@ def annotate(attributes: AdmissionAttributes, key: str, value: str) -> None:
         log.warning("failed to set audit annotation %s: it is already set to another value", key)
 
 
-class Outcome:
+class CallMetrics:
     """Records the latency and result of a webhook call."""
 
     def __init__(self, webhook: Webhook, operation: str) -> None:

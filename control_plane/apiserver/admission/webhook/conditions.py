@@ -37,14 +37,14 @@ class Conditions:
         self,
         webhook: Webhook,
         attributes: AdmissionAttributes,
-        matched: matching.Matched,
+        matched: matching.MatchedResource,
         obj: Object | None,
         old: Object | None,
     ) -> bool:
         asked = review.request("", attributes, matched, None, None)
         for name in ("uid", "object", "oldObject"):
             del asked[name]
-        answers = authz.Answers()
+        answers = authz.CheckCache()
         authorizer = authz.Authorizer(answers.ask)
         bindings = {
             "object": obj,
@@ -55,7 +55,7 @@ class Conditions:
             admission.REQUEST_RESOURCE: authorizer.request_resource(_resource(attributes)),
         }
 
-        async def authorize(check: authz.Check) -> authz.Answer:
+        async def authorize(check: authz.Check) -> authz.CheckResult:
             return await ask(self._authorizer, attributes.context.user, check)
 
         fulfilled, problems = await expressions.evaluate(
@@ -123,7 +123,7 @@ def _resource(attributes: AdmissionAttributes) -> authz.Check:
     )
 
 
-async def ask(authorizer: Authorizer, user: UserInfo, check: authz.Check) -> authz.Answer:
+async def ask(authorizer: Authorizer, user: UserInfo, check: authz.Check) -> authz.CheckResult:
     """Resolves a CEL authorization check with the API server's authorizer."""
     if check.service_account is not None:
         namespace, name = check.service_account
@@ -147,4 +147,4 @@ async def ask(authorizer: Authorizer, user: UserInfo, check: authz.Check) -> aut
             label_selector=check.label_selector,
         )
     )
-    return authz.Answer(decision.allowed, decision.reason, decision.error)
+    return authz.CheckResult(decision.allowed, decision.reason, decision.error)

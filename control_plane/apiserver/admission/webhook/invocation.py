@@ -23,7 +23,7 @@ class Conditions(Protocol):
         self,
         webhook: Webhook,
         attributes: AdmissionAttributes,
-        matched: matching.Matched,
+        matched: matching.MatchedResource,
         obj: Object | None,
         old: Object | None,
     ) -> bool:
@@ -37,7 +37,7 @@ class ConditionsFailed(Exception):
     """The match conditions could not be evaluated."""
 
 
-class Chooser:
+class WebhookMatcher:
     """Applies a webhook's rules, selectors and match conditions to a request."""
 
     def __init__(
@@ -64,9 +64,9 @@ class Chooser:
         return call.Invocation(webhook, index, matched)
 
     async def _fulfilled(
-        self, webhook: Webhook, attributes: AdmissionAttributes, matched: matching.Matched
+        self, webhook: Webhook, attributes: AdmissionAttributes, matched: matching.MatchedResource
     ) -> bool:
-        own = matching.own(attributes)
+        own = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object
         if matched.kind != own.kind:
             new = new and await self.versions.convert(new, own, matched)

@@ -31,7 +31,7 @@ FAILED_OPEN_PREFIX = "failed-open." + MUTATION_PREFIX
 _WITH_OBJECTS = frozenset(("Request", "RequestResponse"))
 
 
-class _Seen:
+class _ReinvocationState:
     """The output of the first round and the webhooks to reinvoke in the second."""
 
     def __init__(self) -> None:
@@ -49,7 +49,9 @@ class MutatingAdmissionWebhook(plugin.Plugin):
 
     name = NAME
 
-    def __init__(self, source: Source, chooser: invocation.Chooser, clients: client.ClientManager) -> None:
+    def __init__(
+        self, source: Source, chooser: invocation.WebhookMatcher, clients: client.ClientManager
+    ) -> None:
         self._source = source
         self._chooser = chooser
         self._clients = clients
@@ -64,7 +66,7 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         reinvocation = attributes.reinvocation
         if reinvocation is None:
             reinvocation = attributes.reinvocation = Reinvocation()
-        seen: _Seen = reinvocation.values.setdefault(NAME, _Seen())
+        seen: _ReinvocationState = reinvocation.values.setdefault(NAME, _ReinvocationState())
         if reinvocation.again and attributes.object != seen.output:
             seen.require_again()
         for index, webhook in enumerate(webhooks):
@@ -91,7 +93,7 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         """
         webhook = chosen.webhook
         place = f"round_{int(reinvocation.again)}_index_{chosen.index}"
-        outcome = call.Outcome(webhook, attributes.operation)
+        outcome = call.CallMetrics(webhook, attributes.operation)
         changed = False
         try:
             changed = await self._ask(chosen, attributes, place)
@@ -117,12 +119,14 @@ class MutatingAdmissionWebhook(plugin.Plugin):
 
     async def _ask(self, chosen: call.Invocation, attributes: AdmissionAttributes, place: str) -> bool:
         versions, matched = self._chooser.versions, chosen.matched
-        own = matching.own(attributes)
+        own = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object
         if matched.kind != own.kind:
             new = new and await versions.convert(new, own, matched)
             old = old and await versions.convert(old, own, matched)
-        verdict = await call.ask(self._clients, chosen, attributes, call.ready(new), call.ready(old))
+        verdict = await call.call_webhook(
+            self._clients, chosen, attributes, call.encode_once(new), call.encode_once(old)
+        )
         if not verdict.patch:
             return False
         name = chosen.webhook.name

@@ -15,7 +15,7 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.matching import Matched
+from control_plane.apiserver.admission.matching import MatchedResource
 
 GROUP = "admission.k8s.io"
 VERSIONS = ("v1", "v1beta1")
@@ -56,7 +56,9 @@ def new_uid() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
-def request(uid: str, attributes: AdmissionAttributes, matched: Matched, obj: Any, old: Any) -> Object:
+def request(
+    uid: str, attributes: AdmissionAttributes, matched: MatchedResource, obj: Any, old: Any
+) -> Object:
     """Builds an AdmissionRequest. ``obj`` and ``old`` are in the matched version, and may be encoded."""
     user = attributes.context.user
     info: Object = {}

@@ -31,7 +31,9 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
 
     name = "ValidatingAdmissionWebhook"
 
-    def __init__(self, source: Source, chooser: invocation.Chooser, clients: client.ClientManager) -> None:
+    def __init__(
+        self, source: Source, chooser: invocation.WebhookMatcher, clients: client.ClientManager
+    ) -> None:
         self._source = source
         self._chooser = chooser
         self._clients = clients
@@ -72,7 +74,7 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
             raise refusals[0]
 
     async def _forms(self, chosen: list[call.Invocation], attributes: AdmissionAttributes) -> Forms:
-        own = matching.own(attributes)
+        own = matching.requested_resource(attributes)
         forms: Forms = {}
         for each in chosen:
             kind = each.matched.kind
@@ -82,14 +84,14 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
             if kind != own.kind:
                 new = new and await self._chooser.versions.convert(new, own, each.matched)
                 old = old and await self._chooser.versions.convert(old, own, each.matched)
-            forms[kind] = (call.ready(new), call.ready(old))
+            forms[kind] = (call.encode_once(new), call.encode_once(old))
         return forms
 
     async def _one(self, chosen: call.Invocation, attributes: AdmissionAttributes, forms: Forms) -> None:
         webhook = chosen.webhook
-        outcome = call.Outcome(webhook, attributes.operation)
+        outcome = call.CallMetrics(webhook, attributes.operation)
         try:
-            await call.ask(self._clients, chosen, attributes, *forms[chosen.matched.kind])
+            await call.call_webhook(self._clients, chosen, attributes, *forms[chosen.matched.kind])
         except call.CallingFailed as error:
             outcome.failed(error)
             if not webhook.fail_open:

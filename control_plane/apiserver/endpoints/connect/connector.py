@@ -13,10 +13,10 @@ from control_plane.apiserver.admission.interface import Admission, AdmissionAttr
 from control_plane.apiserver.authorization.interface import Authorizer
 from control_plane.apiserver.endpoints import extra_permissions, options
 from control_plane.apiserver.endpoints.connect import (
-    forwarding,
     kubelet,
     log,
     pods,
+    port_forward,
     proxy,
     streams,
     websocket,
@@ -52,7 +52,7 @@ def options_object(kind: str, query: options.Query, path: str) -> Object:
     if kind == "PodExecOptions" and query.get("command"):
         shown["command"] = list(query["command"])
     if kind == "PodPortForwardOptions" and query.get("ports"):
-        shown["ports"] = list(forwarding.ports_of(query["ports"]))
+        shown["ports"] = list(port_forward.ports_of(query["ports"]))
     if kind.endswith("ProxyOptions") and path:
         shown["path"] = path
     return shown

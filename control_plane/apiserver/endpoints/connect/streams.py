@@ -24,9 +24,9 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import http
 from control_plane.apiserver.endpoints import options
 from control_plane.apiserver.endpoints.connect import (
-    forwarding,
     kubelet,
     pods,
+    port_forward,
     relay,
     spdy,
     upstream,
@@ -115,15 +115,15 @@ async def serve(
             if TUNNEL_PROTOCOL in offered:
                 await _tunnel(request, session, node, kubelets)
                 return
-            chosen = next((name for name in forwarding.PROTOCOLS if name in offered), "")
+            chosen = next((name for name in port_forward.PROTOCOLS if name in offered), "")
             if offered and not chosen:
                 raise errors.bad_request(
                     f"the WebSocket must offer one of the protocols {TUNNEL_PROTOCOL}, "
-                    f"{', '.join(forwarding.PROTOCOLS)}"
+                    f"{', '.join(port_forward.PROTOCOLS)}"
                 )
-            ports = forwarding.ports_of(session.ports)
+            ports = port_forward.ports_of(session.ports)
             source = await _dial(session, node, kubelets, ("portforward.k8s.io",))
-            await forwarding.serve(request, source, ports, chosen)
+            await port_forward.serve(request, source, ports, chosen)
             return
         chosen = next((name for name in CHANNEL_PROTOCOLS if name in offered), "")
         if offered and not chosen:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from control_plane.api import errors
 from control_plane.apiserver import http
 from control_plane.apiserver.filters import inflight
-from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.fault_injection import rules
 from control_plane.apiserver.registry import selection
 from control_plane.apiserver.request import OpenedWatch
@@ -48,19 +48,19 @@ def _first(query: dict[str, list[str]], name: str) -> str:
     return (query.get(name) or [""])[0]
 
 
-def is_behind(rule: rules.Rule, exchange: Exchange) -> bool:
+def applies_in_handler(rule: rules.Rule, exchange: Exchange) -> bool:
     """Whether the rule takes effect in the handler instead of the filter."""
     if rule.expire_versions:
         return exchange.info.verb == "watch"
     return bool(rule.fail_webhooks or rule.cut_watches or rule.end_watches)
 
 
-async def happen(rule: rules.Rule, exchange: Exchange) -> None:
+async def inject(rule: rules.Rule, exchange: Exchange) -> None:
     """Injects the rule's fault.
 
-    Raises: StatusError, Answered or Disconnected to end the request.
+    Raises: StatusError, EarlyResponse or Disconnected to end the request.
     """
-    _tell(rule, exchange)
+    _log_fault(rule, exchange)
     if rule.delay:
         await asyncio.sleep(parse_duration(rule.delay))
     if rule.refuse is not None:
@@ -82,15 +82,15 @@ def _refusal(code: int, retry_after: int, exchange: Exchange) -> Exception:
             return errors.conflict(info.resource, info.name, group=info.group)
         case 429:
             headers = (("Retry-After", str(retry_after)), inflight.NOSNIFF)
-            return Answered(http.text(429, inflight.MESSAGE, headers))
+            return EarlyResponse(http.text(429, inflight.MESSAGE, headers))
         case 503:
-            return Answered(http.text(503, "service unavailable\n", (inflight.NOSNIFF,)))
+            return EarlyResponse(http.text(503, "service unavailable\n", (inflight.NOSNIFF,)))
         case 504:
             return errors.timeout("request did not complete within the allotted timeout")
     return errors.StatusError(500, "", _STORE_TIMED_OUT)
 
 
-class Behind:
+class HandlerFaults:
     """Injects one request's watch and webhook faults. Implements ``request.Accidents``.
 
     ``running`` returns the current rules. An open watch registers itself in the shared set ``watches``.
@@ -100,8 +100,8 @@ class Behind:
         self,
         exchange: Exchange,
         request: rules.Request,
-        running: Callable[[], Iterable[rules.Running]],
-        watches: set[Behind],
+        running: Callable[[], Iterable[rules.ActiveRule]],
+        watches: set[HandlerFaults],
     ) -> None:
         self._exchange = exchange
         self._request = request
@@ -113,7 +113,7 @@ class Behind:
     def webhook_is_away(self, name: str) -> bool:
         for running in self._running():
             if name in running.rule.fail_webhooks and running.happens(self._request):
-                _tell(running.rule, self._exchange)
+                _log_fault(running.rule, self._exchange)
                 return True
         return False
 
@@ -121,7 +121,7 @@ class Behind:
         self._watch = watch
         for running in self._running():
             if running.rule.expire_versions and running.happens(self._request):
-                _tell(running.rule, self._exchange)
+                _log_fault(running.rule, self._exchange)
                 asked = _first(self._exchange.query, "resourceVersion")
                 watch.end(errors.resource_expired(f"too old resource version: {asked} ({watch.revision})"))
                 return
@@ -129,7 +129,7 @@ class Behind:
         self._exchange.release.append(self._over)
         self.break_off(self._running())
 
-    def break_off(self, ordered: Iterable[rules.Running]) -> None:
+    def break_off(self, ordered: Iterable[rules.ActiveRule]) -> None:
         """Starts the timers of the rules that end this watch."""
         loop = asyncio.get_running_loop()
         for running in ordered:
@@ -139,7 +139,7 @@ class Behind:
                 self._timers.append(loop.call_later(seconds, self._break, rule))
 
     def _break(self, rule: rules.Rule) -> None:
-        _tell(rule, self._exchange)
+        _log_fault(rule, self._exchange)
         if rule.cut_watches:
             self._exchange.request.connection.abort()
         elif self._watch is not None:
@@ -151,7 +151,7 @@ class Behind:
             timer.cancel()
 
 
-def _tell(rule: rules.Rule, exchange: Exchange) -> None:
+def _log_fault(rule: rules.Rule, exchange: Exchange) -> None:
     happened = ", ".join(rule.accidents() or ["delay"])
     info = exchange.info
     log.info(

@@ -129,7 +129,7 @@ def parse(data: bytes, where: str) -> Document:
     return configfile.decode({} if document is None else document, Document, where)
 
 
-class Running:
+class ActiveRule:
     """An active rule with its counters and random generator."""
 
     def __init__(self, rule: Rule, chances: random.Random) -> None:
@@ -183,7 +183,8 @@ class RuleSet:
     def __init__(self, document: Document) -> None:
         self.seed = random.getrandbits(31) if document.seed is None else document.seed
         self.rules = [
-            Running(rule, random.Random(f"{self.seed}/{index}")) for index, rule in enumerate(document.rules)
+            ActiveRule(rule, random.Random(f"{self.seed}/{index}"))
+            for index, rule in enumerate(document.rules)
         ]
 
     def report(self) -> Object:

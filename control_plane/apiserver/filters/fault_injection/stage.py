@@ -23,24 +23,24 @@ FLAG = "flag"
 _BODY_LIMIT = 1 << 20
 
 
-def build(text: str) -> Accidents:
+def build(text: str) -> FaultInjector:
     """Builds the filter from ``--faults``, which is inline rules or a file path.
 
     Raises: UsageError.
     """
-    accidents = Accidents()
+    accidents = FaultInjector()
     inline = text.lstrip().startswith("{")
     data = text.encode() if inline else read_file(text, "faults")
     accidents.order(FLAG, rules.parse(data, "--faults" if inline else text))
     return accidents
 
 
-class Accidents:
+class FaultInjector:
     """The fault injection filter, with its rule sets and the open watches."""
 
     def __init__(self) -> None:
         self._sets: dict[str, rules.RuleSet] = {}
-        self._watches: set[injection.Behind] = set()
+        self._watches: set[injection.HandlerFaults] = set()
         #: Maps each expired token to the rule set that expired it.
         self._expired: dict[str, str] = {}
 
@@ -56,7 +56,7 @@ class Accidents:
         self._expired = {token: by for token, by in self._expired.items() if by != name}
         return self._sets.pop(name, None) is not None
 
-    def running(self) -> list[rules.Running]:
+    def running(self) -> list[rules.ActiveRule]:
         return [running for ordered in self._sets.values() for running in ordered.rules]
 
     async def __call__(self, exchange: Exchange) -> None:
@@ -71,16 +71,16 @@ class Accidents:
             exchange.request.headers.get("user-agent", ""),
             injection.continues(exchange),
         )
-        exchange.accidents = injection.Behind(exchange, request, self.running, self._watches)
+        exchange.accidents = injection.HandlerFaults(exchange, request, self.running, self._watches)
         for name, ordered in list(self._sets.items()):
             for running in ordered.rules:
                 rule = running.rule
-                if injection.is_behind(rule, exchange) or (rule.expire_tokens and not token):
+                if injection.applies_in_handler(rule, exchange) or (rule.expire_tokens and not token):
                     continue
                 if running.happens(request):
                     if rule.expire_tokens:
                         self._expired[token] = name
-                    await injection.happen(rule, exchange)
+                    await injection.inject(rule, exchange)
 
     async def serve(self, request: http.Request, name: str) -> http.Response:
         """GET all, PUT and DELETE one set. Raises: StatusError."""

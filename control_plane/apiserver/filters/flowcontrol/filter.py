@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 
 from control_plane.apiserver import http
 from control_plane.apiserver.filters import inflight
-from control_plane.apiserver.filters.exchange import Answered, Exchange
+from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.flowcontrol import queueset
 from control_plane.apiserver.filters.flowcontrol.controller import Controller, Flow
 from control_plane.apiserver.filters.flowcontrol.work_estimator import Count, Estimator, WatchCounts
@@ -22,7 +22,7 @@ _READ_ONLY_VERBS = frozenset(("get", "list", "watch"))
 WAIT_SHARE = 0.25
 
 
-class Current(Mapping[str, int]):
+class InFlightCounts(Mapping[str, int]):
     """The numbers of executing read-only and mutating requests, computed on demand."""
 
     def __init__(self, controller: Controller) -> None:
@@ -46,7 +46,7 @@ class PriorityAndFairness:
     def __init__(self, controller: Controller, count: Count, *, request_timeout: float) -> None:
         self.controller = controller
         self.watches = WatchCounts()
-        self.current = Current(controller)
+        self.current = InFlightCounts(controller)
         self._estimate = Estimator(count, self.watches)
         self._wait_limit = request_timeout * WAIT_SHARE
 
@@ -112,9 +112,9 @@ class PriorityAndFairness:
             self.watches.add(key)
             exchange.release.append(lambda: self.watches.remove(key))
 
-    def _refused(self, flow: Flow, reason: str, waited: float) -> Answered:
+    def _refused(self, flow: Flow, reason: str, waited: float) -> EarlyResponse:
         flow.statistics.refused(reason, waited)
         level = flow.level
         seconds = level.dropped.record(level.queues.clock())
         headers = (("Retry-After", str(seconds)), inflight.NOSNIFF)
-        return Answered(http.text(429, inflight.MESSAGE, headers))
+        return EarlyResponse(http.text(429, inflight.MESSAGE, headers))

@@ -27,7 +27,7 @@ _LONGEST = 512
 _LONGEST_REPOSITORY = 255
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def pull_policy(image: str) -> str:
     """Returns Always for an explicit or implied ``latest`` tag. Digests and invalid names imply none."""
     if len(image) > _LONGEST or not _REFERENCE.fullmatch(image):

@@ -60,7 +60,7 @@ def held_addresses(spec: Object) -> list[str]:
     return [text for text in addresses if text and text != "None"]
 
 
-class _Taken:
+class _Allocations:
     """A request's new allocations, and the old ones to release if it succeeds."""
 
     def __init__(self) -> None:
@@ -123,7 +123,7 @@ class ServiceLifecycle:
         problems = problems or await budget.run(families.fill, spec, old_spec, self._configured)
         if problems:
             raise errors.invalid("Service", name, problems)
-        taken = _Taken()
+        taken = _Allocations()
         dry_run = context.dry_run
 
         async def finish(done: bool) -> None:
@@ -143,7 +143,7 @@ class ServiceLifecycle:
         return finish
 
     async def _take_addresses(
-        self, obj: Object, spec: Object, old_spec: Object | None, taken: _Taken, dry_run: bool
+        self, obj: Object, spec: Object, old_spec: Object | None, taken: _Allocations, dry_run: bool
     ) -> None:
         namespace, name = meta.key_of(obj)
         before = held_addresses(old_spec) if old_spec is not None else []
@@ -180,7 +180,7 @@ class ServiceLifecycle:
         taken.freed_addresses = [text for text in before if text not in after]
 
     async def _take_ports(
-        self, obj: Object, spec: Object, old_spec: Object | None, taken: _Taken, dry_run: bool
+        self, obj: Object, spec: Object, old_spec: Object | None, taken: _Allocations, dry_run: bool
     ) -> None:
         before = held_ports(old_spec) if old_spec is not None else set()
         ports = [dict(port) for port in spec.get("ports") or ()]

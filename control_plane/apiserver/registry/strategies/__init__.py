@@ -56,7 +56,7 @@ def lookup(resource: scheme.Resource, *, event_ttl: int) -> Strategy:
         found = msgspec.structs.replace(found, ttl=event_ttl)
     if key in warnings.TABLE:
         found = msgspec.structs.replace(found, warnings=warnings.TABLE[key])
-    return kinds.completed(key, found)
+    return kinds.with_shared_checks(key, found)
 
 
 def defaults_of(resource: scheme.Resource) -> Callable[[Object], None]:

@@ -121,15 +121,15 @@ def node_fields(obj: Object) -> dict[str, str]:
 
 def _node_substance(node: Object) -> str:
     """Hashes a Node without its routine changes: heartbeats, images, volumes and the TTL annotation."""
-    metadata = _but(node.get("metadata"), "resourceVersion", "managedFields")
-    metadata["annotations"] = _but(metadata.get("annotations"), "node.alpha.kubernetes.io/ttl")
-    status = _but(node.get("status"), "images", "volumesInUse", "volumesAttached")
-    status["conditions"] = [_but(one, "lastHeartbeatTime") for one in status.get("conditions") or ()]
+    metadata = _omit(node.get("metadata"), "resourceVersion", "managedFields")
+    metadata["annotations"] = _omit(metadata.get("annotations"), "node.alpha.kubernetes.io/ttl")
+    status = _omit(node.get("status"), "images", "volumesInUse", "volumesAttached")
+    status["conditions"] = [_omit(one, "lastHeartbeatTime") for one in status.get("conditions") or ()]
     text = msgspec.json.encode((metadata, node.get("spec"), status), order="sorted")
     return hashlib.blake2b(text, digest_size=16).hexdigest()
 
 
-def _but(part: Object | None, *fields: str) -> Object:
+def _omit(part: Object | None, *fields: str) -> Object:
     return {key: value for key, value in (part or {}).items() if key not in fields}
 
 

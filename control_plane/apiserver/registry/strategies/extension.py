@@ -59,7 +59,7 @@ def create_api_service(context: RequestContext, obj: Object) -> None:
         ]
 
 
-def _not_of_files(context: RequestContext, new: Object, old: Object | None) -> list[FieldError]:
+def _reject_static_name(context: RequestContext, new: Object, old: Object | None) -> list[FieldError]:
     """Rejects the names that are reserved for static manifests."""
     name = new["metadata"].get("name") or ""
     if old is not None or not name.endswith(_OF_FILES):
@@ -74,7 +74,7 @@ def _not_of_files(context: RequestContext, new: Object, old: Object | None) -> l
 def _webhooks(default: Default) -> Strategy:
     return Strategy(
         default=default,
-        validate_request=_not_of_files,
+        validate_request=_reject_static_name,
         validate=webhooks.webhook_configuration,
         validate_update=webhooks.webhook_configuration_update,
         generation=True,
@@ -86,7 +86,7 @@ def _webhooks(default: Default) -> Strategy:
 def _policy(default: Default, validate: Callable[[Object, Object | None], list[FieldError]]) -> Strategy:
     return Strategy(
         default=default,
-        validate_request=_not_of_files,
+        validate_request=_reject_static_name,
         validate=lambda obj: validate(obj, None),
         validate_update=validate,
         validate_status=admission_policy.status_update,
@@ -99,7 +99,7 @@ def _policy(default: Default, validate: Callable[[Object, Object | None], list[F
 def _binding(validate: Callable[[Object], list[FieldError]]) -> Strategy:
     return Strategy(
         default=defaults.admission_policy_binding,
-        validate_request=_not_of_files,
+        validate_request=_reject_static_name,
         validate=validate,
         validate_update=lambda new, old: validate(new),
         generation=True,

@@ -23,7 +23,7 @@ from control_plane.apiserver.request import RequestContext
 SUCCESS: Object = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}
 
 
-class Refusing(body_decoding.BuiltinCoding):
+class BaseRegistry(body_decoding.BuiltinCoding):
     """Rejects all verbs as unsupported. ``resource`` is the name in error messages."""
 
     verbs: frozenset[str] = frozenset()

@@ -13,7 +13,7 @@ from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating
-from control_plane.apiserver.registry.subresources.base import SUCCESS, Refusing, no_validation
+from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry, no_validation
 from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry
@@ -97,7 +97,7 @@ def bound(pod: Object, binding: Object, now: str) -> Object:
     }
 
 
-class BindingRegistry(Refusing):
+class BindingRegistry(BaseRegistry):
     """Assigns a pod to a node, through ``pods/binding`` or the legacy ``bindings`` resource."""
 
     verbs = frozenset(("create",))
@@ -213,7 +213,7 @@ def _deletion(options: Object | None) -> tuple[DeleteOptions, bool]:
     return found, "All" in (options.get("dryRun") or ())
 
 
-class EvictionRegistry(Refusing):
+class EvictionRegistry(BaseRegistry):
     """Deletes a pod if its PodDisruptionBudget allows it."""
 
     verbs = frozenset(("create",))

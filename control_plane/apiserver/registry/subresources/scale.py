@@ -10,7 +10,7 @@ from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
-from control_plane.apiserver.registry.subresources.base import Refusing
+from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry
@@ -45,7 +45,7 @@ def as_object(reply: Reply) -> Object:
     return reply.decode() if isinstance(reply, Entry) else reply
 
 
-class ScaleRegistry(Refusing):
+class ScaleRegistry(BaseRegistry):
     """Reads and updates ``spec.replicas`` of a built-in workload."""
 
     verbs = frozenset(("get", "update", "patch"))

@@ -11,7 +11,7 @@ from control_plane.api import errors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.authentication import service_account
 from control_plane.apiserver.registry.interface import Reply, Validating
-from control_plane.apiserver.registry.subresources.base import Refusing
+from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext
 
 #: The audit annotation that identifies the issued token.
@@ -26,7 +26,7 @@ class TokenIssuer(Protocol):
         """The request with its status filled in, and warnings for the client."""
 
 
-class TokenRegistry(Refusing):
+class TokenRegistry(BaseRegistry):
     """Handles TokenRequests for a service account."""
 
     verbs = frozenset(("create",))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.validation import common, metrics
+from control_plane.apiserver.registry.validation import common, hpa_metrics
 from control_plane.apiserver.registry.validation.common import Found
 
 _LONGEST_WINDOW = 3600
@@ -46,7 +46,7 @@ def _spec(spec: Object, old: Object | None) -> Found:
     _target(target, old.get("scaleTargetRef") or {} if old is not None else None, found)
     listed = spec.get("metrics") or ()
     for index, metric in enumerate(listed):
-        metrics.metric(metric, f"spec.metrics[{index}]", found)
+        hpa_metrics.metric(metric, f"spec.metrics[{index}]", found)
     to_zero = spec.get("minReplicas") == 0
     if to_zero and not any(metric.get("type") in ("Object", "External") for metric in listed):
         text = "must specify at least one Object or External metric to support scaling to zero replicas"
@@ -76,7 +76,9 @@ def _target(target: Object, old: Object | None, found: Found) -> None:
     common.path_segments(target, ("kind", "name"), path, found)
     kept = old is not None and all(target.get(name) == old.get(name) for name in ("apiVersion", "kind"))
     if not kept:
-        metrics.api_version(target, path, found, needs_group=target.get("kind") != "ReplicationController")
+        hpa_metrics.api_version(
+            target, path, found, needs_group=target.get("kind") != "ReplicationController"
+        )
 
 
 def _scaling_rules(rules: Object, path: str, found: Found) -> None:

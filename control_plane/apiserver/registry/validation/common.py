@@ -76,22 +76,22 @@ def not_negative_fields(holder: Object, names: Iterable[str], path: str, found: 
             found.append(errors.field_invalid(where, value, NOT_NEGATIVE))
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def dns_label_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_label(text))
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def dns_subdomain_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_subdomain(text))
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def qualified_name_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(text))
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def port_name_problems(text: str) -> tuple[str, ...]:
     return tuple(validation_names.is_port_name(text))
 

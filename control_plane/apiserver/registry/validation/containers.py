@@ -32,7 +32,7 @@ _RESTART_ACTIONS: Final = ("Restart", "RestartAllContainers")
 _RESIZE: Final = ("NotRequired", "RestartContainer")
 
 
-class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
+class PodContext(msgspec.Struct, frozen=True, kw_only=True):
     """The pod-level context for validating a container, such as its valid volumes and claims."""
 
     volumes: Mapping[str, Object]
@@ -45,9 +45,9 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     rare: set[str]
 
 
-def surroundings(spec: Object, volumes: Mapping[str, Object]) -> Surroundings:
+def pod_context(spec: Object, volumes: Mapping[str, Object]) -> PodContext:
     system = spec.get("os")
-    return Surroundings(
+    return PodContext(
         volumes=volumes,
         claims={claim["name"] for claim in spec.get("resourceClaims") or () if claim.get("name")},
         restart=spec.get("restartPolicy") or "",
@@ -99,7 +99,7 @@ def _host_ports(containers: list[Object], path: str, found: Found) -> None:
 # ---- one container
 
 
-def _common(container: Object, pod: Surroundings, path: str, found: Found) -> None:
+def _common(container: Object, pod: PodContext, path: str, found: Found) -> None:
     """Validates the fields that all container types share."""
     name = container.get("name") or ""
     if not name:
@@ -189,7 +189,7 @@ def _restart_rule(rule: Object, path: str, found: Found) -> None:
 # ---- the lists
 
 
-def validate_containers(spec: Object, pod: Surroundings, path: str, found: Found) -> None:
+def validate_containers(spec: Object, pod: PodContext, path: str, found: Found) -> None:
     regular = spec.get("containers") or []
     if not regular:
         found.append(errors.field_required(f"{path}.containers"))
@@ -207,7 +207,7 @@ def validate_containers(spec: Object, pod: Surroundings, path: str, found: Found
 _NOT_IN_INIT: Final = ("lifecycle", "livenessProbe", "readinessProbe", "startupProbe")
 
 
-def validate_init_containers(spec: Object, pod: Surroundings, path: str, found: Found) -> None:
+def validate_init_containers(spec: Object, pod: PodContext, path: str, found: Found) -> None:
     names = {container.get("name") or "" for container in spec.get("containers") or ()}
     for index, container in enumerate(spec.get("initContainers") or ()):
         where = f"{path}.initContainers[{index}]"
@@ -255,7 +255,7 @@ _EPHEMERAL_FORBIDDEN: Final = (
 )
 
 
-def validate_ephemeral_containers(spec: Object, pod: Surroundings, path: str, found: Found) -> None:
+def validate_ephemeral_containers(spec: Object, pod: PodContext, path: str, found: Found) -> None:
     others = {
         item.get("name") or "" for field in ("containers", "initContainers") for item in spec.get(field) or ()
     }

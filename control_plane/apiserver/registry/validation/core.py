@@ -232,7 +232,7 @@ def _node_addresses(obj: Object, found: Found) -> None:
     for index, address in enumerate((obj.get("status") or {}).get("addresses") or ()):
         key = (address.get("type"), address.get("address"))
         if key in seen:
-            shown = internal_types.shown("core.NodeAddress", address)
+            shown = internal_types.to_internal("core.NodeAddress", address)
             found.append(errors.field_duplicate(f"status.addresses[{index}]", shown))
         seen.add(key)
 

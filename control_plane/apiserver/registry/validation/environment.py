@@ -38,7 +38,7 @@ _ONE_SOURCE = (
 )
 
 
-@memo.remembered(8192)
+@memo.bounded_cache(8192)
 def _env_name_problems(name: str) -> tuple[str, ...]:
     return tuple(validation_names.is_relaxed_env_var_name(name))
 

@@ -98,17 +98,17 @@ def _series(series: Object | None, found: Found) -> None:
 def _fixed(obj: Object) -> dict[str, Any]:
     """Returns an Event's immutable fields."""
     return {
-        "involvedObject": internal_types.shown("core.ObjectReference", obj.get("involvedObject")),
+        "involvedObject": internal_types.to_internal("core.ObjectReference", obj.get("involvedObject")),
         "reason": obj.get("reason") or "",
         "message": obj.get("message") or "",
-        "source": internal_types.shown("core.EventSource", obj.get("source")),
+        "source": internal_types.to_internal("core.EventSource", obj.get("source")),
         "firstTimestamp": obj.get("firstTimestamp"),
         "lastTimestamp": obj.get("lastTimestamp"),
         "count": obj.get("count") or 0,
         "type": obj.get("type") or "",
         "eventTime": obj.get("eventTime"),
         "action": obj.get("action") or "",
-        "related": internal_types.shown("*core.ObjectReference", obj.get("related")),
+        "related": internal_types.to_internal("*core.ObjectReference", obj.get("related")),
         "reportingController": obj.get("reportingComponent") or "",
         "reportingInstance": obj.get("reportingInstance") or "",
     }

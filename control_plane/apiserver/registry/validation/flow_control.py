@@ -84,7 +84,7 @@ def flow_schema(obj: Object) -> list[FieldError]:
     method = spec.get("distinguisherMethod")
     if method is not None and method.get("type") not in _METHODS:
         path = "spec.distinguisherMethod.type"
-        shown = internal_types.shown("flowcontrol.FlowDistinguisherMethod", method)
+        shown = internal_types.to_internal("flowcontrol.FlowDistinguisherMethod", method)
         found.append(errors.field_not_supported(path, shown, _METHODS))
     level = (spec.get("priorityLevelConfiguration") or {}).get("name") or ""
     if level:

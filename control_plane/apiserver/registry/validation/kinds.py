@@ -17,7 +17,7 @@ from control_plane.apiserver.registry.strategy import CheckName, Strategy, Valid
 from control_plane.apiserver.registry.validation import (
     autoscaling,
     common,
-    declared,
+    declarative,
     ingresses,
     objectmeta,
     policy,
@@ -71,10 +71,10 @@ _ANY_FINALIZER: Final = frozenset(
 )
 
 
-def completed(key: Key, strategy: Strategy) -> Strategy:
+def with_shared_checks(key: Key, strategy: Strategy) -> Strategy:
     """Returns the strategy with the shared checks added."""
-    own, update = strategy.validate, forgiving(strategy.validate_update)
-    told = forgiving(_STATUS.get(key, strategy.validate_status))
+    own, update = strategy.validate, ratcheted(strategy.validate_update)
+    told = ratcheted(_STATUS.get(key, strategy.validate_status))
     if key[0] in _ANY_FINALIZER or key == ("", "events"):
         create, change, status = own, update, told
     else:
@@ -93,19 +93,21 @@ def completed(key: Key, strategy: Strategy) -> Strategy:
     def name_again(name: str, prefix: bool) -> list[str]:
         return any_path_segment(name, prefix) + check_name(name, prefix)
 
-    fields = declared.FIELDS.get(key)
+    fields = declarative.FIELDS.get(key)
     once = key in _NAMED_ONCE or (key[0] in _GROUPS_NAMED_ONCE and key[1] != "controllerrevisions")
     return msgspec.structs.replace(
         strategy,
         check_name=check_name,
         check_name_again=any_path_segment if once else name_again,
-        validate=(lambda obj: declared.arranged(fields, create(obj))) if fields else create,
-        validate_update=(lambda new, old: declared.arranged(fields, change(new, old))) if fields else change,
+        validate=(lambda obj: declarative.arranged(fields, create(obj))) if fields else create,
+        validate_update=(lambda new, old: declarative.arranged(fields, change(new, old)))
+        if fields
+        else change,
         validate_status=status,
     )
 
 
-def forgiving(check: ValidateUpdate) -> ValidateUpdate:
+def ratcheted(check: ValidateUpdate) -> ValidateUpdate:
     """Wraps an update check to tolerate errors that the stored object already has."""
 
     def update(new: Object, old: Object) -> Found:

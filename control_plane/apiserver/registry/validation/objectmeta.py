@@ -18,7 +18,7 @@ _EXCLUSIVE_FINALIZERS = ("orphan", "foregroundDeletion")
 _MOST_SHOWN_REFERENCES = 100
 
 
-@memo.remembered(65_536)
+@memo.bounded_cache(65_536)
 def label_problems(key: str, value: str) -> tuple[tuple[str, str], ...]:
     """Returns a label's errors as (value, message) pairs. Results are cached because labels repeat."""
     return tuple(
@@ -27,12 +27,12 @@ def label_problems(key: str, value: str) -> tuple[tuple[str, str], ...]:
     )
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def annotation_key_problems(key: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(key.lower()))
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def finalizer_problems(name: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(name))
 
@@ -170,7 +170,7 @@ def validate_object_meta(
     return found
 
 
-@memo.remembered(8192)
+@memo.bounded_cache(8192)
 def _namespace_problems(namespace: str) -> tuple[str, ...]:
     return tuple(validation_names.is_dns1123_label(namespace))
 

@@ -10,7 +10,7 @@ from typing import Final
 from control_plane.api import errors, internal_types, quantity
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.validation import claim_specs, common, resource_names
+from control_plane.apiserver.registry.validation import common, pvc_specs, resource_names
 from control_plane.apiserver.registry.validation.common import Found
 
 _FIXED: Final = (
@@ -22,7 +22,7 @@ _CLASS: Final = "volume.beta.kubernetes.io/storage-class"
 
 def claim(obj: Object) -> list[FieldError]:
     found: Found = []
-    claim_specs.validate(obj.get("spec") or {}, "spec", found)
+    pvc_specs.validate(obj.get("spec") or {}, "spec", found)
     return found
 
 

@@ -12,9 +12,9 @@ from control_plane.api import errors, internal_types
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import (
-    claim_specs,
     common,
     persistent_claims,
+    pvc_specs,
     resource_names,
     scheduling,
     volume_sources,
@@ -53,7 +53,7 @@ def persistent_volume(obj: Object) -> list[FieldError]:
     spec, name = obj.get("spec") or {}, (obj.get("metadata") or {}).get("name") or ""
     if not spec.get("accessModes"):
         found.append(errors.field_required("spec.accessModes"))
-    claim_specs.access_modes(spec, "spec.accessModes", found)
+    pvc_specs.access_modes(spec, "spec.accessModes", found)
     _capacity(spec.get("capacity") or {}, found)
     policy = spec.get("persistentVolumeReclaimPolicy")
     where = "spec.persistentVolumeReclaimPolicy"
@@ -73,7 +73,7 @@ def persistent_volume(obj: Object) -> list[FieldError]:
         found.append(errors.field_forbidden(where, "may not be 'recycle' for a hostPath mount of '/'"))
     if spec.get("storageClassName"):
         common.subdomain(spec["storageClassName"], "spec.storageClassName", found)
-    common.optional_one_of(spec.get("volumeMode"), claim_specs.VOLUME_MODES, "spec.volumeMode", found)
+    common.optional_one_of(spec.get("volumeMode"), pvc_specs.VOLUME_MODES, "spec.volumeMode", found)
     _attributes_class(spec, found)
     return found
 
@@ -99,7 +99,7 @@ def _capacity(capacity: dict[str, str], found: Found) -> None:
         found.append(errors.field_not_supported("spec.capacity", capacity or None, ("storage",)))
     for name, text in capacity.items():
         resource_names.basic_amount(text, f"spec.capacity[{name}]", found)
-        claim_specs.positive_amount(text, f"spec.capacity[{name}]", found)
+        pvc_specs.positive_amount(text, f"spec.capacity[{name}]", found)
 
 
 def _node_affinity(affinity: Object, found: Found) -> None:
@@ -183,7 +183,7 @@ def persistent_volume_update(new: Object, old: Object) -> list[FieldError]:
     affinity = old_spec.get("nodeAffinity")
     if affinity is not None and not _same_affinity(spec.get("nodeAffinity"), affinity):
         text = f"{common.IMMUTABLE}, except for updating from beta label to GA"
-        shown = internal_types.shown("*core.VolumeNodeAffinity", spec.get("nodeAffinity"))
+        shown = internal_types.to_internal("*core.VolumeNodeAffinity", spec.get("nodeAffinity"))
         found.append(errors.field_invalid("nodeAffinity", shown, text))
     if (
         old_spec.get("volumeAttributesClassName") is not None

@@ -11,7 +11,7 @@ from typing import Any, Final
 from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.validation import claims, common, pod_annotations
+from control_plane.apiserver.registry.validation import common, pod_annotations, pod_resource_claims
 from control_plane.apiserver.registry.validation.common import Found
 
 _STATUSES: Final = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
@@ -38,7 +38,9 @@ def validate_status_update(new: Object, old: Object) -> list[FieldError]:
     if status.get("resourceClaimStatuses"):
         _claims(status["resourceClaimStatuses"], new.get("spec") or {}, found)
     extended = "extendedResourceClaimStatus"
-    claims.extended_claim_status(status.get(extended), new.get("spec") or {}, f"status.{extended}", found)
+    pod_resource_claims.extended_claim_status(
+        status.get(extended), new.get("spec") or {}, f"status.{extended}", found
+    )
     _addresses(status, old_status, found)
     for field in _STATUSES:
         if status.get(field) != old_status.get(field):

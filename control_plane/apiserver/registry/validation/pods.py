@@ -14,13 +14,13 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import pod_spec_cache
 from control_plane.apiserver.registry.validation import (
-    claims,
     common,
     containers,
     environment,
     objectmeta,
     operating_system,
     pod_network,
+    pod_resource_claims,
     resources,
     scheduling,
     security,
@@ -30,7 +30,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 _RESTART: Final = ("Always", "OnFailure", "Never")
 _PREEMPTION: Final = ("PreemptLowerPriority", "Never")
-_SOUND: Final = pod_spec_cache.Sound()
+_SOUND: Final = pod_spec_cache.PassedSpecs()
 
 
 MIRROR: Final = "kubernetes.io/config.mirror"
@@ -105,7 +105,7 @@ def validate_pod_spec(spec: Object, path: str, found: Found, *, metadata: Object
                 # The pod's name only matters for ephemeral volumes' PVCs.
                 name = metadata.get("name") or ""
                 break
-    mark = pod_spec_cache.mark(spec, name, metadata is None, mirror)
+    mark = pod_spec_cache.spec_hash(spec, name, metadata is None, mirror)
     if mark in _SOUND:
         return
     before = len(found)
@@ -123,8 +123,10 @@ def _check_pod_spec(
         found.append(errors.field_required(f"{path}.terminationGracePeriodSeconds"))
     known = volumes.validate_volumes(spec.get("volumes"), f"{path}.volumes", found, pod_name=pod_name)
     if spec.get("resourceClaims"):
-        claims.validate_pod_claims(spec["resourceClaims"], f"{path}.resourceClaims", found, mirror=mirror)
-    pod = containers.surroundings(spec, known)
+        pod_resource_claims.validate_pod_claims(
+            spec["resourceClaims"], f"{path}.resourceClaims", found, mirror=mirror
+        )
+    pod = containers.pod_context(spec, known)
     containers.validate_containers(spec, pod, path, found)
     if spec.get("initContainers"):
         containers.validate_init_containers(spec, pod, path, found)

@@ -130,7 +130,7 @@ def runtime_class(obj: Object) -> list[FieldError]:
     for index, toleration in enumerate(tolerations):
         key = tuple(toleration.get(name) or "" for name in ("key", "operator", "value", "effect"))
         if key in seen:
-            shown = internal_types.shown("core.Toleration", toleration)
+            shown = internal_types.to_internal("core.Toleration", toleration)
             found.append(errors.field_duplicate(f"scheduling.tolerations[{index}]", shown))
         seen.add(key)
     return found

@@ -46,7 +46,7 @@ def is_native(name: str) -> bool:
     return "/" not in name or "kubernetes.io/" in name
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def is_extended(name: str) -> bool:
     """Whether the name is an extended resource, such as a device."""
     if is_native(name) or name.startswith("requests."):
@@ -67,7 +67,7 @@ def is_standard_for_quota(name: str) -> bool:
     return name in _QUOTA or _huge_pages_of_quota(name)
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def problems(name: str) -> tuple[str, ...]:
     """Validates any resource name."""
     found = tuple(validation_names.is_qualified_name(name))
@@ -76,7 +76,7 @@ def problems(name: str) -> tuple[str, ...]:
     return found
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def container_problems(name: str) -> tuple[str, ...]:
     """Validates a resource name in a container's requests or limits."""
     found = problems(name)
@@ -88,7 +88,7 @@ def container_problems(name: str) -> tuple[str, ...]:
     return found
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def quota_problems(name: str) -> tuple[str, ...]:
     found = problems(name)
     if "/" not in name and not is_standard_for_quota(name):

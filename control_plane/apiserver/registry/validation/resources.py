@@ -21,7 +21,7 @@ Problems = Callable[[str], tuple[str, ...]]
 _MAIN: Final = frozenset(("cpu", "memory"))
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def _order(left: str, right: str) -> int:
     return quantity.compare(left, right)
 
@@ -50,7 +50,7 @@ def validate_resources(
         _claims(resources["claims"], claims, f"{path}.claims", found)
 
 
-@memo.remembered(16_384)
+@memo.bounded_cache(16_384)
 def _is_sound(name: str, text: str, of_pod: bool) -> bool:
     """Whether a resource name and quantity are valid. Cached, because pods repeat the same values."""
     found: Found = []

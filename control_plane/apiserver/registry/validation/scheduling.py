@@ -227,7 +227,7 @@ def validate_taints(taints: list[Object], path: str, found: Found) -> None:
             else:
                 found.append(errors.field_required(f"{base}.effect"))
         if (key, effect) in seen:
-            duplicate = errors.field_duplicate(base, internal_types.shown("core.Taint", taint))
+            duplicate = errors.field_duplicate(base, internal_types.to_internal("core.Taint", taint))
             text = "taints must be unique by key and effect pair"
             found.append(errors.FieldError(duplicate.reason, base, f"{duplicate.message}: {text}"))
         seen.add((key, effect))

@@ -113,7 +113,7 @@ def _port_numbers(ports: list[Object] | tuple[Object, ...], kind: str, found: Fo
     for index, port in enumerate(ports):
         key = port.get("protocol"), port.get("port")
         if key in pairs:
-            shown = internal_types.shown("core.ServicePort", {"protocol": key[0], "port": key[1]})
+            shown = internal_types.to_internal("core.ServicePort", {"protocol": key[0], "port": key[1]})
             found.append(errors.field_duplicate(f"spec.ports[{index}]", shown))
         pairs.add(key)
 

@@ -10,7 +10,7 @@ from functools import partial
 from control_plane.api import errors, internal_types, selectors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.validation import claim_specs, common, pods
+from control_plane.apiserver.registry.validation import common, pods, pvc_specs
 from control_plane.apiserver.registry.validation.common import Found
 
 
@@ -21,7 +21,7 @@ def stateful_set(obj: Object, *, updated: bool = False) -> list[FieldError]:
     _policies(spec, found)
     claims = () if updated else spec.get("volumeClaimTemplates") or ()
     for index, claim in enumerate(claims):
-        claim_specs.validate(claim.get("spec") or {}, f"spec.volumeClaimTemplates[{index}].spec", found)
+        pvc_specs.validate(claim.get("spec") or {}, f"spec.volumeClaimTemplates[{index}].spec", found)
     common.not_negative_fields(spec, ("replicas", "minReadySeconds"), "spec", found)
     common.not_negative_fields(spec.get("ordinals") or {}, ("start",), "spec.ordinals", found)
     if spec.get("serviceName") and not updated:
@@ -52,7 +52,7 @@ def _policies(spec: Object, found: Found) -> None:
     elif kind == "OnDelete":
         if rolling is not None:
             text = "only allowed for updateStrategy 'RollingUpdate'"
-            shown = internal_types.shown("apps.RollingUpdateStatefulSetStrategy", rolling)
+            shown = internal_types.to_internal("apps.RollingUpdateStatefulSetStrategy", rolling)
             found.append(errors.field_invalid(f"{path}.rollingUpdate", shown, text))
     elif kind != "RollingUpdate":
         text = "must be 'RollingUpdate' or 'OnDelete'"

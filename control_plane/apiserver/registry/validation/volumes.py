@@ -9,11 +9,11 @@ from control_plane.api import errors, validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import (
     certificates,
-    claim_specs,
     common,
     environment,
     objectmeta,
     pod_certificates,
+    pvc_specs,
     volume_sources,
 )
 from control_plane.apiserver.registry.validation.common import Found
@@ -271,7 +271,7 @@ def _ephemeral(source: Object, path: str, found: Found) -> None:
         found.append(errors.field_required(base))
         return
     objectmeta.template_metadata(template.get("metadata") or {}, f"{base}.metadata", found)
-    claim_specs.validate(template.get("spec") or {}, f"{base}.spec", found)
+    pvc_specs.validate(template.get("spec") or {}, f"{base}.spec", found)
 
 
 def validate_volumes(

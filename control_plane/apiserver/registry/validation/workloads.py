@@ -84,7 +84,7 @@ def deployment(obj: Object) -> list[FieldError]:
             common.at_most_all(unavailable, f"{path}.maxUnavailable", found)
     else:
         choices = ("Recreate", "RollingUpdate")
-        shown = internal_types.shown("apps.DeploymentStrategy", strategy)
+        shown = internal_types.to_internal("apps.DeploymentStrategy", strategy)
         found.append(errors.field_not_supported("spec.strategy", shown, choices))
     common.not_negative_fields(spec, ("minReadySeconds", "revisionHistoryLimit"), "spec", found)
     deadline = spec.get("progressDeadlineSeconds")
@@ -146,7 +146,7 @@ def daemon_set(obj: Object) -> list[FieldError]:
             _rolling_daemons(rolling, f"{path}.rollingUpdate", found)
     elif kind != "OnDelete":
         choices = ("RollingUpdate", "OnDelete")
-        shown = internal_types.shown("apps.DaemonSetUpdateStrategy", strategy)
+        shown = internal_types.to_internal("apps.DaemonSetUpdateStrategy", strategy)
         found.append(errors.field_not_supported(path, shown, choices))
     common.not_negative_fields(spec, ("revisionHistoryLimit",), "spec", found)
     return found

@@ -63,7 +63,7 @@ def of_bytes(amounts: Mapping[str, str] | None, names: tuple[str, ...], path: st
             yield f'{path}[{name}]: fractional byte value "{amount}" is invalid, must be an integer'
 
 
-@memo.remembered(4096)
+@memo.bounded_cache(4096)
 def _is_fraction(amount: str) -> bool:
     return not quantity.is_whole(amount)
 

@@ -57,7 +57,7 @@ def template(holder: Object | None, path: str) -> Iterator[str]:
         yield from _of_spec(holder, f"{path}.")
 
 
-_SOUND = pod_spec_cache.Sound()
+_SOUND = pod_spec_cache.PassedSpecs()
 _MOST_REPEATED = 32
 
 
@@ -65,16 +65,16 @@ def _of_spec(holder: Object, prefix: str) -> list[str]:
     spec = holder.get("spec") or {}
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
     # Only annotation keys matter. Validation has just encoded this spec.
-    mark = pod_spec_cache.mark_again(spec, *annotations)
+    mark = pod_spec_cache.reuse_spec_hash(spec, *annotations)
     if mark in _SOUND:
         return []
-    found = list(_look(spec, annotations, prefix))
+    found = list(_spec_warnings(spec, annotations, prefix))
     if not found:
         _SOUND.add(mark)
     return found
 
 
-def _look(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
+def _spec_warnings(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
     path = f"{prefix}spec"
     if spec.get("nodeSelector"):
         yield from common.of_node_selector(spec["nodeSelector"], f"{path}.nodeSelector")
@@ -89,9 +89,9 @@ def _look(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
         if key in annotations:
             yield f"{prefix}metadata.annotations[{key}]: {text}"
     yield from _volumes(spec.get("volumes") or (), path)
-    yield from _twice(spec.get("hostAliases") or (), "ip", f"{path}.hostAliases")
+    yield from _duplicates(spec.get("hostAliases") or (), "ip", f"{path}.hostAliases")
     secrets = spec.get("imagePullSecrets") or ()
-    yield from _twice(secrets, "name", f"{path}.imagePullSecrets")
+    yield from _duplicates(secrets, "name", f"{path}.imagePullSecrets")
     for index, secret in enumerate(secrets):
         if not secret.get("name"):
             yield f'{path}.imagePullSecrets[{index}].name: invalid empty name ""'
@@ -132,7 +132,7 @@ def _pod_affinity(affinity: Object, path: str) -> Iterator[str]:
                 yield f"{base}.labelSelector: {_NO_SELECTOR}"
 
 
-def _twice(items: list[Object] | tuple[Object, ...], field: str, path: str) -> Iterator[str]:
+def _duplicates(items: list[Object] | tuple[Object, ...], field: str, path: str) -> Iterator[str]:
     seen: set[str] = set()
     for index, item in enumerate(items):
         value = item.get(field) or ""

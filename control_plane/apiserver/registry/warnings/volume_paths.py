@@ -37,13 +37,13 @@ def of_volume(volume: Object) -> Iterator[str]:
     for kind, field in (("configMap", "name"), ("secret", "secretName"), ("downwardAPI", "")):
         source = volume.get(kind)
         if source and source.get("items"):
-            yield from _told(name, _title(kind, source.get(field)), _items(source))
+            yield from _overlap_warnings(name, _title(kind, source.get(field)), _items(source))
     files: list[_File] = []
     for source in (volume.get("projected") or {}).get("sources") or ():
         if all(value is None for value in source.values()):
             yield f"volume {_quoted(name)} (Projected) has no sources provided"
         files += _projected(source)
-    yield from _told(name, "Projected", files)
+    yield from _overlap_warnings(name, "Projected", files)
 
 
 def _quoted(text: str | None) -> str:
@@ -76,7 +76,7 @@ def _projected(source: Object) -> list[_File]:
     return [_file(found.get(field), f"PodCertificate {what}") for field, what in _CERTIFICATE_FILES.items()]
 
 
-def _told(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[str]:
+def _overlap_warnings(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[str]:
     if len(files) > 1:
         for later, earlier in sorted(itertools.islice(_overlapping(files), _MOST)):
             pair = f"{files[later]} with {files[earlier]}"

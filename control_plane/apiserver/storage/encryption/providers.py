@@ -13,7 +13,7 @@ from control_plane.apiserver.storage.encryption import configuration, kms, metri
 from control_plane.lib.datastore_files import ciphers
 
 
-class Opened:
+class Decrypted:
     """A decrypted value. It is ``stale`` if a new write would use another provider or key."""
 
     __slots__ = ("stale", "value")
@@ -46,16 +46,16 @@ class Link:
         metrics.DURATION.labels(metrics.TO_STORAGE, self.shown).observe(taken)
         return self.prefix + sealed
 
-    def open(self, resource: str, context: bytes, value: bytes) -> Opened:
+    def open(self, resource: str, context: bytes, value: bytes) -> Decrypted:
         started = time.perf_counter()
         sealed = value[len(self.prefix) :]
         try:
             if isinstance(self._inner, Chain):
                 opened = self._inner.open(resource, context, sealed)
             elif isinstance(self._inner, kms.Envelope):
-                opened = Opened(*self._inner.open(context, sealed))
+                opened = Decrypted(*self._inner.open(context, sealed))
             else:
-                opened = Opened(self._inner.open(context, sealed), False)
+                opened = Decrypted(self._inner.open(context, sealed), False)
         except ValueError:
             if self.prefix:
                 metrics.OPERATIONS.labels(resource, metrics.FROM_STORAGE, self.shown, "Unknown").inc()
@@ -79,7 +79,7 @@ class Chain:
     def seal(self, resource: str, context: bytes, value: bytes) -> bytes:
         return self.links[0].seal(resource, context, value)
 
-    def open(self, resource: str, context: bytes, value: bytes) -> Opened:
+    def open(self, resource: str, context: bytes, value: bytes) -> Decrypted:
         """Decrypts a value.
 
         Raises: ValueError if no provider can decrypt it.

@@ -66,7 +66,7 @@ class EncryptionTransformer:
     # -- values
 
     def _chain(self, key: str) -> tuple[str, providers.Chain] | None:
-        place = place_of(key)
+        place = group_resource_of(key)
         if place is None:
             return None
         chain = self._rules.chain(*place)
@@ -177,7 +177,7 @@ def read_rules(path: str) -> providers.Rules:
         raise UsageError(f"{path}: {error}") from error
 
 
-def place_of(key: str) -> configuration.Place | None:
+def group_resource_of(key: str) -> configuration.Place | None:
     """Returns a key's (group, resource), or None for internal keys such as allocations."""
     if not key.startswith(_ROOT):
         return None

@@ -96,7 +96,7 @@ class Api:
             code = error.response.get("Error", {}).get("Code", "")
             if code in _UNKNOWN_MACHINE:
                 raise NoSuchMachine(str(error)) from error
-            raise Refused(
+            raise ApiError(
                 str(error), code, retry_after=_RETRY_SECONDS if code in _SLOW_DOWN else 0.0
             ) from error
         except botocore.exceptions.BotoCoreError as error:
@@ -133,7 +133,7 @@ class Api:
         return found
 
 
-class Refused(CloudError):
+class ApiError(CloudError):
     """An AWS error response, with its error ``code``."""
 
     def __init__(self, message: str, code: str, *, retry_after: float = 0.0) -> None:

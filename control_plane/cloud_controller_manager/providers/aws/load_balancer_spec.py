@@ -63,7 +63,7 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
     node_port: int
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The desired load balancer. ``sources`` are the client CIDRs; ``sticky`` is client IP affinity."""
 
     name: str
@@ -97,7 +97,7 @@ def name_of(service: Object) -> str:
     return ("a" + meta.uid_of(service).replace("-", ""))[:32]
 
 
-def read(service: Object) -> Wanted:
+def read(service: Object) -> LoadBalancerSpec:
     """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = {
@@ -123,12 +123,12 @@ def read(service: Object) -> Wanted:
         raise CloudError(f"unsupported load balancer affinity: {affinity}")
     if not spec.get("ports"):
         raise CloudError("requested load balancer with no ports")
-    return Wanted(
+    return LoadBalancerSpec(
         name=name_of(service),
         service=f"{meta.namespace_of(service)}/{meta.name_of(service)}",
-        internal=_truth(annotations.get("internal", "false"), "internal", ("0.0.0.0/0",)),
+        internal=_parse_bool(annotations.get("internal", "false"), "internal", ("0.0.0.0/0",)),
         subnets=_listed(annotations.get("subnets", "")),
-        cross_zone=_truth(annotations.get("cross-zone-load-balancing-enabled", "false"), "cross-zone"),
+        cross_zone=_parse_bool(annotations.get("cross-zone-load-balancing-enabled", "false"), "cross-zone"),
         addresses=_listed(annotations.get("eip-allocations", "")),
         tags=_pairs(annotations.get("additional-resource-tags", "")),
         listeners=_listeners(spec),
@@ -139,7 +139,7 @@ def read(service: Object) -> Wanted:
     )
 
 
-def _truth(text: str, name: str, also_true: tuple[str, ...] = ()) -> bool:
+def _parse_bool(text: str, name: str, also_true: tuple[str, ...] = ()) -> bool:
     if text in ("true", *also_true):
         return True
     if text in ("false", ""):

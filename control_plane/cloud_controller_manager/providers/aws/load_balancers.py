@@ -17,12 +17,12 @@ from control_plane.cloud_controller_manager.interface import CloudError, Ingress
 from control_plane.cloud_controller_manager.providers.aws import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.aws.api import (
     Api,
-    Refused,
+    ApiError,
     cluster_tag,
     instance_id,
     tag,
 )
-from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Listener, Wanted
+from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Listener, LoadBalancerSpec
 from control_plane.cloud_controller_manager.providers.aws.security import NodeRules
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class AwsLoadBalancers:
             found = await self._api.all(
                 self._api.elbv2, "describe_load_balancers", "LoadBalancers", Names=[name]
             )
-        except Refused as error:
+        except ApiError as error:
             if error.code in _NONE:
                 return None
             raise
@@ -72,7 +72,7 @@ class AwsLoadBalancers:
             groups = await self._api.all(
                 self._api.elbv2, "describe_target_groups", "TargetGroups", LoadBalancerArn=arn
             )
-        except Refused as error:
+        except ApiError as error:
             if error.code in _NONE:
                 return {}
             raise
@@ -101,7 +101,7 @@ class AwsLoadBalancers:
         await self._delete_groups(await self._owned_groups(cluster, service, known=old, kept=kept))
         return (Ingress(hostname=balancer["DNSName"]),)
 
-    async def _create(self, cluster: str, asked: Wanted) -> Any:
+    async def _create(self, cluster: str, asked: LoadBalancerSpec) -> Any:
         subnets = asked.subnets or await self._subnets(cluster, internal=asked.internal)
         place: dict[str, Any] = {"Subnets": list(subnets)}
         if asked.addresses:
@@ -120,7 +120,7 @@ class AwsLoadBalancers:
         )
         return answer["LoadBalancers"][0]
 
-    def _tags(self, cluster: str, asked: Wanted) -> list[dict[str, str]]:
+    def _tags(self, cluster: str, asked: LoadBalancerSpec) -> list[dict[str, str]]:
         tags = {
             **self._api.config.tags,
             **asked.tags,
@@ -153,7 +153,7 @@ class AwsLoadBalancers:
             raise CloudError("could not find any suitable subnets for creating the ELB")
         return tuple(subnet["SubnetId"] for _, subnet in sorted(chosen.items()))
 
-    async def _configure(self, balancer: Any, asked: Wanted) -> None:
+    async def _configure(self, balancer: Any, asked: LoadBalancerSpec) -> None:
         await self._api.call(
             self._api.elbv2.modify_load_balancer_attributes,
             LoadBalancerArn=balancer["LoadBalancerArn"],
@@ -161,7 +161,7 @@ class AwsLoadBalancers:
         )
 
     async def _group(
-        self, cluster: str, asked: Wanted, listener: Listener, vpc: str, present: dict[str, Any]
+        self, cluster: str, asked: LoadBalancerSpec, listener: Listener, vpc: str, present: dict[str, Any]
     ) -> Any:
         name = asked.group_name(listener)
         check = asked.health
@@ -188,7 +188,7 @@ class AwsLoadBalancers:
                     Tags=self._tags(cluster, asked),
                     **health,
                 )
-            except Refused as error:
+            except ApiError as error:
                 if error.code != "DuplicateTargetGroupName":
                     raise
                 # An earlier attempt left it without a listener.
@@ -263,7 +263,9 @@ class AwsLoadBalancers:
         await self._set_targets(asked, groups, nodes)
         await self._rules.ensure(self._identity(cluster), asked, balancer)
 
-    async def _set_targets(self, asked: Wanted, groups: dict[Listener, Any], nodes: Sequence[Object]) -> None:
+    async def _set_targets(
+        self, asked: LoadBalancerSpec, groups: dict[Listener, Any], nodes: Sequence[Object]
+    ) -> None:
         """Registers the nodes' running instances as targets. AWS would reject stopped ones."""
         known = {
             instance_id(node)
@@ -326,7 +328,7 @@ class AwsLoadBalancers:
     async def _owns(self, cluster: str, owner: str, arn: str) -> bool:
         try:
             response = await self._api.call(self._api.elbv2.describe_tags, ResourceArns=[arn])
-        except Refused as error:
+        except ApiError as error:
             if error.code == "AccessDenied":
                 # Roles written for earlier releases lack this permission; their Services must keep working.
                 log.warning("cannot check whether target group %s is unused: %s", arn, error)
@@ -343,9 +345,9 @@ class AwsLoadBalancers:
         for arn in arns:
             try:
                 await self._api.call(self._api.elbv2.delete_target_group, TargetGroupArn=arn)
-            except Refused as error:
+            except ApiError as error:
                 if error.code == "ResourceInUse":
-                    raise Refused(str(error), error.code, retry_after=_IN_USE_SECONDS) from error
+                    raise ApiError(str(error), error.code, retry_after=_IN_USE_SECONDS) from error
                 if error.code not in _NONE:
                     raise
 

@@ -11,7 +11,7 @@ from typing import Any
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Route
-from control_plane.cloud_controller_manager.providers.aws.api import Api, Refused, cluster_tag, instance_id
+from control_plane.cloud_controller_manager.providers.aws.api import Api, ApiError, cluster_tag, instance_id
 
 
 class AwsRoutes:
@@ -63,7 +63,7 @@ class AwsRoutes:
             place = {"RouteTableId": table["RouteTableId"], "DestinationCidrBlock": route.destination}
             try:
                 await self._api.call(self._api.ec2.create_route, **place, InstanceId=target)
-            except Refused as error:
+            except ApiError as error:
                 if error.code != "RouteAlreadyExists":
                     raise
                 await self._api.call(self._api.ec2.replace_route, **place, InstanceId=target)
@@ -76,6 +76,6 @@ class AwsRoutes:
                     RouteTableId=table["RouteTableId"],
                     DestinationCidrBlock=route.destination,
                 )
-            except Refused as error:
+            except ApiError as error:
                 if error.code != "InvalidRoute.NotFound":
                     raise

@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from control_plane.cloud_controller_manager.interface import CloudError
-from control_plane.cloud_controller_manager.providers.aws.api import Api, Refused, cluster_tag
-from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import Wanted
+from control_plane.cloud_controller_manager.providers.aws.api import Api, ApiError, cluster_tag
+from control_plane.cloud_controller_manager.providers.aws.load_balancer_spec import LoadBalancerSpec
 
 _CLIENT = "kubernetes.io/rule/nlb/client="
 _HEALTH = "kubernetes.io/rule/nlb/health="
@@ -52,7 +52,7 @@ class Rule(msgspec.Struct, frozen=True, order=True):
         }
 
 
-def rules_for(asked: Wanted, subnets: list[str]) -> set[Rule]:
+def rules_for(asked: LoadBalancerSpec, subnets: list[str]) -> set[Rule]:
     """Return a Service's rules. Health checks come from ``subnets``, the load balancer's networks.
 
     A group holds 60 rules by default, so health rules that a client rule covers are omitted.
@@ -87,7 +87,7 @@ class NodeRules:
             raise CloudError(f"{len(found)} security groups have the tag {mark}; tag only the nodes' group")
         return found[0]
 
-    async def ensure(self, identity: str, asked: Wanted, balancer: Any) -> None:
+    async def ensure(self, identity: str, asked: LoadBalancerSpec, balancer: Any) -> None:
         zones = [entry["SubnetId"] for entry in balancer["AvailabilityZones"]]
         answer = await self._api.call(self._api.ec2.describe_subnets, SubnetIds=zones)
         networks = [subnet["CidrBlock"] for subnet in answer["Subnets"]]
@@ -119,7 +119,7 @@ class NodeRules:
                     GroupId=group["GroupId"],
                     IpPermissions=[rule.permission()],
                 )
-            except Refused as error:
+            except ApiError as error:
                 if error.code == _QUOTA_EXCEEDED:
                     return False
                 if error.code != "InvalidPermission.Duplicate":
@@ -134,7 +134,7 @@ class NodeRules:
                     GroupId=group["GroupId"],
                     IpPermissions=[rule.permission()],
                 )
-            except Refused as error:
+            except ApiError as error:
                 if error.code != "InvalidPermission.NotFound":
                     raise
 

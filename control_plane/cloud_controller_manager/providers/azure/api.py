@@ -35,7 +35,7 @@ _POLL_SECONDS = 2.0
 _RETRY_SECONDS = 15.0
 
 
-class Refused(CloudError):
+class ApiError(CloudError):
     """An Azure error response, with its HTTP ``status`` and Azure error ``code``."""
 
     def __init__(self, message: str, status: int, code: str, *, retry_after: float = 0.0) -> None:
@@ -107,7 +107,7 @@ class Api:
     ) -> Any:
         """Sends a request in a thread and waits for the operation to finish.
 
-        Raises: Refused, CloudError.
+        Raises: ApiError, CloudError.
         """
         try:
             return await asyncio.to_thread(self._send, verb, url, version, body, headers or {})
@@ -119,7 +119,7 @@ class Api:
             text = _line(getattr(details, "message", "") or error.message)
             status = int(error.status_code)
             told = f"Azure returned {status} {code}" if status >= 400 else f"the operation failed with {code}"
-            raise Refused(
+            raise ApiError(
                 f"{told}: {text}",
                 status,
                 code,
@@ -135,7 +135,7 @@ class Api:
         """
         try:
             return await self._call("GET", identity + (f"?$expand={expand}" if expand else ""), version)
-        except Refused as error:
+        except ApiError as error:
             if error.status != 404:
                 raise
             return None
@@ -154,7 +154,7 @@ class Api:
         """
         try:
             await self._call("DELETE", identity, NETWORK)
-        except Refused as error:
+        except ApiError as error:
             if error.status != 404:
                 raise
 

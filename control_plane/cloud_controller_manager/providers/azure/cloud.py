@@ -13,7 +13,7 @@ from control_plane.cloud_controller_manager.providers.azure import config
 from control_plane.component_base.flags import UsageError
 
 try:
-    from control_plane.cloud_controller_manager.providers.azure.api import Api, Refused
+    from control_plane.cloud_controller_manager.providers.azure.api import Api, ApiError
 except ImportError as error:
     raise UsageError(f"--cloud-provider azure needs the extra node-azure: {error}") from error
 from control_plane.cloud_controller_manager.providers.azure.instances import AzureInstances
@@ -37,7 +37,7 @@ class AzureCloud:
         place = self._api.config.security_group
         try:
             found = await self._api.get(place)
-        except Refused as error:
+        except ApiError as error:
             raise (Forbidden(str(error)) if error.status == 403 else error) from error
         if found is None:
             raise CloudError(f"the network security group {place} does not exist")

@@ -36,7 +36,7 @@ _DENY = f"{PREFIX}deny-all-except-load-balancer-source-ranges"
 _KNOWN = (_INTERNAL, _SUBNET, _IDLE, _ADDRESS, _LABEL, _PUBLIC, _RANGES, _TAGS, _DENY)
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The desired load balancer settings of a Service.
 
     ``sources`` are client CIDRs and service tags, and ``checks`` has each port's probe. ``public_name`` names
@@ -122,15 +122,15 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         return found
 
 
-def read(service: Object, config: Config) -> Wanted:
+def read(service: Object, config: Config) -> LoadBalancerSpec:
     """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
     for name in sorted(annotations):
         azures = name.startswith((PREFIX, "service.beta.kubernetes.io/port_"))
-        if azures and name not in _KNOWN and not probes.knows(name):
+        if azures and name not in _KNOWN and not probes.is_probe_annotation(name):
             raise CloudError(f"annotation {name} is not supported")
-    service_options.needs_ipv4(service, "Azure")
+    service_options.require_ipv4(service, "Azure")
     ports = service_options.ports(service, "Azure")
     checks = probes.read(
         spec["ports"],
@@ -142,7 +142,7 @@ def read(service: Object, config: Config) -> Wanted:
         raise CloudError(
             "a Service without node ports needs clusterServiceLoadBalancerHealthProbeMode: shared"
         )
-    internal = service_options.truth(annotations, _INTERNAL)
+    internal = service_options.boolean_annotation(annotations, _INTERNAL)
     sources = (
         *service_options.source_ranges(service, also=_RANGES),
         *service_options.listed(annotations.get(_TAGS, "")),
@@ -156,7 +156,7 @@ def read(service: Object, config: Config) -> Wanted:
             ipaddress.IPv4Address(address)
     except ValueError as error:
         raise CloudError(f"load balancer address: {error}") from error
-    return Wanted(
+    return LoadBalancerSpec(
         name=service_options.name_of(service),
         service=service_options.full_name(service),
         internal=internal,
@@ -165,7 +165,7 @@ def read(service: Object, config: Config) -> Wanted:
         checks=checks,
         # Azure's default rules allow the virtual network, but the nodes' group may override them.
         sources=sources or (("VirtualNetwork",) if internal else ("Internet",)),
-        deny_others=service_options.truth(annotations, _DENY),
+        deny_others=service_options.boolean_annotation(annotations, _DENY),
         sticky=service_options.is_sticky(service),
         disable_snat=config.disableOutboundSNAT,
         address=address,

@@ -17,10 +17,10 @@ from typing import Any
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers import service_options as common
+from control_plane.cloud_controller_manager.providers import service_options
 from control_plane.cloud_controller_manager.providers.azure import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.azure.api import NETWORK, Api
-from control_plane.cloud_controller_manager.providers.azure.load_balancer_spec import Wanted
+from control_plane.cloud_controller_manager.providers.azure.load_balancer_spec import LoadBalancerSpec
 from control_plane.cloud_controller_manager.providers.azure.routes import internal_address
 
 #: The load balancer properties in which each Service has entries.
@@ -52,7 +52,7 @@ class AzureLoadBalancers:
         return self._config.public_address(f"{cluster}-{name}"[:80])
 
     async def find(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
-        name = common.name_of(service)
+        name = service_options.name_of(service)
         for internal in (False, True):
             balancer = await self._api.get(self._balancer(cluster, internal=internal))
             frontend = _named((balancer or {}).get("properties") or {}, "frontendIPConfigurations", name)
@@ -87,7 +87,7 @@ class AzureLoadBalancers:
             await self._security_rules(asked.name, asked.security_rules(address))
         return (Ingress(ip=address),)
 
-    async def _public_address(self, cluster: str, asked: Wanted) -> str:
+    async def _public_address(self, cluster: str, asked: LoadBalancerSpec) -> str:
         """Returns the ID of the requested public IP, or else of one that we create.
 
         Raises: CloudError.
@@ -118,11 +118,11 @@ class AzureLoadBalancers:
         }
         present = await self._api.get(identity)
         label = ((present or {}).get("properties") or {}).get("dnsSettings")
-        if present is None or not _agrees(present, body) or bool(label) is not bool(asked.label):
+        if present is None or not _satisfies(present, body) or bool(label) is not bool(asked.label):
             await self._api.put(identity, body)
         return identity
 
-    async def _place(self, cluster: str, identity: str, asked: Wanted, public: str) -> Any:
+    async def _place(self, cluster: str, identity: str, asked: LoadBalancerSpec, public: str) -> Any:
         """Writes the Service's entries to the load balancer and returns it."""
         present = await self._api.get(identity)
         balancer = present or {
@@ -145,7 +145,7 @@ class AzureLoadBalancers:
         for kind, own in parts.items():
             entries = properties.get(kind) or []
             before = [entry for entry in entries if asked.owns(entry["name"])]
-            if len(before) == len(own) and _agrees(before, own):
+            if len(before) == len(own) and _satisfies(before, own):
                 continue
             same = False
             others = [entry for entry in entries if not asked.owns(entry["name"])]
@@ -156,7 +156,7 @@ class AzureLoadBalancers:
             identity, {**balancer, "properties": properties}, etag=balancer.get("etag", "")
         )
 
-    def _frontend(self, asked: Wanted, public: str) -> dict[str, Any]:
+    def _frontend(self, asked: LoadBalancerSpec, public: str) -> dict[str, Any]:
         if public:
             return {"name": asked.name, "properties": {"publicIPAddress": {"id": public}}}
         settings: dict[str, Any] = {
@@ -218,13 +218,13 @@ class AzureLoadBalancers:
         }
         for own, priority in load_balancer_spec.priorities(taken, list(rules)).items():
             body = {**rules[own], "priority": priority}
-            if own not in present or not _agrees(present[own], body):
+            if own not in present or not _satisfies(present[own], body):
                 await self._api.put(f"{place}/securityRules/{own}", {"properties": body})
 
     # -- removing
 
     async def delete(self, cluster: str, service: Object) -> None:
-        name = common.name_of(service)
+        name = service_options.name_of(service)
         async with self._lock:
             await self._security_rules(name, {})
             for internal in (False, True):
@@ -253,16 +253,16 @@ def _named(properties: Any, kind: str, name: str) -> Any | None:
     return next((entry for entry in properties.get(kind) or () if entry["name"] == name), None)
 
 
-def _agrees(present: Any, asked: Any) -> bool:
+def _satisfies(present: Any, asked: Any) -> bool:
     """Whether a resource has all desired fields, ignoring list order and the case of IDs."""
     if isinstance(asked, dict):
         return isinstance(present, dict) and all(
-            _agrees(present.get(key), value) for key, value in asked.items()
+            _satisfies(present.get(key), value) for key, value in asked.items()
         )
     if isinstance(asked, list):
         rest = list(present or ())
         for value in asked:
-            match = next((one for one in rest if _agrees(one, value)), None)
+            match = next((one for one in rest if _satisfies(one, value)), None)
             if match is None:
                 return False
             rest.remove(match)

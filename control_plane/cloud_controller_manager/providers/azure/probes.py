@@ -52,7 +52,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
         return {**found, "requestPath": self.path} if self.path else found
 
 
-def knows(annotation: str) -> bool:
+def is_probe_annotation(annotation: str) -> bool:
     parameters = ("protocol", "request-path", "interval", "num-of-probe")
     return annotation in {_ALL + one for one in parameters} or _ONE.fullmatch(annotation) is not None
 

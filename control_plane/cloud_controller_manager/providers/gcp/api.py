@@ -33,7 +33,7 @@ _TIMEOUT = 150
 _OPERATION_SECONDS = 600.0
 
 
-class Refused(CloudError):
+class ApiError(CloudError):
     """A Google Cloud error response, with its HTTP status ``code``."""
 
     def __init__(self, message: str, code: int, *, retry_after: float = 0.0) -> None:
@@ -85,7 +85,7 @@ class Api:
     async def call(self, request: Any) -> Any:
         """Executes a request in a thread.
 
-        Raises: Refused, CloudError.
+        Raises: ApiError, CloudError.
         """
         try:
             return await asyncio.to_thread(self._execute, request)
@@ -94,7 +94,7 @@ class Api:
             slow = error.status_code in _SLOW_DOWN and any(
                 reason in str(error.error_details) for reason in _SLOW_DOWN_REASONS
             )
-            raise Refused(
+            raise ApiError(
                 f"googleapi: Error {error.status_code}: {text}",
                 int(error.status_code),
                 retry_after=_RETRY_SECONDS if slow or error.status_code == 429 else 0.0,
@@ -114,7 +114,7 @@ class Api:
         """
         try:
             return await self.call(request)
-        except Refused as error:
+        except ApiError as error:
             if error.code != 404:
                 raise
             return None
@@ -143,7 +143,7 @@ class Api:
     async def change(self, request: Any, project: str = "") -> None:
         """Executes a request and waits for its operation to finish.
 
-        Raises: Refused, CloudError.
+        Raises: ApiError, CloudError.
         """
         operation = await self.call(request)
         try:
@@ -155,7 +155,7 @@ class Api:
         problems = (operation.get("error") or {}).get("errors") or ()
         if problems:
             text = "; ".join(_line(one.get("message") or one.get("code")) for one in problems)
-            raise Refused(text, int(operation.get("httpErrorStatusCode") or 0))
+            raise ApiError(text, int(operation.get("httpErrorStatusCode") or 0))
 
     def _wait(self, operation: Any, project: str) -> Any:
         place = {"project": project, "operation": operation["name"]}
@@ -172,7 +172,7 @@ class Api:
         """
         try:
             await self.change(request, project)
-        except Refused as error:
+        except ApiError as error:
             if error.code != 404:
                 raise
 

@@ -13,7 +13,7 @@ from control_plane.cloud_controller_manager.providers.gcp import config
 from control_plane.component_base.flags import UsageError
 
 try:
-    from control_plane.cloud_controller_manager.providers.gcp.api import Api, Refused
+    from control_plane.cloud_controller_manager.providers.gcp.api import Api, ApiError
 except ImportError as error:
     raise UsageError(f"--cloud-provider gcp needs the extra node-gcp: {error}") from error
 from control_plane.cloud_controller_manager.providers.gcp.instances import GcpInstances
@@ -37,7 +37,7 @@ class GcpCloud:
         request = self._api.compute.regions().get(project=self._api.project, region=self._api.region)
         try:
             await self._api.call(request)
-        except Refused as error:
+        except ApiError as error:
             raise (Forbidden(str(error)) if error.code == 403 else error) from error
 
     async def close(self) -> None:

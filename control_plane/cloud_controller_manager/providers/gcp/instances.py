@@ -22,7 +22,7 @@ _PROVIDER_ID = re.compile(r"^gce://([^/]+)/([^/]+)/([^/]+)$")
 _SHUT_DOWN = frozenset(("TERMINATED", "STOPPED", "SUSPENDED"))
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class InstanceRef(msgspec.Struct, frozen=True, kw_only=True):
     """The project, zone and name that identify an instance."""
 
     project: str
@@ -30,10 +30,10 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     name: str
 
 
-def place_of(node: Object) -> Place | None:
+def instance_ref_of(node: Object) -> InstanceRef | None:
     """Parses the provider ID ``gce://<project>/<zone>/<name>``."""
     match = _PROVIDER_ID.match(str((node.get("spec") or {}).get("providerID") or ""))
-    return Place(project=match[1], zone=match[2], name=match[3]) if match else None
+    return InstanceRef(project=match[1], zone=match[2], name=match[3]) if match else None
 
 
 class GcpInstances:
@@ -47,7 +47,7 @@ class GcpInstances:
 
         Raises: NoSuchMachine, CloudError.
         """
-        place = place_of(node)
+        place = instance_ref_of(node)
         if place is not None:
             found = await self._api.find(
                 self._api.compute.instances().get(project=place.project, zone=place.zone, instance=place.name)
@@ -67,7 +67,7 @@ class GcpInstances:
 
     async def machine(self, node: Object) -> Machine:
         instance = await self._find(node)
-        place, zone = place_of(node), last(instance["zone"])
+        place, zone = instance_ref_of(node), last(instance["zone"])
         project = place.project if place else self._api.project
         return Machine(
             provider_id=f"gce://{project}/{zone}/{instance['name']}",
@@ -109,7 +109,9 @@ async def instances_of(api: Api, nodes: Sequence[Object]) -> list[Any]:
 
     Raises: CloudError.
     """
-    places = [place for place in map(place_of, nodes) if place is not None and place.project == api.project]
+    places = [
+        place for place in map(instance_ref_of, nodes) if place is not None and place.project == api.project
+    ]
     names = {(place.zone, place.name) for place in places}
     zones = sorted({place.zone for place in places})
     listings = await asyncio.gather(

@@ -47,7 +47,7 @@ CHECKERS = {
 Scheme = Literal["EXTERNAL", "INTERNAL"]
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The desired load balancer.
 
     ``sources`` are the client CIDRs, ``sticky`` is client IP affinity, and ``address`` is the requested
@@ -163,7 +163,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
         ]
 
 
-def read(service: Object) -> Wanted:
+def read(service: Object) -> LoadBalancerSpec:
     """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
@@ -174,18 +174,18 @@ def read(service: Object) -> Wanted:
         raise CloudError(
             f"annotation {_RBS}: only enabled is supported, because target pools are not created"
         )
-    service_options.needs_ipv4(service, "Google Cloud")
+    service_options.require_ipv4(service, "Google Cloud")
     tier = annotations.get(_TIER, "Premium")
     if tier not in ("Premium", "Standard"):
         raise CloudError(f'unsupported network tier: "{tier}"')
-    return Wanted(
+    return LoadBalancerSpec(
         name=service_options.name_of(service),
         service=service_options.full_name(service),
         scheme=_scheme(spec, annotations),
         ports=service_options.ports(service, "Google Cloud"),
         tier=tier.upper(),
         subnet=annotations.get(_SUBNET, ""),
-        global_access=service_options.truth(annotations, _GLOBAL_ACCESS),
+        global_access=service_options.boolean_annotation(annotations, _GLOBAL_ACCESS),
         address=str(spec.get("loadBalancerIP") or ""),
         sources=service_options.source_ranges(service),
         sticky=service_options.is_sticky(service),

@@ -21,11 +21,11 @@ from typing import Any
 
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Ingress
-from control_plane.cloud_controller_manager.providers import service_options as common
+from control_plane.cloud_controller_manager.providers import service_options
 from control_plane.cloud_controller_manager.providers.gcp import load_balancer_spec
 from control_plane.cloud_controller_manager.providers.gcp.api import Api, last
 from control_plane.cloud_controller_manager.providers.gcp.instances import instances_of
-from control_plane.cloud_controller_manager.providers.gcp.load_balancer_spec import Wanted
+from control_plane.cloud_controller_manager.providers.gcp.load_balancer_spec import LoadBalancerSpec
 
 #: The maximum number of endpoints per attach or detach call.
 _BATCH = 500
@@ -59,7 +59,7 @@ class GcpLoadBalancers:
         return [group for group in groups if group["name"].startswith(f"{name}-")]
 
     async def find(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
-        name = common.name_of(service)
+        name = service_options.name_of(service)
         check = self._api.compute.regionHealthChecks().get(**self._here, healthCheck=name)
         if await self._api.find(check) is None:
             return None
@@ -105,17 +105,17 @@ class GcpLoadBalancers:
             raise CloudError("there are no nodes yet, and network-name is not set in the cloud configuration")
         return {"network": network, "subnetwork": subnetwork}
 
-    async def _health_check(self, asked: Wanted) -> str:
+    async def _health_check(self, asked: LoadBalancerSpec) -> str:
         checks, body = self._api.compute.regionHealthChecks(), asked.health_check()
         present = await self._api.find(checks.get(**self._here, healthCheck=asked.name))
         if present is None:
             await self._api.change(checks.insert(**self._here, body=body))
             present = await self._api.call(checks.get(**self._here, healthCheck=asked.name))
-        elif not _agrees(present, body):
+        elif not _satisfies(present, body):
             await self._api.change(checks.update(**self._here, healthCheck=asked.name, body=body))
         return str(present["selfLink"])
 
-    async def _address(self, asked: Wanted, interface: dict[str, str]) -> str:
+    async def _address(self, asked: LoadBalancerSpec, interface: dict[str, str]) -> str:
         """Returns the requested reserved address, or else reserves one.
 
         Raises: CloudError.
@@ -156,7 +156,7 @@ class GcpLoadBalancers:
             )
         await self._api.remove(self._api.compute.addresses().delete(**self._here, address=name))
 
-    def _subnetwork(self, asked: Wanted, interface: dict[str, str]) -> str:
+    def _subnetwork(self, asked: LoadBalancerSpec, interface: dict[str, str]) -> str:
         if asked.subnet:
             place = f"projects/{self._api.network_project}/regions/{self._api.region}"
             return f"{place}/subnetworks/{asked.subnet}"
@@ -164,20 +164,25 @@ class GcpLoadBalancers:
             raise CloudError("an internal load balancer needs subnetwork-name in the cloud configuration")
         return interface["subnetwork"]
 
-    async def _backend_service(self, asked: Wanted, check: str, groups: list[str]) -> str:
+    async def _backend_service(self, asked: LoadBalancerSpec, check: str, groups: list[str]) -> str:
         services, body = self._api.compute.regionBackendServices(), asked.backend_service(check, groups)
         present = await self._api.find(services.get(**self._here, backendService=asked.name))
         if present is None:
             await self._api.change(services.insert(**self._here, body=body))
             present = await self._api.call(services.get(**self._here, backendService=asked.name))
-        elif not _agrees(present, body):
+        elif not _satisfies(present, body):
             body["fingerprint"] = present["fingerprint"]
             request = services.patch(**self._here, backendService=asked.name, body=body)
             await self._api.change(request)
         return str(present["selfLink"])
 
     async def _forward(
-        self, asked: Wanted, present: list[Any], address: str, backend: str, interface: dict[str, str]
+        self,
+        asked: LoadBalancerSpec,
+        present: list[Any],
+        address: str,
+        backend: str,
+        interface: dict[str, str],
     ) -> None:
         """Syncs the forwarding rules. They are immutable, so changed ones are recreated."""
         rules = self._api.compute.forwardingRules()
@@ -187,7 +192,7 @@ class GcpLoadBalancers:
             missing[body["name"]] = body
         for rule in present:
             match = missing.get(rule["name"])
-            if match is not None and _agrees(rule, match):
+            if match is not None and _satisfies(rule, match):
                 del missing[rule["name"]]
                 continue
             await self._api.remove(rules.delete(**self._here, forwardingRule=rule["name"]))
@@ -207,7 +212,7 @@ class GcpLoadBalancers:
                 await self._api.change(request)
 
     async def _firewalls(
-        self, asked: Wanted, interface: dict[str, str], address: str, instances: list[Any]
+        self, asked: LoadBalancerSpec, interface: dict[str, str], address: str, instances: list[Any]
     ) -> None:
         config, project = self._api.config, self._api.network_project
         firewalls = self._api.compute.firewalls()
@@ -216,7 +221,7 @@ class GcpLoadBalancers:
             present = await self._api.find(firewalls.get(project=project, firewall=body["name"]))
             if present is None:
                 await self._api.change(firewalls.insert(project=project, body=body), project)
-            elif not _agrees(present, body):
+            elif not _satisfies(present, body):
                 request = firewalls.update(project=project, firewall=body["name"], body=body)
                 await self._api.change(request, project)
 
@@ -235,7 +240,7 @@ class GcpLoadBalancers:
             await self._backend_service(asked, check["selfLink"], [])
         await self._drop_groups(asked.name)
 
-    async def _fill_groups(self, asked: Wanted, instances: list[Any]) -> list[str]:
+    async def _fill_groups(self, asked: LoadBalancerSpec, instances: list[Any]) -> list[str]:
         """Puts each instance in its zone's endpoint group and returns the groups' URLs."""
         members: dict[tuple[str, str], dict[str, str]] = {}
         networks: dict[tuple[str, str], dict[str, str]] = {}
@@ -292,7 +297,7 @@ class GcpLoadBalancers:
     # -- removing
 
     async def delete(self, cluster: str, service: Object) -> None:
-        await self._delete(common.name_of(service))
+        await self._delete(service_options.name_of(service))
 
     async def _delete(self, name: str) -> None:
         """Deletes the load balancer's resources in dependency order."""
@@ -308,11 +313,11 @@ class GcpLoadBalancers:
         await self._api.remove(compute.regionHealthChecks().delete(**here, healthCheck=name))
 
 
-def _agrees(present: Any, asked: Any) -> bool:
+def _satisfies(present: Any, asked: Any) -> bool:
     """Whether a resource has all desired fields, ignoring list order and URL prefixes."""
     if isinstance(asked, dict):
         return isinstance(present, dict) and all(
-            _agrees(present.get(key, False if value is False else None), value)
+            _satisfies(present.get(key, False if value is False else None), value)
             for key, value in asked.items()
         )
     if isinstance(asked, list):
@@ -320,7 +325,7 @@ def _agrees(present: Any, asked: Any) -> bool:
         if len(rest) != len(asked):
             return False
         for value in asked:
-            match = next((one for one in rest if _agrees(one, value)), None)
+            match = next((one for one in rest if _satisfies(one, value)), None)
             if match is None:
                 return False
             rest.remove(match)

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.cloud_controller_manager.interface import CloudError, Route
-from control_plane.cloud_controller_manager.providers.gcp.api import Api, Refused
-from control_plane.cloud_controller_manager.providers.gcp.instances import Place, place_of
+from control_plane.cloud_controller_manager.providers.gcp.api import Api, ApiError
+from control_plane.cloud_controller_manager.providers.gcp.instances import InstanceRef, instance_ref_of
 
 _DESCRIPTION = "k8s-node-route"
 _PRIORITY = 1000
@@ -28,7 +28,7 @@ class GcpRoutes:
         self._api = api
 
     async def list(self, cluster: str, nodes: Sequence[Object]) -> tuple[Route, ...]:
-        names = {_target(place): meta.name_of(node) for node in nodes if (place := place_of(node))}
+        names = {_target(place): meta.name_of(node) for node in nodes if (place := instance_ref_of(node))}
         routes = await self._api.all(
             self._api.compute.routes(),
             project=self._api.network_project,
@@ -51,7 +51,7 @@ class GcpRoutes:
         )
 
     async def create(self, cluster: str, route: Route, node: Object) -> None:
-        place = place_of(node)
+        place = instance_ref_of(node)
         if place is None:
             raise CloudError(f"node {route.node} has no provider ID yet")
         compute = self._api.compute
@@ -75,7 +75,7 @@ class GcpRoutes:
         project = self._api.network_project
         try:
             await self._api.change(compute.routes().insert(project=project, body=body), project)
-        except Refused as error:
+        except ApiError as error:
             if error.code != 409:
                 raise
 
@@ -84,5 +84,5 @@ class GcpRoutes:
         await self._api.remove(self._api.compute.routes().delete(project=project, route=route.name), project)
 
 
-def _target(place: Place) -> str:
+def _target(place: InstanceRef) -> str:
     return f"projects/{place.project}/zones/{place.zone}/instances/{place.name}"

@@ -22,14 +22,14 @@ ADDRESSES = "kubeforge.io/load-balancer-ips"
 _RETRY_SECONDS = 10.0
 
 
-class Wish(msgspec.Struct, frozen=True):
+class AddressRequest(msgspec.Struct, frozen=True):
     """The address or pool that a Service requests. Both are optional."""
 
     address: int | None = None
     pool: str = ""
 
 
-def wish_of(service: Object, *, ipv6: bool = False) -> Wish:
+def request_of(service: Object, *, ipv6: bool = False) -> AddressRequest:
     """Parses a Service's request for one IP family.
 
     Raises: CloudError.
@@ -56,7 +56,7 @@ def wish_of(service: Object, *, ipv6: bool = False) -> Wish:
         addresses |= found
     if len(addresses) > 1:
         raise CloudError(f"{' and '.join(asked)} name different addresses")
-    return Wish(next(iter(addresses), None), notes.get(POOL) or "")
+    return AddressRequest(next(iter(addresses), None), notes.get(POOL) or "")
 
 
 class Addresses:
@@ -141,7 +141,7 @@ class Allocator:
 
         Raises: CloudError.
         """
-        wish = wish_of(service, ipv6=self._ipv6)
+        wish = request_of(service, ipv6=self._ipv6)
         pools = self._wanted_pools(wish)
         present = self._addresses.get(meta.uid_of(service))
         if present is not None and (
@@ -171,11 +171,11 @@ class Allocator:
     def _is_free(self, address: int) -> bool:
         return address not in self._owners and any(address in pool for pool in self._pools)
 
-    def _kept_in(self, wish: Wish) -> tuple[Pool, ...]:
+    def _kept_in(self, wish: AddressRequest) -> tuple[Pool, ...]:
         """Returns the pools in which a Service may keep its address. autoAssign affects only new ones."""
         return self._pools if not wish.pool else self._wanted_pools(wish)
 
-    def _wanted_pools(self, wish: Wish) -> tuple[Pool, ...]:
+    def _wanted_pools(self, wish: AddressRequest) -> tuple[Pool, ...]:
         if wish.pool:
             found = tuple(pool for pool in self._pools if pool.name == wish.pool)
             if not found:
@@ -184,7 +184,7 @@ class Allocator:
             return found
         return self._pools if wish.address is not None else tuple(p for p in self._pools if p.auto_assign)
 
-    def _requested(self, service: Object, wish: Wish) -> int:
+    def _requested(self, service: Object, wish: AddressRequest) -> int:
         address = wish.address
         assert address is not None
         if not any(address in pool for pool in self._wanted_pools(wish)):

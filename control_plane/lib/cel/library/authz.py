@@ -43,7 +43,7 @@ class Check(msgspec.Struct, frozen=True):
     service_account: tuple[str, str] | None = None
 
 
-class Answer(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The result of a check. ``error`` is set if the authorizer failed."""
 
     allowed: bool
@@ -51,7 +51,7 @@ class Answer(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-class Unanswered(Exception):
+class CheckPending(Exception):
     """Aborts evaluation because a check has no result yet. && and || do not absorb it."""
 
     def __init__(self, check: Check) -> None:
@@ -59,27 +59,27 @@ class Unanswered(Exception):
         self.check = check
 
 
-class Answers:
+class CheckCache:
     """Caches the check results of one request."""
 
     def __init__(self) -> None:
-        self.known: dict[Check, Answer] = {}
+        self.known: dict[Check, CheckResult] = {}
 
-    def ask(self, check: Check) -> Answer:
+    def ask(self, check: Check) -> CheckResult:
         answer = self.known.get(check)
         if answer is None:
-            raise Unanswered(check)
+            raise CheckPending(check)
         return answer
 
 
-async def answering(
-    run: Callable[[], T], answers: Answers, authorize: Callable[[Check], Awaitable[Answer]]
+async def run_with_checks(
+    run: Callable[[], T], answers: CheckCache, authorize: Callable[[Check], Awaitable[CheckResult]]
 ) -> T:
     """Repeats `run`, authorizing each pending check, until it completes."""
     while True:
         try:
             return run()
-        except Unanswered as question:
+        except CheckPending as question:
             answers.known[question.check] = await authorize(question.check)
 
 
@@ -90,7 +90,7 @@ class Authorizer(values.Opaque):
     cel_type = AUTHORIZER
 
     def __init__(
-        self, ask: Callable[[Check], Answer], service_account: tuple[str, str] | None = None
+        self, ask: Callable[[Check], CheckResult], service_account: tuple[str, str] | None = None
     ) -> None:
         self.ask = ask
         self.service_account = service_account
@@ -139,7 +139,7 @@ class Decision(values.Opaque):
     __slots__ = ("answer",)
     cel_type = DECISION
 
-    def __init__(self, answer: Answer) -> None:
+    def __init__(self, answer: CheckResult) -> None:
         self.answer = answer
 
 

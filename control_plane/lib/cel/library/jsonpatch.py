@@ -34,7 +34,7 @@ class _AnyField(Mapping[str, Type]):
         return 0
 
 
-@memo.remembered(1024)
+@memo.bounded_cache(1024)
 def structs(name: str) -> Type | None:
     """The types that expressions of mutations may construct."""
     if name == JSON_PATCH.name:

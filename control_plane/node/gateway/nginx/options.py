@@ -176,7 +176,7 @@ def parse(annotations: Mapping[str, str], namespace: str) -> tuple[Options, dict
     return options, {key: "" for key in annotations if not key.startswith(PREFIX)} | unread
 
 
-@memo.remembered(8192)
+@memo.bounded_cache(8192)
 def _parse(annotations: tuple[tuple[str, str], ...], namespace: str) -> tuple[Options, dict[str, str]]:
     """Cached, because all Ingresses are planned again whenever a pod changes."""
     read = _Reader(dict(annotations))

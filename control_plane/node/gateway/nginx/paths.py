@@ -22,7 +22,7 @@ _MAPS = 32
 _SUBJECT = "var(txn.site),concat(,txn.plain)"
 
 
-@memo.remembered(8192)
+@memo.bounded_cache(8192)
 def checked(pattern: str) -> str:
     """Return a supported pattern as one word for a map. Raises: ValueError."""
     try:

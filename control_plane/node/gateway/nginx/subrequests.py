@@ -13,7 +13,7 @@ BASIC, EXTERNAL = "http-request lua.basic_auth", "http-request lua.external_auth
 RESOLVERS = "cluster"
 
 
-def are_in(backends: Iterable[Backend]) -> bool:
+def used_by(backends: Iterable[Backend]) -> bool:
     return any(line.startswith((BASIC, EXTERNAL)) for one in backends for line in one.lines)
 
 

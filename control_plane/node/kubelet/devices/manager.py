@@ -110,7 +110,7 @@ class DeviceManager:
     async def run(self) -> None:
         """Plug-ins see that the kubelet's socket is made anew, and register again."""
         serving = registration.serving(self._folder, self._newcomers.put_nowait)
-        async with tasks.EnduringGroup() as group, serving:
+        async with tasks.IsolatingTaskGroup() as group, serving:
             group.create_task(self._look(), name="lost-device-plugins")
             while True:
                 name, plugin = await self._newcomers.get()

@@ -138,7 +138,7 @@ class ClaimManager:
         return None
 
     async def run(self) -> None:
-        async with tasks.EnduringGroup() as group:
+        async with tasks.IsolatingTaskGroup() as group:
             group.create_task(self._clean_up(), name="claimed-devices-of-lost-drivers")
             while True:
                 name = await self._unheard.get()

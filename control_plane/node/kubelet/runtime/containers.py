@@ -152,7 +152,7 @@ class ContainerRunner:
         ) as error:
             record("Warning", "Failed", f"Error: {error}")
             raise ContainerFault("CreateContainerConfigError", str(error), 10.0) from error
-        container_id = await tasks.undisturbed(
+        container_id = await tasks.shielded(
             self._bring_up(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
         )
         self._link_log(pod, name, container_id, attempt)

@@ -145,7 +145,7 @@ class RuntimeManager:
         os.makedirs(config.log_directory, mode=0o755, exist_ok=True)
         work = self._runtime.run_pod_sandbox(config, context.runtime_handler)
         try:
-            sandbox_id = await tasks.undisturbed(work, containers.STARTING_SECONDS)
+            sandbox_id = await tasks.shielded(work, containers.STARTING_SECONDS)
         except client.RuntimeCallError as error:
             self._tell_failure(pod, error)
             raise SandboxFault(str(error)) from error

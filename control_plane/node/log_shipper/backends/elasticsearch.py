@@ -30,7 +30,7 @@ class _Item(msgspec.Struct):
         return closed or self.status >= 500 or self.status in _RETRIED
 
 
-class _Answer(msgspec.Struct):
+class _BulkResponse(msgspec.Struct):
     errors: bool = False
     items: list[dict[str, _Item]] = []
 
@@ -39,7 +39,7 @@ class Elasticsearch:
     """Indexes each line under a deterministic ID, so that retries create no duplicates."""
 
     def __init__(self, settings: interface.Settings, node: str) -> None:
-        self._web = web.Web(settings, "ApiKey")
+        self._web = web.HttpClient(settings, "ApiKey")
         self._index = settings.index
         self._labels = dict(settings.labels)
         self._node = node
@@ -70,9 +70,9 @@ class Elasticsearch:
         return found
 
     async def send(self, batch: Sequence[records.Record]) -> None:
-        """Indexes the lines that are not indexed yet. See ``interface.Store`` for errors.
+        """Indexes the lines that are not indexed yet. See ``interface.Backend`` for errors.
 
-        Raises: as ``interface.Store``.
+        Raises: as ``interface.Backend``.
         """
         left = [record for record in batch if record.key not in self._done]
         parts: list[bytes] = []
@@ -89,16 +89,16 @@ class Elasticsearch:
             f"/{self._index}/_bulk", "application/x-ndjson", b"".join(parts)
         )
         if status >= 400:
-            raise interface.Refused(len(left), web.shown(answer))
+            raise interface.Rejected(len(left), web.excerpt(answer))
         self._judge(left, answer)
 
     def _judge(self, sent: Sequence[records.Record], answer: bytes) -> None:
         """Checks a bulk response, and remembers the accepted lines until the batch is complete."""
         try:
-            told = msgspec.json.decode(answer, type=_Answer)
+            told = msgspec.json.decode(answer, type=_BulkResponse)
         except msgspec.DecodeError as error:
             raise interface.Unavailable(
-                f"its response is not a bulk response: {web.shown(answer)}"
+                f"its response is not a bulk response: {web.excerpt(answer)}"
             ) from error
         results = [next(iter(item.values())) for item in told.items]
         refused: list[_Item] = []
@@ -111,11 +111,13 @@ class Elasticsearch:
             if result.status >= 400 and result.status != _CONFLICT:
                 refused.append(result)
         if later or len(results) < len(sent):
-            why = web.shown(msgspec.json.encode(later[0].error)) if later else "its response omits some lines"
+            why = (
+                web.excerpt(msgspec.json.encode(later[0].error)) if later else "its response omits some lines"
+            )
             raise interface.Unavailable(f"{len(later)} of {len(sent)} lines must be retried: {why}")
         self._done.clear()
         if refused:
-            raise interface.Refused(len(refused), web.shown(msgspec.json.encode(refused[0].error)))
+            raise interface.Rejected(len(refused), web.excerpt(msgspec.json.encode(refused[0].error)))
 
     async def close(self) -> None:
         await self._web.close()

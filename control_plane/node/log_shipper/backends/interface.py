@@ -40,7 +40,7 @@ class TooLarge(Exception):
     """The batch must be split into smaller ones."""
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """The backend permanently rejected ``count`` lines and accepted the rest."""
 
     def __init__(self, count: int, reason: str) -> None:
@@ -48,10 +48,10 @@ class Refused(Exception):
         self.count = count
 
 
-class Store(Protocol):
+class Backend(Protocol):
     """A log backend. ``send`` returns once the lines are accepted.
 
-    Raises: Unavailable, TooLarge, Refused.
+    Raises: Unavailable, TooLarge, Rejected.
     """
 
     async def send(self, batch: Sequence[records.Record]) -> None: ...

@@ -27,7 +27,7 @@ class Loki:
     """Pushes batches to Loki as JSON."""
 
     def __init__(self, settings: interface.Settings, node: str) -> None:
-        self._web = web.Web(settings, "Bearer")
+        self._web = web.HttpClient(settings, "Bearer")
         self._labels = {label_name(name): value for name, value in settings.labels.items()} | {"node": node}
 
     def message(self, batch: Sequence[records.Record]) -> bytes:
@@ -47,11 +47,11 @@ class Loki:
     async def send(self, batch: Sequence[records.Record]) -> None:
         """Pushes a batch. Loki keeps the valid lines even if it rejects others.
 
-        Raises: the errors of ``interface.Store``.
+        Raises: the errors of ``interface.Backend``.
         """
         status, answer = await self._web.post("/loki/api/v1/push", "application/json", self.message(batch))
         if status >= 400:
-            raise interface.Refused(1, web.shown(answer))
+            raise interface.Rejected(1, web.excerpt(answer))
 
     async def close(self) -> None:
         await self._web.close()

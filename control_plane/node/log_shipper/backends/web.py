@@ -18,7 +18,7 @@ _SHOWN: Final = 300
 _LONGEST_ANSWER: Final = 32 << 20
 
 
-class Web:
+class HttpClient:
     """An HTTP client for the backend's URL. ``scheme`` is the Authorization scheme for tokens."""
 
     def __init__(self, settings: interface.Settings, scheme: str) -> None:
@@ -62,14 +62,14 @@ class Web:
         # Retry proxy and credential errors, which can be fixed and are not caused by the lines.
         if status >= 500 or status in (401, 403, 404, 405, 407, 408, 425, 429) or 300 <= status < 400:
             seconds = float(after) if after.isascii() and after.isdigit() else 0.0
-            raise interface.Unavailable(f"it responded with {status}: {shown(answer)}", seconds)
+            raise interface.Unavailable(f"it responded with {status}: {excerpt(answer)}", seconds)
         return status, bytes(answer)
 
     async def close(self) -> None:
         self._pool.close()
 
 
-def shown(answer: bytes | bytearray) -> str:
+def excerpt(answer: bytes | bytearray) -> str:
     """Returns the start of a response as one line."""
     return " ".join(bytes(answer[:_SHOWN]).decode(errors="replace").split()) or "nothing"
 

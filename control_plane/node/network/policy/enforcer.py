@@ -25,7 +25,7 @@ from control_plane.client.informer import Informer, Lister, SharedInformerFactor
 from control_plane.component_base import nftables, subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
-from control_plane.node.network import neighbours
+from control_plane.node.network import node_informer
 from control_plane.node.network.policy import families as ip
 from control_plane.node.network.policy import pods as members
 from control_plane.node.network.policy.families import Family
@@ -73,7 +73,7 @@ class Enforcer:
         self._in_force = in_force
         self._node_name = node_name
         self._clock = clock
-        self._nodes = neighbours.informer(informers)
+        self._nodes = node_informer.informer(informers)
         self._policies = informers.informer(NETWORK_POLICIES)
         self._dns = informers.informer(
             ENDPOINT_SLICES, namespace=DNS_NAMESPACE, label_selector=f"{SERVICE_NAME}={DNS_SERVICE}"
@@ -123,7 +123,7 @@ class Enforcer:
             async with asyncio.timeout(_RESYNC):
                 await self._wake.wait()
         except TimeoutError:
-            if self._applied is not None and not await _is_there():
+            if self._applied is not None and not await _table_exists():
                 self._start_anew()
             return
         await self._clock.sleep(_MOMENT if len(self._dirty) < _BURST else _MOMENTS)
@@ -196,7 +196,7 @@ class Enforcer:
         sandbox = self._sandboxes.by_address.get(address)
         if sandbox is not None and sandbox.pod is not None:
             found = self._lister_of_pods.by_key(sandbox.pod)
-            return found if found is not None and _is_of(sandbox, found) else None
+            return found if found is not None and _belongs_to(sandbox, found) else None
         candidates = filter(members.is_subject, self._lister_of_pods.by_index("address", address))
         return max(candidates, key=lambda pod: str(pod["metadata"].get("creationTimestamp")), default=None)
 
@@ -289,13 +289,13 @@ class Enforcer:
             self._is_removed = True
 
 
-def _is_of(sandbox: Sandbox, pod: Object) -> bool:
+def _belongs_to(sandbox: Sandbox, pod: Object) -> bool:
     """Whether the sandbox is this pod's. A mirror pod has a different UID and matches by config hash."""
     uids = (meta.uid_of(pod), meta.annotations_of(pod).get(_CONFIG_HASH))
     return members.is_subject(pod) and (not sandbox.uid or sandbox.uid in uids)
 
 
-async def _is_there() -> bool:
+async def _table_exists() -> bool:
     """Cheaply checks that the table exists."""
     try:
         await subprocesses.run("nft", "list", "chain", members.FAMILY, members.TABLE, "ingress")

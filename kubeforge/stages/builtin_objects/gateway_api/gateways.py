@@ -36,7 +36,7 @@ _ADDRESS = rf"^Hostname|IPAddress|NamedAddress|{DOMAIN}\/[A-Za-z0-9\/\-._~%!$&'(
 _QUALIFIED = rf"^({DOMAIN}/)?([A-Za-z0-9][-A-Za-z0-9_.]{{0,61}})?[A-Za-z0-9]$"
 
 
-def waiting(*kinds: str) -> list[Schema]:
+def pending_conditions(*kinds: str) -> list[Schema]:
     """The conditions that an object has before its controller looks at it."""
     shared = {"lastTransitionTime": _EPOCH, "message": "Waiting for controller", "reason": "Pending"}
     return [{**shared, "status": "Unknown", "type": kind} for kind in kinds]
@@ -64,7 +64,7 @@ def gateway_class() -> tuple[Schema, Schema]:
         parametersRef=local_reference(namespace=NAMESPACE),
     )
     features = array(record("name", name=text()), 64, key="name")
-    start = waiting("Accepted")
+    start = pending_conditions("Accepted")
     return spec, record(
         default={"conditions": start}, conditions=conditions(default=start), supportedFeatures=features
     )
@@ -205,7 +205,7 @@ def listener_set() -> tuple[Schema, Schema]:
 
 def _status(**more: Schema) -> Schema:
     """Return the status schema of a kind that has listeners."""
-    start = waiting("Accepted", "Programmed")
+    start = pending_conditions("Accepted", "Programmed")
     listener = record(
         "attachedRoutes conditions name",
         attachedRoutes=number(),

@@ -48,7 +48,7 @@ def prepare(progress: interface.Progress, release: str) -> None:
 
     Raises: interface.ProvisionError on a system that cannot run local machines.
     """
-    refuse_unfit()
+    require_linux_root()
     found = frozenset(program for program in PACKAGES if shutil.which(program))
     packages = missing_packages(found, keyring=archives.DEBIAN.keyring.exists())
     if packages:
@@ -62,7 +62,7 @@ def prepare(progress: interface.Progress, release: str) -> None:
         raise_sysctl(Path("/proc/sys") / name, minimum)
 
 
-def refuse_unfit() -> None:
+def require_linux_root() -> None:
     """Require Linux and root."""
     if os.uname().sysname != "Linux":
         raise interface.ProvisionError(

@@ -189,7 +189,7 @@ class Stack:
         # Not `as_uri`: the engine takes what follows as a path and decodes nothing.
         return f"file://{folder}"
 
-    def _open(self, watch: _Watch) -> engine_process.Stack:
+    def _open(self, watch: _EventCollector) -> engine_process.Stack:
         from pulumi import automation
 
         from kubeforge.stages.provision.stacks import engine_process
@@ -256,15 +256,15 @@ class Stack:
             exported = stack.export_stack()  # the lookup needs all inputs, including secret ones
         before = deployment = exported.deployment or {}
         if lost := interrupted_runs.creations(deployment):
-            deployment = interrupted_runs.settled(deployment, self._look_for(stack, lost))
+            deployment = interrupted_runs.resolve_pending(deployment, self._look_for(stack, lost))
         deployment = interrupted_runs.unprotected(deployment, release)
         if stays:
-            deployment = interrupted_runs.leaving_behind(deployment, stays)
+            deployment = interrupted_runs.retain_on_delete(deployment, stays)
         if deployment != before:
             stack.import_stack(automation.Deployment(version=exported.version, deployment=deployment))
 
     def _look_for(
-        self, stack: engine_process.Stack, lost: Sequence[interrupted_runs.Creation]
+        self, stack: engine_process.Stack, lost: Sequence[interrupted_runs.PendingCreation]
     ) -> dict[str, str]:
         """Return the IDs of the pending resources that exist in the cloud, by URN."""
         from pulumi.automation import errors
@@ -292,7 +292,7 @@ class Stack:
 
         Raises: interface.ProvisionError.
         """
-        watch = _Watch(on_resource, self._power)
+        watch = _EventCollector(on_resource, self._power)
         self._run(watch, lambda stack: stack.preview(on_event=watch.event, color="never", refresh=True))
         return Result(tuple(watch.changes))
 
@@ -301,7 +301,7 @@ class Stack:
 
         Raises: interface.ProvisionError.
         """
-        watch = _Watch(on_resource, self._power)
+        watch = _EventCollector(on_resource, self._power)
 
         def make(stack: engine_process.Stack) -> automation.UpResult:
             self._settle(stack, release)
@@ -316,7 +316,7 @@ class Stack:
 
         Raises: interface.ProvisionError.
         """
-        watch = _Watch(on_resource, self._power)
+        watch = _EventCollector(on_resource, self._power)
 
         def delete(stack: engine_process.Stack) -> None:
             self._settle(stack, None, stays=stays)
@@ -332,7 +332,7 @@ class Stack:
 
         self._run(watch, delete)
 
-    def _run(self, watch: _Watch, action: Callable[[engine_process.Stack], Any]) -> Any:
+    def _run(self, watch: _EventCollector, action: Callable[[engine_process.Stack], Any]) -> Any:
         from pulumi.automation import errors
 
         # A passphrase in the user's environment would override the cluster's file.
@@ -355,14 +355,14 @@ class Stack:
             if foreign is not None:
                 os.environ["PULUMI_CONFIG_PASSPHRASE"] = foreign
 
-    def _take_over(self, stack: engine_process.Stack, holders: Sequence[interrupted_runs.Holder]) -> None:
+    def _take_over(self, stack: engine_process.Stack, holders: Sequence[interrupted_runs.LockHolder]) -> None:
         """Remove the stack locks of finished runs. Our state lock keeps other runs out meanwhile.
 
         Raises: interface.ProvisionError if a holder may still be running.
         """
         for one in holders:
             if one.host == socket.gethostname():
-                _wait_for_end(one.pid)
+                _wait_for_exit(one.pid)
             elif self._backend:
                 raise interface.ProvisionError(
                     f"{one.user} has been using this stack from {one.host} since {one.since}",
@@ -371,7 +371,7 @@ class Stack:
         stack.cancel()
 
 
-def _wait_for_end(pid: int) -> None:
+def _wait_for_exit(pid: int) -> None:
     """Wait for another run's engine to exit.
 
     Raises: interface.ProvisionError on timeout.
@@ -400,7 +400,7 @@ def _is_engine(pid: int) -> bool:
         return False
 
 
-class _Watch:
+class _EventCollector:
     """Reads the engine's events: progress, changes, errors."""
 
     def __init__(self, on_resource: OnResource, power: str = "") -> None:

@@ -56,7 +56,7 @@ class Command(automation.PulumiCommand):
         with (
             tempfile.TemporaryFile() as output,
             tempfile.TemporaryFile() as error,
-            _interrupts_held_back() as interrupts,
+            _deferred_interrupts() as interrupts,
         ):
             process = subprocess.Popen(
                 [self.command, "--non-interactive", *args],
@@ -75,15 +75,15 @@ class Command(automation.PulumiCommand):
 
     def _wait(self, process: subprocess.Popen[bytes], interrupts: Sized) -> None:
         """Wait for the engine. One interrupt lets operations finish; a second leaves them to the next run."""
-        if _ends(process, unless=lambda: len(interrupts) > 0):
+        if _exits(process, unless=lambda: len(interrupts) > 0):
             return
         process.send_signal(signal.SIGINT)
         self.told()
-        if _ends(process, unless=lambda: len(interrupts) > 1):
+        if _exits(process, unless=lambda: len(interrupts) > 1):
             return
         process.send_signal(signal.SIGINT)
         deadline = time.monotonic() + FAREWELL
-        if not _ends(process, unless=lambda: len(interrupts) > 2 or time.monotonic() > deadline):
+        if not _exits(process, unless=lambda: len(interrupts) > 2 or time.monotonic() > deadline):
             process.kill()
             process.wait()
 
@@ -125,7 +125,7 @@ class Stack(automation.Stack):
             self.set_all_config({key: automation.ConfigValue(value) for key, value in lacking.items()})
 
 
-def _ends(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
+def _exits(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
     while not unless():
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(_STEP)
@@ -134,7 +134,7 @@ def _ends(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
 
 
 @contextlib.contextmanager
-def _interrupts_held_back() -> Iterator[Sized]:
+def _deferred_interrupts() -> Iterator[Sized]:
     """Collect interrupts during the block, and raise the first afterwards.
 
     One raised at an arbitrary point, such as while a process starts, would leave that process orphaned.

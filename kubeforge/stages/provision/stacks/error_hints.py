@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 
 
-class Fault(msgspec.Struct, frozen=True):
+class Explanation(msgspec.Struct, frozen=True):
     """A one-line error message and a hint on what to do."""
 
     line: str
@@ -247,7 +247,7 @@ _SILENT = re.compile(
 _LONG = 300
 
 
-def explain(messages: Sequence[str], output: str = "") -> Fault:
+def explain(messages: Sequence[str], output: str = "") -> Explanation:
     """Explain the engine's error messages, falling back to its raw `output`."""
     said = [line for line in map(_plain, messages) if line]
     for text in (*said, output):
@@ -256,11 +256,13 @@ def explain(messages: Sequence[str], output: str = "") -> Fault:
             if found is None:
                 continue
             own = line.format(*(group or "" for group in found.groups()))
-            return Fault(own or _cut(_around(text, found.start())), hint)
+            return Explanation(own or _cut(_around(text, found.start())), hint)
     if said:
-        return Fault(_cut(said[0]), _DEFAULT_HINT)
+        return Explanation(_cut(said[0]), _DEFAULT_HINT)
     lines = [plain for line in output.splitlines() if not _SILENT.search(line) and (plain := _plain(line))]
-    return Fault(_cut(lines[-1]) if lines else "the Pulumi engine failed without a message", _DEFAULT_HINT)
+    return Explanation(
+        _cut(lines[-1]) if lines else "the Pulumi engine failed without a message", _DEFAULT_HINT
+    )
 
 
 def _plain(message: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 
-class Holder(msgspec.Struct, frozen=True):
+class LockHolder(msgspec.Struct, frozen=True):
     """The holder of a stack lock, as the engine reports it. `lock` is the lock's location."""
 
     lock: str
@@ -25,16 +25,17 @@ class Holder(msgspec.Struct, frozen=True):
 _HOLDER = re.compile(r"^\s*(\S+): created by (\S*)@(\S*) \(pid (\d+)\) at (\S+)", re.MULTILINE)
 
 
-def holders(output: str) -> tuple[Holder, ...]:
+def holders(output: str) -> tuple[LockHolder, ...]:
     """Return the lock holders named in the engine's error, or none for other errors."""
     if "currently locked by" not in output:
         return ()
     return tuple(
-        Holder(lock, user, host, int(pid), since) for lock, user, host, pid, since in _HOLDER.findall(output)
+        LockHolder(lock, user, host, int(pid), since)
+        for lock, user, host, pid, since in _HOLDER.findall(output)
     )
 
 
-class Creation(msgspec.Struct, frozen=True):
+class PendingCreation(msgspec.Struct, frozen=True):
     """A pending resource that may or may not exist, with the inputs that it was requested with."""
 
     urn: str
@@ -43,16 +44,16 @@ class Creation(msgspec.Struct, frozen=True):
     inputs: Mapping[str, Any]
 
 
-def creations(deployment: Mapping[str, Any]) -> tuple[Creation, ...]:
+def creations(deployment: Mapping[str, Any]) -> tuple[PendingCreation, ...]:
     """Return the resources that were being created when the engine stopped."""
     return tuple(
-        Creation(one["urn"], one["type"], one["urn"].rpartition("::")[2], one.get("inputs") or {})
+        PendingCreation(one["urn"], one["type"], one["urn"].rpartition("::")[2], one.get("inputs") or {})
         for operation in deployment.get("pending_operations") or ()
         if operation["type"] == "creating" and (one := operation["resource"]).get("custom")
     )
 
 
-def settled(deployment: Mapping[str, Any], found: Mapping[str, str]) -> dict[str, Any]:
+def resolve_pending(deployment: Mapping[str, Any], found: Mapping[str, str]) -> dict[str, Any]:
     """Return the state with pending creations resolved. `found` has cloud IDs by URN.
 
     Found resources are added for the next refresh to read. The others are dropped, to be created again.
@@ -74,7 +75,7 @@ def settled(deployment: Mapping[str, Any], found: Mapping[str, str]) -> dict[str
     }
 
 
-def leaving_behind(deployment: Mapping[str, Any], kind: str) -> dict[str, Any]:
+def retain_on_delete(deployment: Mapping[str, Any], kind: str) -> dict[str, Any]:
     """Return the state with `retainOnDelete` set on all resources of a type."""
     resources = deployment.get("resources") or ()
     return {

@@ -15,7 +15,7 @@ HOURS_PER_MONTH = 730
 _NODES = ("control_plane", "workers")
 
 
-def left(provider: str, gibibytes: int = 0) -> str:
+def leftover_cost(provider: str, gibibytes: int = 0) -> str:
     """Describe the monthly cost of leftover disks, or the disk and load balancer rates if no size
     is given.
     """

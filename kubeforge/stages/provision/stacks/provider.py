@@ -61,7 +61,7 @@ class StackProvider:
             )
         try:
             self._recipe.check_credentials()
-        except credentials.Missing as error:
+        except credentials.MissingCredentials as error:
             raise interface.ProvisionError(str(error), hint=error.hint) from error
         key = keys.load_or_generate(clouds.ssh_key(self.state))
         settings = self._settled(clouds.read_outputs(self.state))
@@ -89,7 +89,7 @@ class StackProvider:
         settings = msgspec.structs.replace(
             self.settings, debian_release=self.settings.debian_release or release
         )
-        return layout.settled(settings, outputs.zones) if outputs else settings
+        return layout.with_zones(settings, outputs.zones) if outputs else settings
 
     def _planned(self) -> tuple[tuple[layout.Planned, ...], tuple[layout.Planned, ...]]:
         """Return the wanted machines, and those to remove.
@@ -118,7 +118,7 @@ class StackProvider:
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
     ) -> tuple[interface.Machine, ...]:
         """Update the stack to match the settings, and wait until every machine accepts a login."""
-        if program := inventory_bastion.lacking(self.settings):
+        if program := inventory_bastion.missing_program(self.settings):
             raise interface.ProvisionError(
                 (
                     f"cloud.access.mode {self.settings.access.mode} needs the program {program}, which "

@@ -226,7 +226,7 @@ def test_a_pool_grows_shrinks_and_gets_other_machines_without_touching_the_rest(
     assert [machine.name for machine in operator.up()] == ["cp1", "cp2", "work-2"]
     assert operator.instances()["cp1"] == last["cp1"]
     assert operator.leaving() == set()
-    assert clouds.note_joined(operator.state)
+    assert clouds.mark_joined(operator.state)
     assert operator.leaving() == {"cp1"}
     operator.provider.retire(operator.step, ["cp1"])
     assert set(operator.instances()) == {"prod-bastion", "cp2", "work-2"}

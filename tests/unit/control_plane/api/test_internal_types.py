@@ -60,7 +60,7 @@ SHOWN: list[Any] = [
 
 @pytest.mark.parametrize(("kind", "value", "wanted"), SHOWN)
 def test_values_are_shown_as_upstream_s_types_are_written(kind: str, value: Any, wanted: str) -> None:
-    assert errors.go_json(internal_types.shown(kind, value)) == wanted
+    assert errors.go_json(internal_types.to_internal(kind, value)) == wanted
 
 
 def test_a_difference_is_told_with_the_lines_around_it() -> None:

@@ -35,7 +35,7 @@ from control_plane.api import jsontext
     ],
 )
 def test_a_fault_is_told_as_go_does(text: str, fault: str) -> None:
-    assert jsontext.fault(text.encode()) == fault
+    assert jsontext.syntax_error(text.encode()) == fault
 
 
 @given(
@@ -49,4 +49,4 @@ def test_a_fault_is_told_as_go_does(text: str, fault: str) -> None:
     )
 )
 def test_what_is_json_has_no_fault(value: object) -> None:
-    assert jsontext.fault(json.dumps(value, indent=1).encode()) == ""
+    assert jsontext.syntax_error(json.dumps(value, indent=1).encode()) == ""

@@ -150,7 +150,7 @@ def test_truncated_json_gets_the_same_error_without_being_scanned() -> None:
     start, tail = b'{"a":["' + b"x" * 20_000 + b'",', rb'{"k\"\u00e9\\" : [true,null, -1.5e+3,"\n"]}]}'
     for end in range(len(tail)):
         text = start + tail[:end]
-        assert jsontext.truncation(text) in ("", jsontext.fault(text)), tail[:end]
+        assert jsontext.truncation(text) in ("", jsontext.syntax_error(text)), tail[:end]
 
     def decode() -> None:
         with pytest.raises(errors.StatusError, match="unexpected end of JSON input"):

@@ -23,7 +23,7 @@ def test_a_crd_stored_as_v1beta1_keeps_its_schema_columns_and_webhook():
     }
     stored = json.dumps(crd, separators=(",", ":")).encode() + b"\n"
     assert value.decode_partly(stored, ()) is None
-    found = value.renewed(stored, value.decode("key", stored))
+    found = value.normalized(stored, value.decode("key", stored))
     shared = {"schema": schema, "additionalPrinterColumns": [{"jsonPath": ".a"}]}
     assert found["apiVersion"] == "apiextensions.k8s.io/v1"
     assert found["spec"] == {

@@ -112,10 +112,10 @@ async def test_an_expensive_admission_expression_moves_to_a_worker(length: int, 
     def run() -> tuple[Any, bool]:
         return program.evaluate({}), threading.current_thread() is not threading.main_thread()
 
-    async def authorize(check: authz.Check) -> authz.Answer:
+    async def authorize(check: authz.Check) -> authz.CheckResult:
         raise AssertionError(check)
 
-    assert await expressions.evaluate("a", run, authz.Answers(), authorize) == (True, in_worker)
+    assert await expressions.evaluate("a", run, authz.CheckCache(), authorize) == (True, in_worker)
 
 
 def rule(**lists: list[str]) -> rules.Rule:

@@ -56,7 +56,7 @@ async def test_a_check_that_succeeded_is_passed_over_for_a_while_and_a_failure_i
         if problem := outcomes.pop(0):
             raise problem
 
-    seldom = health.seldom(check, 1.0, clock=lambda: now)
+    seldom = health.cache_success(check, 1.0, clock=lambda: now)
     await seldom()
     now = 100.9
     await seldom()

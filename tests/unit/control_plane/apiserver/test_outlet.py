@@ -9,7 +9,7 @@ import types
 import pytest
 
 from control_plane.apiserver.http.messages import WRITE_HIGH_WATER
-from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, SMALLEST_PIECE, Outlet
+from control_plane.apiserver.http.write_buffer import LARGEST_PIECE, SMALLEST_PIECE, WriteBuffer
 
 
 class Tls(asyncio.Transport):
@@ -20,7 +20,7 @@ class Tls(asyncio.Transport):
         self.room = self.held = 0
         self.got = bytearray()
         self.closed = False
-        self.outlet = Outlet(self, types.SimpleNamespace(connections=range(clients), endless=()))
+        self.outlet = WriteBuffer(self, types.SimpleNamespace(connections=range(clients), endless=()))
 
     def set_write_buffer_limits(self, high=None, low=None) -> None:
         self.high = high

@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.apiserver.filters import inflight, shared_limits
 from control_plane.apiserver.filters.audit import log_backend
-from control_plane.apiserver.filters.exchange import Answered
+from control_plane.apiserver.filters.exchange import EarlyResponse
 from control_plane.apiserver.filters.flowcontrol.queueset import QueueSet
 from control_plane.apiserver.filters.flowcontrol.statistics import FlowStatistics
 from control_plane.apiserver.server import options, workers
@@ -106,7 +106,7 @@ async def test_the_plain_limit_is_shared_in_the_same_way():
         limit = inflight.MaxInFlight(8, 8, lambda name, number=number: table.usage(number, name))
         for _ in range(admitted):
             await limit(exchange)
-        with pytest.raises(Answered):
+        with pytest.raises(EarlyResponse):
             await limit(exchange)
     for release in exchange.release:
         release()

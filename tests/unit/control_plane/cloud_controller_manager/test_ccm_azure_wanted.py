@@ -51,7 +51,7 @@ def service(*ports: dict[str, Any], annotations: dict[str, str] | None = None, *
 
 def read(
     *ports: dict[str, Any], settings: config.Config = CONFIG, **changes: Any
-) -> load_balancer_spec.Wanted:
+) -> load_balancer_spec.LoadBalancerSpec:
     return load_balancer_spec.read(service(*ports, **changes), settings)
 
 
@@ -108,7 +108,9 @@ def read(
         ),
     ],
 )
-def test_probes_ask_whoever_knows(asked: load_balancer_spec.Wanted, expected: set[tuple[Any, ...]]) -> None:
+def test_probes_ask_whoever_knows(
+    asked: load_balancer_spec.LoadBalancerSpec, expected: set[tuple[Any, ...]]
+) -> None:
     found = {
         (
             name.removeprefix(f"{asked.name}-"),

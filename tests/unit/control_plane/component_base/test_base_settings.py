@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control_plane.component_base import configfile, logs
-from control_plane.component_base.flags import Flag, FlagSet, UsageError, read_file, refused
+from control_plane.component_base.flags import Flag, FlagSet, UsageError, default_only, read_file
 from control_plane.lib.duration import format_duration, parse_duration
 
 FLAGS = FlagSet(
@@ -23,7 +23,7 @@ FLAGS = FlagSet(
         Flag("wait", "duration", 5.0),
         Flag("list", "strings", ()),
         Flag("gates", "map", {}),
-        *refused("there are no clouds", Flag("cloud-provider")),
+        *default_only("there are no clouds", Flag("cloud-provider")),
     ),
 )
 

@@ -13,7 +13,7 @@ from control_plane.lib.http.client import Pool
 def test_caches_are_cleared_in_the_first_quiet_interval_after_a_burst():
     cpu, objects = 0.0, 2_000_000
     releaser, cache = memory.Releaser(lambda: cpu, lambda: objects), memo.Memo(10)
-    function = memo.remembered(10)(str.upper)
+    function = memo.bounded_cache(10)(str.upper)
     for used, change, cleared in (
         (1, 0, False),
         (30, 0, False),

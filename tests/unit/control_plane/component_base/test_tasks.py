@@ -20,7 +20,7 @@ async def test_a_task_that_fails_ends_alone(caplog: pytest.LogCaptureFixture) ->
         await asyncio.sleep(0)
         done.append("work")
 
-    async with tasks.EnduringGroup() as group:
+    async with tasks.IsolatingTaskGroup() as group:
         group.create_task(fail(), name="reader")
         group.create_task(work(), name="worker")
     assert done == ["work"]

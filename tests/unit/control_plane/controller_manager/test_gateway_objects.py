@@ -67,9 +67,9 @@ def test_a_service_keeps_its_node_ports_and_what_others_have_written_there() -> 
         "spec": {"ports": [{"name": "port-80", "port": 80, "nodePort": 31000}], "clusterIP": "10.0.0.1"},
     }
     wanted = gateway_objects.service(item, [one for one, _ in verdict.listeners], present, {})
-    assert wanted is not None and not gateway_objects.is_as_wanted(present, wanted)
+    assert wanted is not None and not gateway_objects.is_up_to_date(present, wanted)
     made = gateway_objects.corrected(present, wanted)
-    assert gateway_objects.is_as_wanted(made, wanted)
+    assert gateway_objects.is_up_to_date(made, wanted)
     assert [one.get("nodePort") for one in made["spec"]["ports"]] == [31000, None]
     assert made["spec"]["clusterIP"] == "10.0.0.1" and made["metadata"]["labels"]["mine"] == "x"
     assert made["metadata"]["annotations"] == {"kubeforge.io/address-pool": "public"}

@@ -296,10 +296,10 @@ def test_a_content_of_another_group_is_refused() -> None:
             "volumeGroupSnapshotRef": {"namespace": "ns", "name": "g", "uid": "old"},
         },
     }
-    with pytest.raises(rules.Fault) as fault:
+    with pytest.raises(rules.SnapshotError) as fault:
         group_rules.check_content(group, content)
     assert fault.value.reason == "GroupSnapshotContentMisbound"
     content["spec"]["source"] = {"groupSnapshotHandles": {"volumeGroupSnapshotHandle": "h"}}
-    with pytest.raises(rules.Fault) as fault:
+    with pytest.raises(rules.SnapshotError) as fault:
         group_rules.check_content(group, content)
     assert fault.value.reason == "GroupSnapshotContentMismatch"

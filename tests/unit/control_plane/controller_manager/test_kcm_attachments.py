@@ -45,7 +45,7 @@ def node(ready: bool, *taints: Object) -> Object:
     ],
 )
 def test_only_pods_that_still_run_need_their_volumes(one: Object, wanted: bool) -> None:
-    assert bool(attachments.wanted_on([one], {"n": None})) is wanted
+    assert bool(attachments.pods_by_node([one], {"n": None})) is wanted
 
 
 @pytest.mark.parametrize(
@@ -62,16 +62,18 @@ def test_only_pods_that_still_run_need_their_volumes(one: Object, wanted: bool) 
 def test_a_volume_in_use_is_taken_only_from_dead_nodes(
     where: Object | None, waited: float, reason: str
 ) -> None:
-    assert attachments.forced(where, waited) == reason
-    assert attachments.forced(where, waited, after_timeout=False) == (reason if reason != "timeout" else "")
+    assert attachments.force_detach_reason(where, waited) == reason
+    assert attachments.force_detach_reason(where, waited, after_timeout=False) == (
+        reason if reason != "timeout" else ""
+    )
 
 
 def test_a_waiting_pod_hears_who_has_its_volume() -> None:
     start = 'Waiting for detach for volume "v" Volume is already '
     holders = [pod("near"), pod("far", namespace="other")]
-    message = attachments.occupied_message("v", pod("p"), holders)
+    message = attachments.multi_attach_message("v", pod("p"), holders)
     assert message == f"{start}used by pod(s) near and 1 pod(s) in different namespaces"
-    assert attachments.occupied_message("v", pod("p"), []).startswith(f"{start}exclusively attached")
+    assert attachments.multi_attach_message("v", pod("p"), []).startswith(f"{start}exclusively attached")
 
 
 def test_a_bound_claim_keeps_its_size_until_the_file_system_has_grown() -> None:

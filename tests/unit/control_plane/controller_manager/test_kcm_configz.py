@@ -8,7 +8,7 @@ from control_plane.controller_manager import configz, options
 
 
 def shown(*arguments: str) -> Any:
-    return configz.shown(options.FLAG_SET.parse(arguments))["kubecontrollermanager.config.k8s.io"]
+    return configz.render(options.FLAG_SET.parse(arguments))["kubecontrollermanager.config.k8s.io"]
 
 
 def test_the_configuration_is_upstreams_form_with_what_the_flags_say() -> None:

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.service import endpoints_util as util
-from control_plane.controller_manager.service import mirroring
+from control_plane.controller_manager.service import mirroring, pod_endpoints
 
 
 def service(**spec: Any) -> Object:
@@ -41,11 +40,11 @@ def pod(
 
 
 def test_named_target_ports_are_looked_up_in_each_pod() -> None:
-    assert util.ports_for(service(), pod(port=8080)) == (("http", "TCP", 8080, ""),)
-    assert util.ports_for(service(), pod(port=9090)) == (("http", "TCP", 9090, ""),)
+    assert pod_endpoints.ports_for(service(), pod(port=8080)) == (("http", "TCP", 8080, ""),)
+    assert pod_endpoints.ports_for(service(), pod(port=9090)) == (("http", "TCP", 9090, ""),)
     without = pod()
     without["spec"]["containers"] = [{}]
-    assert util.ports_for(service(), without) == ()
+    assert pod_endpoints.ports_for(service(), without) == ()
 
 
 @pytest.mark.parametrize(
@@ -60,7 +59,7 @@ def test_named_target_ports_are_looked_up_in_each_pod() -> None:
 def test_conditions_of_an_endpoint(
     ready: bool, deleting: bool, publish: bool, expected: tuple[bool, bool, bool]
 ) -> None:
-    made = util.endpoint_for(
+    made = pod_endpoints.endpoint_for(
         service(publishNotReadyAddresses=publish), pod(ready=ready, deleting=deleting), "IPv4", None
     )
     conditions = made["conditions"]
@@ -69,20 +68,20 @@ def test_conditions_of_an_endpoint(
 
 
 def test_each_family_takes_its_own_addresses() -> None:
-    assert util.endpoint_for(service(), pod(), "IPv6", None)["addresses"] == ["fd00::1"]
+    assert pod_endpoints.endpoint_for(service(), pod(), "IPv6", None)["addresses"] == ["fd00::1"]
 
 
 def test_finished_pods_and_those_without_an_address_are_no_endpoints() -> None:
     finished, waiting = pod(), pod(ip="")
     finished["status"]["phase"] = "Succeeded"
-    assert not util.should_be_in(finished, include_terminating=True)
-    assert not util.should_be_in(waiting, include_terminating=True)
-    assert not util.should_be_in(pod(deleting=True), include_terminating=False)
+    assert not pod_endpoints.should_be_in(finished, include_terminating=True)
+    assert not pod_endpoints.should_be_in(waiting, include_terminating=True)
+    assert not pod_endpoints.should_be_in(pod(deleting=True), include_terminating=False)
 
 
 def test_subsets_group_by_ports_and_separate_the_unready() -> None:
     pods = [pod("b", "10.0.0.2"), pod("a"), pod("c", "10.0.0.3", ready=False), pod("d", port=1)]
-    subsets = util.subsets_of(util.address_for(service(), item) for item in pods)
+    subsets = pod_endpoints.subsets_of(pod_endpoints.address_for(service(), item) for item in pods)
     assert [[item["ip"] for item in subset.get("addresses", [])] for subset in subsets] == [
         ["10.0.0.1"],
         ["10.0.0.1", "10.0.0.2"],
@@ -93,8 +92,8 @@ def test_subsets_group_by_ports_and_separate_the_unready() -> None:
 @pytest.mark.parametrize(("publish", "published"), [(False, False), (True, True)])
 def test_pods_of_a_node_that_is_gone_leave(publish: bool, published: bool) -> None:
     wanted = service(publishNotReadyAddresses=publish)
-    assert util.is_published(wanted, None) is published
-    assert util.is_published(wanted, {"metadata": {"name": "n1"}})
+    assert pod_endpoints.is_published(wanted, None) is published
+    assert pod_endpoints.is_published(wanted, {"metadata": {"name": "n1"}})
 
 
 def test_a_thousand_addresses_are_kept_ready_ones_first() -> None:
@@ -108,22 +107,24 @@ def test_a_thousand_addresses_are_kept_ready_ones_first() -> None:
         return [(len(one.get("addresses", ())), len(one.get("notReadyAddresses", ()))) for one in subsets]
 
     few = [subset(addresses=900, notReadyAddresses=100)]
-    assert util.truncate(few) == (few, False)
-    subsets, truncated = util.truncate(
+    assert pod_endpoints.truncate(few) == (few, False)
+    subsets, truncated = pod_endpoints.truncate(
         [subset(addresses=600, notReadyAddresses=900), subset(notReadyAddresses=300)]
     )
     assert (sizes(subsets), truncated) == ([(600, 300), (0, 100)], True)
-    subsets, truncated = util.truncate([subset(addresses=1500), subset(addresses=500, notReadyAddresses=9)])
+    subsets, truncated = pod_endpoints.truncate(
+        [subset(addresses=1500), subset(addresses=500, notReadyAddresses=9)]
+    )
     assert (sizes(subsets), truncated) == ([(750, 0), (250, 0)], True)
 
 
 def test_slices_carry_the_services_labels_but_not_reserved_ones() -> None:
-    labels = util.slice_labels(service(clusterIP="None"))
+    labels = pod_endpoints.slice_labels(service(clusterIP="None"))
     assert labels == {
         "a": "b",
-        util.SERVICE_NAME: "s",
-        util.MANAGED_BY: util.CONTROLLER_NAME,
-        util.HEADLESS_LABEL: "",
+        pod_endpoints.SERVICE_NAME: "s",
+        pod_endpoints.MANAGED_BY: pod_endpoints.CONTROLLER_NAME,
+        pod_endpoints.HEADLESS_LABEL: "",
     }
 
 
@@ -145,7 +146,7 @@ def test_endpoints_without_a_selector_are_mirrored_by_family_and_ports() -> None
         {"addresses": ["192.0.2.2"], "conditions": {"ready": False}},
     ]
     assert four["ports"] == [{"name": "", "protocol": "TCP", "port": 80}]
-    assert four["metadata"]["labels"][util.SERVICE_NAME] == "s"
+    assert four["metadata"]["labels"][pod_endpoints.SERVICE_NAME] == "s"
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from control_plane.api.resources import ENDPOINT_SLICES, ENDPOINTS, NODES, PODS, REPLICA_SETS, SERVICES
-from control_plane.controller_manager.service import endpoints_util
+from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.endpoint_slices import EndpointSliceController
 from control_plane.controller_manager.service.endpoints import EndpointsController
 from control_plane.controller_manager.workload import replicaset
@@ -26,7 +26,7 @@ def pod(number, app="web", ready=True, subnet=0):
 
 
 def node(number, zone="a"):
-    return {"metadata": {"name": f"n{number}", "uid": f"n{number}", "labels": {endpoints_util.ZONE: zone}}}
+    return {"metadata": {"name": f"n{number}", "uid": f"n{number}", "labels": {pod_endpoints.ZONE: zone}}}
 
 
 def service(app="web", distribution=None):
@@ -77,10 +77,10 @@ async def test_endpoints_after_random_changes_equal_those_computed_from_scratch(
 
 @pytest.mark.parametrize(("controller", "resource"), CONTROLLERS)
 async def test_a_pod_change_recomputes_only_that_pod(controller, resource, monkeypatch):
-    world, seen, ports_for = cluster(), [], endpoints_util.ports_for
+    world, seen, ports_for = cluster(), [], pod_endpoints.ports_for
     async with world.running(controller):
         before = published(world, resource)
-        monkeypatch.setattr(endpoints_util, "ports_for", lambda *both: seen.append(both) or ports_for(*both))
+        monkeypatch.setattr(pod_endpoints, "ports_for", lambda *both: seen.append(both) or ports_for(*both))
         await world.change(PODS, "p3", pod(3, ready=False))
         assert published(world, resource) != before
     assert len(seen) == 1

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from control_plane.api.meta import Object, format_time
 from control_plane.controller_manager.lifecycle import ttl_after_finished
-from control_plane.controller_manager.workload import job_progress
-from control_plane.controller_manager.workload import job_util as util
+from control_plane.controller_manager.workload import job_pods, job_progress
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -38,11 +37,11 @@ def pod(
 ) -> Object:
     meta: Object = {"name": uid, "namespace": "ns", "uid": uid, "creationTimestamp": format_time(NOW)}
     if held:
-        meta["finalizers"] = [util.FINALIZER]
+        meta["finalizers"] = [job_pods.FINALIZER]
     if deleting:
         meta["deletionTimestamp"] = format_time(NOW)
     if index is not None:
-        meta["annotations"] = {util.INDEX_ANNOTATION: str(index)}
+        meta["annotations"] = {job_pods.INDEX_ANNOTATION: str(index)}
     status: Object = {"phase": phase}
     if phase in ("Succeeded", "Failed"):
         stopped = {"exitCode": 0 if phase == "Succeeded" else code, "finishedAt": format_time(ended)}
@@ -50,18 +49,18 @@ def pod(
     return {"metadata": meta, "spec": {}, "status": status}
 
 
-def counted(owner: Object, pods: list[Object], *, ended: str = "") -> job_progress.Counted:
+def counted(owner: Object, pods: list[Object], *, ended: str = "") -> job_progress.JobCounts:
     return job_progress.account(owner, job_progress.settle(owner, pods), pods, ended=ended)
 
 
 @pytest.mark.parametrize("text", ["", "0", "1,3-5,7", "0,1", "2-9,11"])
 def test_index_lists_come_back_as_they_were(text: str) -> None:
-    assert util.format_indexes(util.parse_indexes(text)) == text
+    assert job_pods.format_indexes(job_pods.parse_indexes(text)) == text
 
 
 @given(st.frozensets(st.integers(0, 200)))
 def test_index_lists_hold_what_was_put_in(indexes: frozenset[int]) -> None:
-    assert util.parse_indexes(util.format_indexes(indexes)) == indexes
+    assert job_pods.parse_indexes(job_pods.format_indexes(indexes)) == indexes
 
 
 def test_a_pod_is_first_uncounted_and_in_the_counter_once_its_finalizer_is_gone() -> None:
@@ -125,8 +124,8 @@ def test_an_index_counts_once_however_many_pods_succeeded_for_it() -> None:
     assert (stranger.succeeded, len(stranger.release)) == (0, 1)
 
 
-def _end(owner: Object, pods: list[Object]) -> job_progress.End | None:
-    return job_progress.why_ended(owner, counted(owner, pods), pods, NOW)
+def _end(owner: Object, pods: list[Object]) -> job_progress.TerminalCondition | None:
+    return job_progress.terminal_condition(owner, counted(owner, pods), pods, NOW)
 
 
 @pytest.mark.parametrize(
@@ -231,7 +230,7 @@ def test_how_many_pods_run(owner: Object, active: int, expected: int) -> None:
 
 def test_failures_since_the_last_success_double_the_wait() -> None:
     def left(*pods: Object) -> float:
-        failures = util.Failures()
+        failures = job_pods.Failures()
         failures.note(job(), pods)
         return failures.seconds_left(NOW + timedelta(seconds=1))
 
@@ -242,7 +241,7 @@ def test_failures_since_the_last_success_double_the_wait() -> None:
 
 
 def test_failures_are_remembered_when_their_pods_are_gone() -> None:
-    failures = util.Failures()
+    failures = job_pods.Failures()
     failures.note(job(), [pod("a", deleting=True), pod("b", deleting=True, held=False)])
     failures.note(job(), [])
     assert failures.seconds_left(NOW) == 10.0
@@ -284,12 +283,12 @@ RUNNING = {"name": "d", "state": {"running": {}}}
 )
 def test_when_a_pod_ended(item: Object, second: int) -> None:
     """Source: TestGetFinishedTime."""
-    assert util.finish_time(item) == NOW + timedelta(seconds=second)
+    assert job_pods.finish_time(item) == NOW + timedelta(seconds=second)
 
 
 def per_index(uid: str, index: int, failures: int, phase: str = "Failed") -> Object:
     found = pod(uid, phase, index=index)
-    found["metadata"]["annotations"][util.FAILURE_COUNT_ANNOTATION] = str(failures)
+    found["metadata"]["annotations"][job_pods.FAILURE_COUNT_ANNOTATION] = str(failures)
     return found
 
 
@@ -319,10 +318,10 @@ def test_free_indexes_are_the_lowest_without_a_pod() -> None:
 
 
 def test_pods_of_an_index_know_it_by_label_environment_and_host_name() -> None:
-    made = util.with_index(util.pod_template(job()), "j", 4, (1, 0))
-    assert made["metadata"]["annotations"][util.INDEX_ANNOTATION] == "4"
-    assert made["metadata"]["annotations"][util.FAILURE_COUNT_ANNOTATION] == "1"
-    assert made["metadata"]["finalizers"] == [util.FINALIZER]
+    made = job_pods.with_index(job_pods.pod_template(job()), "j", 4, (1, 0))
+    assert made["metadata"]["annotations"][job_pods.INDEX_ANNOTATION] == "4"
+    assert made["metadata"]["annotations"][job_pods.FAILURE_COUNT_ANNOTATION] == "1"
+    assert made["metadata"]["finalizers"] == [job_pods.FINALIZER]
     assert made["spec"]["hostname"] == "j-4"
     assert made["spec"]["containers"][0]["env"][0]["name"] == "JOB_COMPLETION_INDEX"
 

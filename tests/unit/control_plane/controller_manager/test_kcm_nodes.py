@@ -217,6 +217,6 @@ def test_a_replacement_on_a_node_long_away_has_its_own_time() -> None:
     scheduled = {"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}
     late: Object = {"metadata": {"name": "p"}, "status": {"conditions": [scheduled]}}
     early: Object = {"metadata": {"name": "p", "creationTimestamp": "2025-12-30T00:00:00Z"}}
-    assert lifecycle.endures_since(late, taints) == NOW
-    assert lifecycle.endures_since(early, taints) == datetime(2025, 12, 31, 23, tzinfo=UTC)
-    assert lifecycle.endures_since(late, [_UNREACHABLE]) is None
+    assert lifecycle.toleration_start(late, taints) == NOW
+    assert lifecycle.toleration_start(early, taints) == datetime(2025, 12, 31, 23, tzinfo=UTC)
+    assert lifecycle.toleration_start(late, [_UNREACHABLE]) is None

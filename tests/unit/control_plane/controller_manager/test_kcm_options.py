@@ -66,8 +66,8 @@ def test_every_alias_and_every_name_leads_somewhere() -> None:
 def test_controllers_without_their_files_say_which_flag_is_missing() -> None:
     bare = options.options_of(options.FLAG_SET.parse([]))
     for name in ("node-ipam-controller", "root-ca-certificate-publisher-controller"):
-        assert controllers.is_possible(name, bare).startswith("--")
-    assert controllers.is_possible("job-controller", bare) == ""
+        assert controllers.why_not_startable(name, bare).startswith("--")
+    assert controllers.why_not_startable("job-controller", bare) == ""
 
 
 def test_workers_batches_and_signers_are_as_the_flags_say() -> None:

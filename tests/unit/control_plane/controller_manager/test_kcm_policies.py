@@ -330,7 +330,7 @@ def test_claims_stay_while_a_pod_has_them_on_a_node(pod: Object, kept: tuple[boo
     [made] = ephemeral.claims_for(pod_with_claims()).values()
     assert made["metadata"]["name"] == "p-e"
     claim = {"metadata": {"name": "c", "namespace": "ns"}}
-    assert (protection.keeps(pod, claim), protection.keeps(pod, made)) == kept
+    assert (protection.blocks_deletion(pod, claim), protection.blocks_deletion(pod, made)) == kept
 
 
 async def test_a_pod_does_not_take_somebody_elses_claim_for_its_own() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.workload import daemon_util, history, statefulset_util
+from control_plane.controller_manager.workload import daemonset_plan, history, statefulset_plan
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -90,24 +90,24 @@ def node(name: str, *taints: tuple[str, str], **labels: str) -> Object:
     ],
 )
 def test_where_daemon_pods_run(owner: Object, place: Object, expected: tuple[bool, bool]) -> None:
-    assert daemon_util.should_run(owner, place) == expected
+    assert daemonset_plan.should_run(owner, place) == expected
 
 
 def test_a_daemon_pod_is_pinned_to_its_node_by_name() -> None:
-    template = daemon_util.pod_template(daemon_set(), "hash", "n7")
+    template = daemonset_plan.pod_template(daemon_set(), "hash", "n7")
     made = {"metadata": template["metadata"], "spec": template["spec"]}
-    assert daemon_util.node_of(made) == "n7"
+    assert daemonset_plan.node_of(made) == "n7"
     assert template["metadata"]["labels"] == {"a": "b", history.HASH_LABEL: "hash"}
     assert len(template["spec"]["tolerations"]) == 6
 
 
 def test_finished_and_surplus_pods_of_a_node_are_replaced() -> None:
-    plan = daemon_util.plan_node(
+    plan = daemonset_plan.plan_node(
         daemon_set(), node("n"), [pod("n-a"), pod("n-b"), pod("n-c", phase="Failed")], "old", NOW
     )
     assert names(plan.delete) == ["n-b"]
     assert names(plan.failed) == ["n-c"]
-    assert daemon_util.plan_node(daemon_set(), node("n"), [], "old", NOW).create
+    assert daemonset_plan.plan_node(daemon_set(), node("n"), [], "old", NOW).create
 
 
 def test_updates_take_no_more_than_the_unavailable_ones_leave() -> None:
@@ -118,7 +118,7 @@ def test_updates_take_no_more_than_the_unavailable_ones_leave() -> None:
         "n2": [pod("n2-a")],
         "n3": [pod("n3-a")],
     }
-    plan = daemon_util.plan_rolling_update
+    plan = daemonset_plan.plan_rolling_update
     assert plan(daemon_set(unavailable=1), nodes, pods, "new", NOW) == ([], [])
     delete, _ = plan(daemon_set(unavailable=2), nodes, pods, "new", NOW)
     assert names(delete) == ["n2-a"]
@@ -129,7 +129,7 @@ def test_updates_take_no_more_than_the_unavailable_ones_leave() -> None:
 
 def test_a_node_whose_pod_could_not_be_made_is_unavailable() -> None:
     nodes = [node("n0"), node("n1")]
-    plan = daemon_util.plan_rolling_update
+    plan = daemonset_plan.plan_rolling_update
     assert plan(daemon_set(unavailable=1), nodes, {"n0": [pod("n0-a")]}, "new", NOW) == ([], [])
 
 
@@ -180,21 +180,21 @@ def test_updates_with_surge(
     nodes: list[Object], pods: dict[str, list[Object]], delete: list[str], create: list[str]
 ) -> None:
     owner = daemon_set(surge=1, unavailable=0)
-    gone, made = daemon_util.plan_rolling_update(owner, nodes, pods, "new", NOW)
+    gone, made = daemonset_plan.plan_rolling_update(owner, nodes, pods, "new", NOW)
     assert (names(gone), made) == (delete, create)
 
 
 @pytest.mark.parametrize(("surge", "create"), [(0, False), (1, True)])
 def test_only_with_surge_a_terminating_pod_is_replaced_at_once(surge: int, create: bool) -> None:
     owner = daemon_set(surge=surge, unavailable=1 - surge)
-    plan = daemon_util.plan_node(owner, node("n"), [pod("n-a", deleting=True)], "old", NOW)
+    plan = daemonset_plan.plan_node(owner, node("n"), [pod("n-a", deleting=True)], "old", NOW)
     assert (plan.create, plan.delete) == (create, [])
 
 
 def test_daemon_status_counts_nodes_not_pods() -> None:
     nodes = [node("n0"), node("n1"), node("n2", ("team", "NoExecute"))]
     pods = {"n0": [pod("n0-a", "new"), pod("n0-b")], "n2": [pod("n2-a")]}
-    status = daemon_util.daemon_set_status(daemon_set(), nodes, pods, "new", NOW, observed=True)
+    status = daemonset_plan.daemon_set_status(daemon_set(), nodes, pods, "new", NOW, observed=True)
     assert status == {
         "desiredNumberScheduled": 2,
         "currentNumberScheduled": 1,
@@ -231,8 +231,8 @@ def revision(name: str, image: str) -> Object:
 
 def test_ordinals_start_where_they_are_told() -> None:
     owner = stateful_set(2, ordinals={"start": 5})
-    assert list(statefulset_util.ordinals(owner)) == [5, 6]
-    members, condemned = statefulset_util.split(
+    assert list(statefulset_plan.ordinals(owner)) == [5, 6]
+    members, condemned = statefulset_plan.split(
         owner, [pod("db-5"), pod("db-7"), pod("db-0"), pod("other-1")]
     )
     assert list(members) == [5]
@@ -240,15 +240,15 @@ def test_ordinals_start_where_they_are_told() -> None:
 
 
 def test_a_member_has_name_labels_host_name_and_claims_of_its_own() -> None:
-    made = statefulset_util.new_pod(stateful_set(), revision("r1", "old"), 2)
+    made = statefulset_plan.new_pod(stateful_set(), revision("r1", "old"), 2)
     assert made["metadata"]["name"] == made["spec"]["hostname"] == "db-2"
-    assert made["metadata"]["labels"][statefulset_util.POD_INDEX_LABEL] == "2"
+    assert made["metadata"]["labels"][statefulset_plan.POD_INDEX_LABEL] == "2"
     assert made["metadata"]["labels"][history.HASH_LABEL] == "r1"
     assert made["spec"]["containers"] == [{"image": "old"}]
     assert made["spec"]["volumes"][0]["persistentVolumeClaim"] == {"claimName": "data-db-2"}
-    assert statefulset_util.identity_matches(stateful_set(), made)
+    assert statefulset_plan.identity_matches(stateful_set(), made)
     stray = {**made, "metadata": {**made["metadata"], "labels": {}}}
-    assert not statefulset_util.identity_matches(stateful_set(), stray)
+    assert not statefulset_plan.identity_matches(stateful_set(), stray)
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_a_member_has_name_labels_host_name_and_claims_of_its_own() -> None:
     ],
 )
 def test_a_missing_member_comes_back_at_the_right_revision(spec: Object, ordinal: int, expected: str) -> None:
-    chosen = statefulset_util.revision_for(
+    chosen = statefulset_plan.revision_for(
         stateful_set(**spec), revision("old", "o"), revision("new", "n"), ordinal, current_replicas=2
     )
     assert chosen["metadata"]["name"] == expected
@@ -333,8 +333,8 @@ PARALLEL = {"podManagementPolicy": "Parallel"}
 )
 def test_which_members_are_updated_next(spec: Object, members: list[Object], expected: list[str]) -> None:
     owner = stateful_set(**spec)
-    by_ordinal, _ = statefulset_util.split(owner, members)
-    assert names(statefulset_util.update_victims(owner, by_ordinal, "new", NOW)) == expected
+    by_ordinal, _ = statefulset_plan.split(owner, members)
+    assert names(statefulset_plan.update_victims(owner, by_ordinal, "new", NOW)) == expected
 
 
 @pytest.mark.parametrize(
@@ -353,8 +353,8 @@ def test_claims_are_owned_by_what_takes_them_along(
     policy: Object, condemned: bool, owners: list[str]
 ) -> None:
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
-    claim = statefulset_util.claims_for(owner, "db-0")[0]
-    found = statefulset_util.claim_owners(owner, claim, pod("db-0"), condemned=condemned)
+    claim = statefulset_plan.claims_for(owner, "db-0")[0]
+    found = statefulset_plan.claim_owners(owner, claim, pod("db-0"), condemned=condemned)
     assert [item["kind"] for item in found] == owners
 
 
@@ -392,7 +392,7 @@ def test_claims_keep_the_owners_that_others_gave_them(
     """Source: TestIsClaimOwnerUpToDateEdgeCases, TestUpdateClaimOwnerRefForSetAndPod."""
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
     claim = {"metadata": {"name": "data-db-0", "ownerReferences": before}}
-    found = statefulset_util.claim_owners(owner, claim, pod("db-0"), condemned=False)
+    found = statefulset_plan.claim_owners(owner, claim, pod("db-0"), condemned=False)
     assert [item["uid"] for item in found] == after
 
 
@@ -410,14 +410,14 @@ def test_a_claim_that_goes_with_the_pod_before_is_not_for_a_new_one(
 ) -> None:
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
     claim = {"metadata": {"name": "data-db-0", "ownerReferences": owners}}
-    assert statefulset_util.is_stale(owner, claim, "db-0") is stale
+    assert statefulset_plan.is_stale(owner, claim, "db-0") is stale
 
 
 @pytest.mark.parametrize("strategy", ["RollingUpdate", "OnDelete"])
 def test_a_finished_update_makes_the_new_revision_the_current_one(strategy: str) -> None:
     pods = [pod(f"db-{number}", "new") for number in range(3)]
     owner = stateful_set(updateStrategy={"type": strategy})
-    status = statefulset_util.stateful_set_status(owner, pods, "old", "new", NOW)
+    status = statefulset_plan.stateful_set_status(owner, pods, "old", "new", NOW)
     assert (status["currentRevision"], status["currentReplicas"], status["updatedReplicas"]) == ("new", 3, 3)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.service import endpoints_util as util
+from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.slice_plan import MAX_ENDPOINTS, Plan, is_changed, plan
 
 WEB, OTHER = (("", "TCP", 8080, ""),), (("", "TCP", 9090, ""),)
@@ -17,12 +17,12 @@ def endpoints(*uids: str) -> dict[str, Object]:
 
 
 def item(
-    name: str, uids: Iterable[str] = (), ports: tuple[util.Port, ...] = WEB, owner: str = "now"
+    name: str, uids: Iterable[str] = (), ports: tuple[pod_endpoints.Port, ...] = WEB, owner: str = "now"
 ) -> Object:
     return {
         "metadata": {"name": name, "ownerReferences": [{"uid": owner}]},
         "endpoints": list(endpoints(*uids).values()),
-        "ports": util.slice_ports(ports),
+        "ports": pod_endpoints.slice_ports(ports),
     }
 
 

@@ -53,7 +53,7 @@ def node(zone: str, cpu: str = "2", *, ready: bool = True, **labels: str) -> Obj
 )
 def test_traffic_is_kept_near(distribution: str | None, expected: Object | None) -> None:
     made = Slot(None, (), [endpoint("a"), endpoint("a", ready=False)])
-    topology.keep_near([made], distribution)
+    topology.set_distribution_hints([made], distribution)
     assert [item.get("hints") for item in made.endpoints] == [expected, None]
 
 
@@ -91,7 +91,7 @@ def test_endpoints_are_shared_out_by_processors(
     zones: dict[str, int], shares: dict[str, float], expected: dict[str, int]
 ) -> None:
     made = slot(**zones)
-    assert topology.share_out([made], shares) == ""
+    assert topology.set_auto_hints([made], shares) == ""
     assert hinted(made) == expected
 
 
@@ -105,20 +105,20 @@ def test_endpoints_are_shared_out_by_processors(
     ],
 )
 def test_there_are_no_hints_where_they_would_harm(made: Slot, shares: dict[str, float], problem: str) -> None:
-    assert topology.share_out([made], shares).startswith(problem)
+    assert topology.set_auto_hints([made], shares).startswith(problem)
     assert not hinted(made)
 
 
 def test_slices_without_another_change_keep_good_hints() -> None:
     shares = {"a": 0.5, "b": 0.5}
     first = slot(a=3, b=1)
-    assert topology.share_out([first], shares) == ""
+    assert topology.set_auto_hints([first], shares) == ""
     before = {"endpoints": first.endpoints}
     same, more = Slot(before, (), slot(a=3, b=1).endpoints), slot(b=2)
-    assert topology.share_out([same, more], shares) == ""
+    assert topology.set_auto_hints([same, more], shares) == ""
     assert same.endpoints == first.endpoints
     moved = Slot(before, (), slot(a=3, b=1).endpoints)
-    assert topology.share_out([moved], {"a": 0.5, "c": 0.5}) == ""
+    assert topology.set_auto_hints([moved], {"a": 0.5, "c": 0.5}) == ""
     assert hinted(moved).keys() >= {"a", "c"}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from control_plane.controller_manager.access.certificates import is_of_own_service
+from control_plane.controller_manager.access.certificates import is_node_service_request
 from control_plane.lib.tls import certificates
 
 
@@ -42,5 +42,5 @@ def test_only_the_nodes_own_are_approved(
     subject = certificates.Subject(common_name=common_name, organization=organization)
     request = certificates.signing_request(subject, certificates.make_key("ecdsa-p256"))
     spec = {"username": user, "groups": ["system:nodes"], "usages": ["digital signature", "client auth"]}
-    assert is_of_own_service(x509.load_pem_x509_csr(request), spec) is approved
-    assert not is_of_own_service(x509.load_pem_x509_csr(request), {**spec, "groups": []})
+    assert is_node_service_request(x509.load_pem_x509_csr(request), spec) is approved
+    assert not is_node_service_request(x509.load_pem_x509_csr(request), {**spec, "groups": []})

@@ -54,7 +54,7 @@ def test_a_content_belongs_to_one_snapshot(snapshot: Object, content: Object, re
     if not reason:
         rules.check_content(snapshot, content)
         return
-    with pytest.raises(rules.Fault) as fault:
+    with pytest.raises(rules.SnapshotError) as fault:
         rules.check_content(snapshot, content)
     assert fault.value.reason == reason
 
@@ -74,9 +74,9 @@ def test_the_status_follows_the_content() -> None:
         "restoreSize": "3Gi",
         "readyToUse": True,
     }
-    reasons = [reason for reason, _ in rules.progress(_snapshot(status=first), status, "d/s")]
+    reasons = [reason for reason, _ in rules.progress_events(_snapshot(status=first), status, "d/s")]
     assert reasons == ["SnapshotCreated", "SnapshotReady"]
-    assert rules.progress(_snapshot(status=status), status, "d/s") == []
+    assert rules.progress_events(_snapshot(status=status), status, "d/s") == []
 
 
 def test_a_snapshot_waits_for_the_end_of_data_that_goes_with_it() -> None:
@@ -96,9 +96,9 @@ def _class(name: str, driver: str, default: str = "true") -> Object:
 def test_each_driver_has_a_default_class_of_its_own() -> None:
     classes = [_class("a", "x"), _class("b", "y"), _class("c", "x", "false")]
     assert rules.default_class(classes, "x") is classes[0]
-    with pytest.raises(rules.Fault, match="cannot find default snapshot class"):
+    with pytest.raises(rules.SnapshotError, match="cannot find default snapshot class"):
         rules.default_class(classes, "z")
-    with pytest.raises(rules.Fault, match="2 default snapshot classes were found"):
+    with pytest.raises(rules.SnapshotError, match="2 default snapshot classes were found"):
         rules.default_class([*classes, _class("d", "x")], "x")
 
 

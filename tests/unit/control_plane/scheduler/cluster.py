@@ -18,8 +18,8 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, WatchEvent
 from control_plane.lib.clock import FakeClock
 from control_plane.scheduler.config import profile_settings
-from control_plane.scheduler.configuration import PluginConfig, Profile
-from control_plane.scheduler.custom_plugins import OwnPlugin
+from control_plane.scheduler.config_schema import PluginConfig, Profile
+from control_plane.scheduler.custom_plugins import CustomPlugin
 from control_plane.scheduler.extenders import ExtenderConfig, Extenders
 from control_plane.scheduler.scheduler import Scheduler
 from tests.unit.control_plane.client.fake_server import FakeServer
@@ -176,7 +176,7 @@ async def scheduling(
     *,
     plugin_config: Iterable[tuple[str, Any]] = (),
     extenders: Sequence[ExtenderConfig] = (),
-    own: Iterable[OwnPlugin] = (),
+    own: Iterable[CustomPlugin] = (),
     gangs: bool = False,
 ) -> AsyncIterator[Scheduler]:
     client = cast(Client, cluster)

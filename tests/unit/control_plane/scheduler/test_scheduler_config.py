@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.scheduler.arguments import Arguments
-from control_plane.scheduler.config import FLAG_SET, Settings, settings_of, written
+from control_plane.scheduler.config import FLAG_SET, Settings, render_config, settings_of
 from control_plane.scheduler.plugins import SCORES
 
 HEAD = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n"
@@ -223,7 +223,7 @@ extenders: [{urlPrefix: "https://e", tlsConfig: {caData: Y2E=}}]
     path.write_text(HEAD + text)
     values = FLAG_SET.parse([f"--config={path}", "--kubeconfig=/k"])
     before = settings_of(values)
-    path.write_text(written(values))
+    path.write_text(render_config(values))
     assert settings_of(values) == before
 
 

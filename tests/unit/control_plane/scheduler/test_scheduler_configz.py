@@ -13,7 +13,7 @@ HEAD = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfigura
 
 def shown(*arguments: str) -> Any:
     values = FLAG_SET.parse(["--kubeconfig=/k", *arguments])
-    return configz.shown(values, settings_of(values))["componentconfig"]
+    return configz.render(values, settings_of(values))["componentconfig"]
 
 
 def test_defaults_are_filled_in() -> None:

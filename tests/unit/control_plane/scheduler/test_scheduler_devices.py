@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.api import resource_claims
 from control_plane.scheduler.arguments import DynamicResourcesArgs
-from control_plane.scheduler.custom_plugins import PluginFault
+from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.devices.claims import NOT_HERE, PLUGIN, Devices, readiness
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.filters import View, run_filters
@@ -139,7 +139,7 @@ def test_a_selector_that_fails_somewhere_keeps_the_pod_from_every_node() -> None
     world = World([odd, slice_("b", device("good", attributes={"healthy": {"bool": True}}))])
     world.claim("c", request(**wants(f'device.attributes["{DRIVER}"].healthy')))
     text = f"claim ns/c: selector #0 on device {DRIVER}/a/odd: CEL runtime error: no such key"
-    with pytest.raises(PluginFault, match=re.escape(f'running "{PLUGIN}" filter plugin: {text}')):
+    with pytest.raises(PluginError, match=re.escape(f'running "{PLUGIN}" filter plugin: {text}')):
         world.refused()
     # Nobody asks about nodes that others have ruled out.
     world.table.set_node({"metadata": {"name": "a"}, "spec": {"unschedulable": True}, "status": {}})
@@ -213,7 +213,7 @@ def test_all_devices_are_given_once_their_pool_is_complete() -> None:
     world = World([half])
     world.claim("c", request(allocationMode="All"))
     why = f"asks for all devices, but resource pool {DRIVER}/a is currently being updated"
-    with pytest.raises(PluginFault, match=re.escape(why)):
+    with pytest.raises(PluginError, match=re.escape(why)):
         world.refused()
     old = slice_("a", device("old"), generation=0)
     world = World([old, half, slice_("a", device("y"), count=2)])

@@ -15,7 +15,7 @@ from control_plane.scheduler.filters import View, run_filters, too_small
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
-from control_plane.scheduler.preemption_dry_run import Room, Trials
+from control_plane.scheduler.preemption_dry_run import DryRun, NodeDryRun
 from tests.unit.control_plane.scheduler.test_scheduler_devices import device, slice_
 
 Object = dict[str, Any]
@@ -64,7 +64,7 @@ def pod(*containers: Object, inits: tuple[Object, ...] = (), **spec: Any) -> Obj
 def test_devices_are_claimed_for_containers(
     given: Object, requests: dict[str, int], mappings: set[tuple[str, str]]
 ) -> None:
-    found = extended.wanted(slim_pod(given), {"test/gpu": GPU})
+    found = extended.requests_for(slim_pod(given), {"test/gpu": GPU})
     assert {one["name"]: one["exactly"]["count"] for one in found.requests} == requests
     assert {(one["containerName"], one["requestName"]) for one in found.mappings} == mappings
 
@@ -117,8 +117,8 @@ def test_a_pod_fits_where_the_resource_is_or_can_be_claimed() -> None:
     small = too_small(cluster.view, cluster.info(3))
     assert [name for name, row in cluster.table.index.items() if small[row]] == ["plain"]
     # Nothing has to make room for what is claimed.
-    trials = Trials(cluster.view, cluster.info(1), FILTERS)
-    assert not Room(trials, cluster.table.index["claims"]).problems()
+    trials = DryRun(cluster.view, cluster.info(1), FILTERS)
+    assert not NodeDryRun(trials, cluster.table.index["claims"]).problems()
 
 
 def test_a_claim_is_made_for_a_node_that_needs_it() -> None:

@@ -16,8 +16,8 @@ import pytest
 from control_plane.component_base.flags import UsageError
 from control_plane.scheduler import custom_plugins
 from control_plane.scheduler.config import FLAG_SET, profile_settings, settings_of
-from control_plane.scheduler.configuration import Plugin, Plugins, PluginSet, Profile
-from control_plane.scheduler.custom_plugins import OwnPlugin
+from control_plane.scheduler.config_schema import Plugin, Plugins, PluginSet, Profile
+from control_plane.scheduler.custom_plugins import CustomPlugin
 from tests.unit.control_plane.scheduler.cluster import Cluster, scheduling
 
 EXAMPLE = Path("examples/scheduler-plugin")
@@ -63,7 +63,7 @@ def test_a_package_in_an_archive_is_found_by_its_entry_point(tmp_path: Path) -> 
     found = settings(tmp_path, archive(tmp_path, "RackBudget", "rack_budget", text))
     profile = found.profiles["default-scheduler"]
     everywhere = frozenset(custom_plugins.POINTS)
-    assert profile.own == (OwnPlugin("RackBudget", everywhere, 7, {"cpus": 3}),)
+    assert profile.own == (CustomPlugin("RackBudget", everywhere, 7, {"cpus": 3}),)
     assert custom_plugins.load(profile.own[0]).budget == 3000
 
 
@@ -116,8 +116,8 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(custom_plugins, "found", lambda: entries)
 
 
-def plugin(name: str = "Faulty", *points: custom_plugins.Point, **args: Any) -> OwnPlugin:
-    return OwnPlugin(name, frozenset(points or custom_plugins.POINTS), 1000, args)
+def plugin(name: str = "Faulty", *points: custom_plugins.Point, **args: Any) -> CustomPlugin:
+    return CustomPlugin(name, frozenset(points or custom_plugins.POINTS), 1000, args)
 
 
 @pytest.mark.usefixtures("installed")

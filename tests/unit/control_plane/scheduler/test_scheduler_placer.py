@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from control_plane.scheduler.config import profile_settings
-from control_plane.scheduler.configuration import PluginConfig, Profile
+from control_plane.scheduler.config_schema import PluginConfig, Profile
 from control_plane.scheduler.filters import View, run_filters
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.placer import Placer

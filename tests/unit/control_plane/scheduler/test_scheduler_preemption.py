@@ -36,7 +36,7 @@ def view() -> View:
     return View(table, lambda _: {})
 
 
-def search(view: View, info: PodInfo, *budgets: preemption.Budget, **more: Any) -> preemption.Found:
+def search(view: View, info: PodInfo, *budgets: preemption.Budget, **more: Any) -> preemption.SearchResult:
     result = filter_nodes(view, info, FILTERS, more.get("rivals", ()))
     assert not result.fits.any()
     return preemption.find(view, info, result, FILTERS, budgets, **more)
@@ -104,7 +104,7 @@ def test_the_table_is_the_same_afterwards(view: View) -> None:
 def test_pods_of_equal_or_higher_priority_stay(view: View) -> None:
     for number in range(4):
         place(view, (pod(f"p{number}", 10), f"n{number % 2 + 1}"))
-    assert search(view, pod("new", 10)) == preemption.Found((), {NO_VICTIMS: 2})
+    assert search(view, pod("new", 10)) == preemption.SearchResult((), {NO_VICTIMS: 2})
 
 
 def test_a_node_whose_budgets_hold_is_preferred(view: View) -> None:
@@ -168,7 +168,7 @@ def test_nodes_that_no_eviction_can_help_are_not_touched(view: View) -> None:
 
 def test_a_pod_larger_than_the_nodes_costs_nobody_its_place(view: View) -> None:
     place(view, (pod("low", 1), "n1"))
-    assert search(view, pod("new", 10, cpu="3")) == preemption.Found((), {NOT_HELPFUL: 2})
+    assert search(view, pod("new", 10, cpu="3")) == preemption.SearchResult((), {NOT_HELPFUL: 2})
 
 
 def test_it_is_told_what_is_missing_when_all_lower_pods_were_gone(view: View) -> None:
@@ -291,7 +291,7 @@ def test_counting_on_paper_gives_the_same_victims_as_trying_in_the_table(
     rival.nominated_node = "n1"
     result: FilterResult = filter_nodes(view, new, FILTERS, [rival])
     found = preemption.find(view, new, result, FILTERS, [], rivals=[rival])
-    monkeypatch.setattr(preemption_dry_run.Trials, "matters", lambda *_: True)
+    monkeypatch.setattr(preemption_dry_run.DryRun, "matters", lambda *_: True)
     assert preemption.find(view, new, result, FILTERS, [], rivals=[rival]) == found
     for candidate in found.candidates:
         for victim in candidate.victims:

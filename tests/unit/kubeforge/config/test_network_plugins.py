@@ -67,7 +67,7 @@ def flannel() -> list[dict[str, Any]]:
 )
 def test_flannel_is_told_the_pod_network(network: Any, backend: Any) -> None:
     given = flannel()
-    _, config = cni_manifests.tell("flannel", given, settings("flannel", network=network))
+    _, config = cni_manifests.configure("flannel", given, settings("flannel", network=network))
     told = json.loads(config["data"]["net-conf.json"])
     enabled = {"EnableIPv4": True, "EnableIPv6": False}
     assert told == {"Network": "10.7.0.0/16", "EnableNFTables": False, "Backend": backend, **enabled}
@@ -77,7 +77,7 @@ def test_flannel_is_told_the_pod_network(network: Any, backend: Any) -> None:
 @pytest.mark.parametrize("pods", ["10.7.0.0/16,fd00:7::/56", "fd00:7::/56,10.7.0.0/16", "fd00:7::/56"])
 def test_flannel_is_told_the_networks_of_both_families(pods: str) -> None:
     asked = msgspec.structs.replace(settings("flannel"), pod_cidr=families.parse(pods))
-    _, config = cni_manifests.tell("flannel", flannel(), asked)
+    _, config = cni_manifests.configure("flannel", flannel(), asked)
     told = json.loads(config["data"]["net-conf.json"])
     assert (told["EnableIPv6"], told["IPv6Network"]) == (True, "fd00:7::/56")
     assert told["EnableIPv4"] is ("10.7" in pods)
@@ -92,7 +92,7 @@ def test_calico_is_told_the_pod_network() -> None:
         {"kind": "DaemonSet", "spec": {"template": {"spec": pod}}},
     ]
     mode = {"mode": "vxlan", "mtu": 1400}
-    config, daemon_set = cni_manifests.tell("calico", given, settings("calico", network=mode))
+    config, daemon_set = cni_manifests.configure("calico", given, settings("calico", network=mode))
     assert config["data"] == {"veth_mtu": "1400", "calico_backend": "vxlan"}
     [told] = daemon_set["spec"]["template"]["spec"]["containers"]
     assert told["readinessProbe"]["exec"]["command"] == ["calico-node", "-felix-ready"]
@@ -107,12 +107,12 @@ def test_calico_is_told_the_pod_network() -> None:
 
 def test_manifests_that_cannot_be_told_are_refused() -> None:
     with pytest.raises(ValueError, match="no ConfigMap with net-conf"):
-        cni_manifests.tell("flannel", flannel()[:1], settings("flannel"))
+        cni_manifests.configure("flannel", flannel()[:1], settings("flannel"))
 
 
 def test_other_add_ons_stay_as_they_are() -> None:
-    assert cni_manifests.tell("flannel", flannel(), settings("none")) == flannel()
-    assert cni_manifests.tell("shop", flannel(), settings("flannel")) == flannel()
+    assert cni_manifests.configure("flannel", flannel(), settings("none")) == flannel()
+    assert cni_manifests.configure("shop", flannel(), settings("flannel")) == flannel()
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_what_does_not_go_together_is_named(given: schema.ClusterSettings, place
     ],
 )
 def test_pods_keep_the_network_that_they_have(wanted: Any, runs: str, found: str, refused: bool) -> None:
-    assert bool(network_plugins.kept(settings(wanted), runs, found)) is refused
+    assert bool(network_plugins.change_problem(settings(wanted), runs, found)) is refused
 
 
 def test_a_configuration_that_goes_first_is_in_the_way() -> None:

@@ -33,7 +33,7 @@ class Server:
             authorization.build_authorizer(["Node", "RBAC"], store),
             Versions(Catalog()),
             StoreResolver(store),
-            manifests.Folders(registry_manifests.check),
+            manifests.ManifestDirectories(registry_manifests.check),
             self.clock,
         )
         self.store.put("namespaces", {"metadata": {"name": "shop"}})

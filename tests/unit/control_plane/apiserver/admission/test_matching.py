@@ -10,27 +10,31 @@ import pytest
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.admission import matching, objects
-from control_plane.apiserver.admission.matching import Criteria, Matched
+from control_plane.apiserver.admission.matching import Criteria, MatchedResource
 from control_plane.apiserver.storage.interface import Store
 from tests.unit.control_plane.apiserver.admission.chain_server import attributes_of
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
-V1BETA1 = Matched("apps", "v1beta1", "deployments", "", GroupVersionKind("apps", "v1beta1", "Deployment"))
+V1BETA1 = MatchedResource(
+    "apps", "v1beta1", "deployments", "", GroupVersionKind("apps", "v1beta1", "Deployment")
+)
 
 
 class TwoVersions:
     """Deployments are served as v1 and v1beta1."""
 
-    def equivalents(self, group: str, version: str, resource: str, subresource: str) -> Sequence[Matched]:
+    def equivalents(
+        self, group: str, version: str, resource: str, subresource: str
+    ) -> Sequence[MatchedResource]:
         return (V1BETA1,) if (group, version, resource) == ("apps", "v1", "deployments") else ()
 
-    async def convert(self, obj: Object, source: Matched, target: Matched) -> Object:
+    async def convert(self, obj: Object, source: MatchedResource, target: MatchedResource) -> Object:
         return {**obj, "apiVersion": target.kind.api_version}
 
-    def check(self, obj: Object, matched: Matched) -> Object:
+    def check(self, obj: Object, matched: MatchedResource) -> Object:
         return obj
 
-    def default(self, obj: Object, matched: Matched) -> None:
+    def default(self, obj: Object, matched: MatchedResource) -> None:
         """Nothing to fill in."""
 
 

@@ -82,7 +82,7 @@ async def test_scopes_choose_pods(server: Server) -> None:
 async def test_recount_gives_back_what_is_gone_when_the_quota_is_still(server: Server) -> None:
     store = cast(Store, server.store)
     server.store.put("resourcequotas", quota({"pods": "2"}))
-    recount = status.Recount(store, server.clock)
+    recount = status.QuotaStatusController(store, server.clock)
     await recount.recount()
     assert server.store.get_object("resourcequotas", "shop", "q")["status"]["used"] == {"pods": "0"}
     for name in ("a", "b"):
@@ -96,7 +96,7 @@ async def test_recount_gives_back_what_is_gone_when_the_quota_is_still(server: S
 
 
 async def test_a_new_quota_is_counted_before_any_time_has_passed(server: Server) -> None:
-    running = asyncio.create_task(status.Recount(cast(Store, server.store), server.clock).run())
+    running = asyncio.create_task(status.QuotaStatusController(cast(Store, server.store), server.clock).run())
     server.store.put("resourcequotas", quota({"pods": "1"}))
     await server.clock.advance(0)
     running.cancel()
@@ -106,7 +106,7 @@ async def test_a_new_quota_is_counted_before_any_time_has_passed(server: Server)
 
 async def test_the_first_count_keeps_what_is_reserved_and_not_stored_yet(server: Server) -> None:
     server.store.put("resourcequotas", quota({"pods": "1"}))
-    recount = status.Recount(cast(Store, server.store), server.clock)
+    recount = status.QuotaStatusController(cast(Store, server.store), server.clock)
     await server.send("CREATE", "pods", pod("a"))
     await recount.recount()
     with pytest.raises(StatusError, match="exceeded quota"):
@@ -115,7 +115,7 @@ async def test_the_first_count_keeps_what_is_reserved_and_not_stored_yet(server:
 
 async def test_what_was_stored_right_after_a_new_quota_was_counted_is_counted_too(server: Server) -> None:
     server.store.put("resourcequotas", quota({"pods": "1"}))
-    recount = status.Recount(cast(Store, server.store), server.clock)
+    recount = status.QuotaStatusController(cast(Store, server.store), server.clock)
     await recount.recount()
     server.store.put("pods", pod("admitted-before"))
     await server.clock.advance(status.SETTLE + 1)
@@ -123,15 +123,15 @@ async def test_what_was_stored_right_after_a_new_quota_was_counted_is_counted_to
     assert used(server, "q") == {"pods": "1"}
 
 
-async def when_still(server: Server, recount: status.Recount) -> dict[str, str]:
+async def when_still(server: Server, recount: status.QuotaStatusController) -> dict[str, str]:
     await server.clock.advance(status.SETTLE + 1)
     await recount.recount()
     return used(server, "q")
 
 
-async def settled(server: Server) -> status.Recount:
+async def settled(server: Server) -> status.QuotaStatusController:
     server.store.put("resourcequotas", quota({"pods": "1"}))
-    recount = status.Recount(cast(Store, server.store), server.clock)
+    recount = status.QuotaStatusController(cast(Store, server.store), server.clock)
     for _ in range(3):
         await when_still(server, recount)
     return recount
@@ -177,7 +177,7 @@ async def test_a_pod_that_gets_a_deadline_moves_to_the_quota_for_terminating_one
     for scope in ("Terminating", "NotTerminating"):
         selector = {"matchExpressions": [{"scopeName": scope, "operator": "Exists"}]}
         server.store.put("resourcequotas", quota({"pods": "1"}, scope.lower(), scopeSelector=selector))
-    recount = status.Recount(store, server.clock)
+    recount = status.QuotaStatusController(store, server.clock)
     await recount.recount()
     await create(server, "pods", pod("a"))
     assert (used(server, "terminating"), used(server, "notterminating")) == ({"pods": "0"}, {"pods": "1"})
@@ -194,7 +194,7 @@ async def test_a_pod_that_gets_a_deadline_moves_to_the_quota_for_terminating_one
 async def test_a_pod_that_does_not_end_in_time_is_no_longer_counted(server: Server) -> None:
     """Its node may be lost: what replaces it must find room."""
     server.store.put("resourcequotas", quota({"pods": "1"}))
-    recount = status.Recount(cast(Store, server.store), server.clock)
+    recount = status.QuotaStatusController(cast(Store, server.store), server.clock)
     hanging = pod("a")
     hanging["metadata"] |= {
         "deletionTimestamp": format_time(server.clock.now()),

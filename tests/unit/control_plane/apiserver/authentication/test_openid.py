@@ -55,11 +55,11 @@ class Fetcher:
         }
         self.asked: list[str] = []
 
-    async def get(self, url: str, *, token: str = "") -> connection.Answer:
+    async def get(self, url: str, *, token: str = "") -> connection.Response:
         self.asked.append(url)
         if url not in self.documents:
             raise fetch.FetchError(f"nothing at {url}")
-        return connection.Answer(200, {}, json.dumps(self.documents[url]).encode())
+        return connection.Response(200, {}, json.dumps(self.documents[url]).encode())
 
 
 async def provider(*keys: dict[str, Any], algorithms: Any = openid_provider.ALGORITHMS) -> Any:
@@ -73,7 +73,7 @@ async def provider(*keys: dict[str, Any], algorithms: Any = openid_provider.ALGO
 async def test_every_algorithm_is_verified(algorithm: str) -> None:
     found = await provider(jwk(algorithm, kid="k", use="sig"))
     assert (await found.verify(token(algorithm)))["sub"] == "jane"
-    with pytest.raises(openid_provider.TokenRefused, match="failed to verify"):
+    with pytest.raises(openid_provider.InvalidToken, match="failed to verify"):
         forged = token(algorithm)
         head, body, signature = forged.split(".")
         await found.verify(f"{head}.{body}.{signature[:-8]}AAAAAAAA")
@@ -120,7 +120,7 @@ def _unsigned() -> str:
 )
 async def test_what_must_not_pass(forged: str, said: str) -> None:
     found = await provider(jwk("RS256", kid="k"))
-    with pytest.raises(openid_provider.TokenRefused, match=said):
+    with pytest.raises(openid_provider.InvalidToken, match=said):
         await found.verify(forged)
 
 
@@ -138,14 +138,14 @@ async def test_keys_are_fetched_when_a_token_names_an_unknown_one_only() -> None
 
 async def test_keys_for_encryption_do_not_sign() -> None:
     found = await provider(jwk("RS256", kid="k", use="enc"))
-    with pytest.raises(openid_provider.TokenRefused):
+    with pytest.raises(openid_provider.InvalidToken):
         await found.verify(token())
 
 
 @given(text=st.text(max_size=80) | st.from_regex(r"[A-Za-z0-9_-]{0,20}(\.[A-Za-z0-9_=-]{0,20}){2}"))
 def test_any_text_may_be_offered_as_a_token(text: str) -> None:
     assert isinstance(openid_provider.untrusted_issuer(text), str)
-    with contextlib.suppress(openid_provider.TokenRefused):
+    with contextlib.suppress(openid_provider.InvalidToken):
         openid_provider.decode(text)
 
 

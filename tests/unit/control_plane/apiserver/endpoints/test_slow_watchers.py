@@ -61,7 +61,7 @@ def pump(fanout: storage_watch.Fanout, out: Output, initial: Sequence[Entry] = (
     info = RequestInfo(is_resource_request=True, path="", verb="watch", version="v1", resource="configmaps")
     counters = watch_metrics.WatchCounters(info)
     rendering = representations.Rendering(KIND, resource, negotiation.PLAIN)
-    made = watch._Pump(opened, rendering, out, time.monotonic() + 60, False, counters)  # type: ignore[arg-type]
+    made = watch._EventSender(opened, rendering, out, time.monotonic() + 60, False, counters)  # type: ignore[arg-type]
     return asyncio.create_task(made.run())
 
 

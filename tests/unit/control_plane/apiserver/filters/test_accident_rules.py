@@ -15,7 +15,7 @@ def _request(user: str = "alice", agent: str = "kopf/1", **info: Any) -> rules.R
     return rules.Request(RequestInfo(is_resource_request=True, path="/", **given), UserInfo(user), agent)
 
 
-def _rules(*given: dict[str, Any], seed: int = 1) -> list[rules.Running]:
+def _rules(*given: dict[str, Any], seed: int = 1) -> list[rules.ActiveRule]:
     document = msgspec.json.encode({"rules": [{"refuse": 500, **rule} for rule in given], "seed": seed})
     return rules.RuleSet(rules.parse(document, "test")).rules
 

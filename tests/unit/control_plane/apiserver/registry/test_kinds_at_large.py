@@ -14,7 +14,7 @@ from tests.unit.control_plane.apiserver.registry.pod_objects import texts
 
 def completed(name: str) -> Strategy:
     resource, _, group = name.partition(".")
-    return kinds.completed((group, resource), strategy_of(name))
+    return kinds.with_shared_checks((group, resource), strategy_of(name))
 
 
 @pytest.mark.parametrize(

@@ -18,16 +18,16 @@ def spec(volume: str) -> Object:
 
 def test_specs_are_the_same_whatever_their_tokens_volume_is_called() -> None:
     one, other = spec("kube-api-access-a1b2c"), spec("kube-api-access-zzzzz")
-    assert pod_spec_cache.mark(one) == pod_spec_cache.mark(other)
+    assert pod_spec_cache.spec_hash(one) == pod_spec_cache.spec_hash(other)
     other["volumes"][0]["name"] = "more"
-    assert pod_spec_cache.mark(one) != pod_spec_cache.mark(other)
-    assert pod_spec_cache.mark(spec("one")) != pod_spec_cache.mark(spec("two"))
+    assert pod_spec_cache.spec_hash(one) != pod_spec_cache.spec_hash(other)
+    assert pod_spec_cache.spec_hash(spec("one")) != pod_spec_cache.spec_hash(spec("two"))
 
 
 def test_a_mount_of_another_pods_token_volume_is_no_mount_of_ones_own() -> None:
     one, other = spec("kube-api-access-a1b2c"), spec("kube-api-access-zzzzz")
     other["containers"][0]["volumeMounts"][0]["name"] = "kube-api-access-a1b2c"
-    assert pod_spec_cache.mark(one) != pod_spec_cache.mark(other)
+    assert pod_spec_cache.spec_hash(one) != pod_spec_cache.spec_hash(other)
 
 
 def test_an_invalid_spec_is_refused_each_time_also_after_its_sound_twin() -> None:

@@ -118,7 +118,7 @@ def test_what_no_provider_can_open_is_told_of(provided: dict[str, Any], said: st
     ],
 )
 def test_a_key_tells_its_resource(key: str, place: tuple[str, str] | None) -> None:
-    assert transformer.place_of(key) == place
+    assert transformer.group_resource_of(key) == place
 
 
 def rule(*resources: str, **provider: Any) -> dict[str, Any]:

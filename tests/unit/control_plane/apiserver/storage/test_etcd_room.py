@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from control_plane.apiserver.storage import etcd_quota
-from control_plane.apiserver.storage.etcd_members import Answer
+from control_plane.apiserver.storage.etcd_members import Response
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
 from control_plane.lib.clock import FakeClock
 
@@ -17,14 +17,14 @@ class OldEtcd:
         self.defragmented = 0
         self.reports_use = False
 
-    async def call(self, method: str, request: Any, **options: Any) -> Answer:
+    async def call(self, method: str, request: Any, **options: Any) -> Response:
         if method == "alarm" and request.action == pb.AlarmRequest.DEACTIVATE:
             self.alarm = False
         if method == "txn":
             self.alarm = self.size >= self.quota
         if method == "range":
-            return Answer(pb.RangeResponse(header=pb.ResponseHeader(revision=self.revision)), False)
-        return Answer(pb.AlarmResponse(alarms=[pb.AlarmMember(alarm=pb.NOSPACE)] * self.alarm), False)
+            return Response(pb.RangeResponse(header=pb.ResponseHeader(revision=self.revision)), False)
+        return Response(pb.AlarmResponse(alarms=[pb.AlarmMember(alarm=pb.NOSPACE)] * self.alarm), False)
 
     async def of_each(self, method: str, request: Any, timeout: float) -> list[Any]:
         if method == "defragment":
@@ -38,7 +38,7 @@ async def checks(etcd: Any, seconds: int, *, deleting: bool = False) -> str:
     clock = FakeClock()
     backoff = etcd_quota.Backoff(clock)
     for _ in range(seconds // 10):
-        problem = await etcd_quota.relieve(etcd, backoff)
+        problem = await etcd_quota.recover_space(etcd, backoff)
         etcd.revision += deleting
         await clock.advance(10)
     return problem

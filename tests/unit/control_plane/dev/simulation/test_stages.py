@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.api import yamltext
 from control_plane.component_base.flags import UsageError
-from control_plane.dev.simulation import paths, stages, template, template_functions
+from control_plane.dev.simulation import jq, stages, template, template_functions
 from control_plane.lib.clock import FakeClock
 
 _FUNCTIONS = template_functions.functions(
@@ -77,7 +77,7 @@ def test_paths_find_values(path: str, found: list[Any]) -> None:
         },
         "list": [1, 2],
     }
-    assert paths.parse(path)(obj) == found
+    assert jq.parse(path)(obj) == found
 
 
 def _stage(**spec: Any) -> stages.Stage:

@@ -20,8 +20,8 @@ _environment = Environment.kubernetes().extend(
 )
 
 
-def _answer(check: authz.Check) -> authz.Answer:
-    return authz.Answer(check.verb == "get", "because", "broken" if check.verb == "fail" else "")
+def _answer(check: authz.Check) -> authz.CheckResult:
+    return authz.CheckResult(check.verb == "get", "because", "broken" if check.verb == "fail" else "")
 
 
 _authorizer = authz.Authorizer(_answer)
@@ -164,19 +164,19 @@ def test_errors_have_upstreams_words(expression: str, message: str) -> None:
 
 
 async def test_questions_without_an_answer_stop_the_expression_until_there_is_one() -> None:
-    answers = authz.Answers()
+    answers = authz.CheckCache()
     asked: list[authz.Check] = []
 
-    async def authorize(check: authz.Check) -> authz.Answer:
+    async def authorize(check: authz.Check) -> authz.CheckResult:
         asked.append(check)
-        return authz.Answer(check.verb == "get")
+        return authz.CheckResult(check.verb == "get")
 
     # An error would be made up for by ||; a question without an answer is not.
     program = _environment.compile(
         "authorizer.path('/x').check('post').allowed() || authorizer.path('/x').check('get').allowed()"
     )
     bindings = {"authorizer": authz.Authorizer(answers.ask)}
-    assert await authz.answering(lambda: program.evaluate(bindings), answers, authorize) is True
+    assert await authz.run_with_checks(lambda: program.evaluate(bindings), answers, authorize) is True
     assert [check.verb for check in asked] == ["post", "get"]
 
 

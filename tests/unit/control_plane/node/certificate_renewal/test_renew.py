@@ -62,7 +62,8 @@ async def test_nothing_ends_in_five_years(
         for tree in machines.iterdir():
             await renew.renew(tree, now, BEFORE, ask if tree.name.startswith("w") else nobody)
             assert all(
-                one.certificate.not_valid_after_utc > now + 7 * DAY for one in certificate_files.held(tree)
+                one.certificate.not_valid_after_utc > now + 7 * DAY
+                for one in certificate_files.find_certificates(tree)
             )
 
     def read(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
@@ -70,7 +71,7 @@ async def test_nothing_ends_in_five_years(
 
     monkeypatch.setattr(renewals, "_read", read)
     here = tuple(machine for machine in inventory.machines if machine.name in ("cp1", "w1"))
-    renewals.take_over(msgspec.structs.replace(inventory, machines=here), state, now)
+    renewals.import_renewed(msgspec.structs.replace(inventory, machines=here), state, now)
     changes = stage.run(inventory, state, now, joining=frozenset()).changes
     assert not {change.machine for change in changes} & {"cp1", "w1"}
     for tree in machines.iterdir():
@@ -88,7 +89,7 @@ async def test_a_renewal_that_was_broken_off_is_finished(state: states.ClusterSt
 async def test_without_its_authority_a_server_says_who_can_renew(state: states.ClusterState) -> None:
     tree = state.machines / "cp1"
     (tree / "pki/etcd/ca.key").unlink()
-    with pytest.raises(renew.NoAuthority, match=r"pki/apiserver-etcd-client\.crt"):
+    with pytest.raises(renew.CAKeyMissing, match=r"pki/apiserver-etcd-client\.crt"):
         await renew.renew(tree, NOW + 350 * DAY, BEFORE, nobody)
 
 

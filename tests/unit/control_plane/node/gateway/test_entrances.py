@@ -210,7 +210,7 @@ def test_what_people_write_gets_into_the_configuration_as_digits_and_letters(tex
             ),
         ),
     )
-    slots = haproxy_config.placed({}, outcome.plan.backends)
+    slots = haproxy_config.assign_slots({}, outcome.plan.backends)
     written = haproxy_config.render(outcome.plan, slots, haproxy_config.Settings(), b"").contents
     assert all(text.encode() not in content for content in written.values())
     lines = written[haproxy_config.CONFIG].decode("ascii").splitlines()
@@ -223,7 +223,7 @@ def test_a_change_of_pods_takes_no_new_process() -> None:
     def generation(address: str) -> str:
         plan = gateway_api.plan(cluster(*objects, services={"a": [(address, 8080)]})).plan
         return haproxy_config.render(
-            plan, haproxy_config.placed({}, plan.backends), haproxy_config.Settings(), b""
+            plan, haproxy_config.assign_slots({}, plan.backends), haproxy_config.Settings(), b""
         ).generation
 
     assert generation("10.0.0.1") == generation("10.0.0.9")

@@ -19,7 +19,7 @@ GOOD = made("good", {"rules": [rule("good.example", to("a"))]})
 
 def rendered(plan: Plan) -> dict[str, bytes]:
     return haproxy_config.render(
-        plan, haproxy_config.placed({}, plan.backends), haproxy_config.Settings(), b""
+        plan, haproxy_config.assign_slots({}, plan.backends), haproxy_config.Settings(), b""
     ).contents
 
 
@@ -54,7 +54,7 @@ def test_a_key_on_an_unsupported_curve_is_unusable() -> None:
     label = b"EC PRIVATE KEY-----\n"
     key = b"-----BEGIN " + label + base64.encodebytes(der) + b"-----END " + label
     pair = certificates.Pair(certificate=gateways.authority().pair.certificate, key=key)
-    with pytest.raises(keys.Unusable, match="unsupported"):
+    with pytest.raises(keys.InvalidCertificate, match="unsupported"):
         keys.pem_of(gateways.secret(pair))
 
 

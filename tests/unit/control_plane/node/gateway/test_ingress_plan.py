@@ -109,7 +109,7 @@ def test_ingresses_of_other_classes_are_not_ours() -> None:
     other = made("other", {"ingressClassName": "nginx", "rules": [rule("h.example", to("a"))]})
     none = made("none", {"ingressClassName": None, "rules": [rule("h.example", to("a"))]})
     old = made("old", {"ingressClassName": None}, **{ingress.OLD_CLASS: "kubeforge"})
-    assert ingress.ours([other, none, old], CLASSES) == [old]
+    assert ingress.managed_ingresses([other, none, old], CLASSES) == [old]
 
 
 def _endpoint(last: int, **conditions: bool) -> Object:
@@ -168,7 +168,7 @@ def test_a_host_is_secure_once_its_certificate_can_be_used() -> None:
 def test_a_path_is_one_word_of_one_line_whatever_people_write(path: str) -> None:
     plan = planned(made("one", {"rules": [rule("h.example", to("a", path, "Exact"))]}))
     rendered = haproxy_config.render(
-        plan, haproxy_config.placed({}, plan.backends), haproxy_config.Settings(), b""
+        plan, haproxy_config.assign_slots({}, plan.backends), haproxy_config.Settings(), b""
     )
     (line,) = rendered.contents["exact.map"].decode("ascii").splitlines()
     assert line.split()[1:] == ["default_a_80"]

@@ -46,7 +46,7 @@ def test_no_annotation_adds_syntax_to_the_configuration(name: str) -> None:
             annotated("main", **values), annotated("next", canary="true", **values), secrets=SECRETS
         )
         rendered = haproxy_config.render(
-            plan, haproxy_config.placed({}, plan.backends), haproxy_config.Settings(), b""
+            plan, haproxy_config.assign_slots({}, plan.backends), haproxy_config.Settings(), b""
         )
         assert f"{sign}zq".encode() not in rendered.contents[haproxy_config.CONFIG]
         assert "Refused" not in {fault.reason for fault in plan.faults}

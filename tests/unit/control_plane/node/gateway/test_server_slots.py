@@ -9,7 +9,7 @@ ONE, TWO, THREE, FOUR, FIVE = (Endpoint(f"10.0.0.{last}", 80) for last in range(
 
 
 def placed(before: haproxy_config.Slots, *endpoints: Endpoint) -> haproxy_config.Slots:
-    return haproxy_config.placed(before, [Backend("b", endpoints)])
+    return haproxy_config.assign_slots(before, [Backend("b", endpoints)])
 
 
 def test_pods_stay_in_their_places() -> None:

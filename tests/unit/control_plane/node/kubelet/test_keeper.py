@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.unit.control_plane.node.kubelet.test_node import facts
-
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.node import status, status_updater
+from tests.unit.control_plane.node.kubelet.test_node import facts
 
 
 class Api:

@@ -100,7 +100,7 @@ async def test_who_is_cancelled_lets_a_start_come_to_its_end() -> None:
         await may_end.wait()
         ended.append(True)
 
-    task = asyncio.create_task(tasks.undisturbed(start(), 60))
+    task = asyncio.create_task(tasks.shielded(start(), 60))
     await asyncio.sleep(0)
     task.cancel()
     await asyncio.sleep(0)

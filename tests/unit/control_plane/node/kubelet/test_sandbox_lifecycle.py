@@ -9,12 +9,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.unit.control_plane.node.kubelet.test_assembly import Runtime, host, pod
 
 from control_plane.node.kubelet.assembly import parts
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.runtime import cni_cache, dns, manager
+from tests.unit.control_plane.node.kubelet.test_assembly import Runtime, host, pod
 
 
 def runtime_manager(runtime: Any = None, status: state.PodRuntimeStatus | None = None) -> Any:

@@ -56,7 +56,7 @@ def test_a_store_of_ones_own_authority_is_reached_and_no_other(
     context.load_cert_chain(tmp_path / "server.pem")
     server = {"loki": log_stores.Loki, "syslog": log_stores.Syslog}[kind](context=context)
     url = f"{'https' if kind == 'loki' else 'tls'}://127.0.0.1:{server.port}"
-    make: Callable[..., interface.Store] = {"loki": loki.Loki, "syslog": syslog.Syslog}[kind]
+    make: Callable[..., interface.Backend] = {"loki": loki.Loki, "syslog": syslog.Syslog}[kind]
 
     async def send() -> None:
         known = make(settings(kind, 0, url=url, ca=certificate.decode()), "w1")
@@ -85,7 +85,7 @@ def settings(store: str, port: int, **more: object) -> interface.Settings:
 
 @contextlib.asynccontextmanager
 async def shipper(
-    store: interface.Store, folder: Path, clock: Clock, *texts: str
+    store: interface.Backend, folder: Path, clock: Clock, *texts: str
 ) -> AsyncIterator[shipping.Shipper]:
     """With a container that has written these lines."""
     log = folder / "pods/default_web-1_0/app/0.log"
@@ -163,7 +163,7 @@ async def test_elasticsearch_has_each_line_once_and_waits_for_those_it_has_no_ro
             await store.send(batch)
         await store.send(batch)
         await store.send(batch)  # as after a crash
-        with pytest.raises(interface.Refused, match="failed to parse") as refused:
+        with pytest.raises(interface.Rejected, match="failed to parse") as refused:
             await store.send([line("unfit", 8), line("fit", 9)])
     finally:
         await store.close()

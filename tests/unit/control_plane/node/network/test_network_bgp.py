@@ -55,7 +55,7 @@ def settings(*announce: bgp.Announced, peer: bgp.Peer = PEER) -> bgp.Configurati
 def test_a_node_announces_addresses_whose_traffic_it_can_serve(
     one: dict[str, Any], pods: dict[str, Any], at: dict[str, Any], wanted: int
 ) -> None:
-    assert len(bgp.balanced([one], pods, RANGES, at)) == wanted
+    assert len(bgp.load_balancer_ips([one], pods, RANGES, at)) == wanted
 
 
 def test_pods_and_services_are_routes_and_a_node_without_kube_proxy_is_the_last_resort() -> None:
@@ -88,7 +88,7 @@ def test_what_routers_send_and_no_pod_gets_is_refused_and_not_sent_back() -> Non
 
 def test_a_short_restart_of_kube_proxy_moves_no_connection() -> None:
     changes: list[bool | None] = []
-    proxy = load_balancer_services.Proxy(
+    proxy = load_balancer_services.ProxyHealth(
         ("", 0), RealClock(), lambda: changes.append(proxy.works), patience=3
     )
     for answers in (True, False, False, True, False, False, False, True):

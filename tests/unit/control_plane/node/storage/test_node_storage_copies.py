@@ -9,14 +9,14 @@ import pytest
 
 from control_plane.component_base import subprocesses
 from control_plane.node.storage import copier, copies
-from control_plane.node.storage.directories import Folders, InUse
+from control_plane.node.storage.directories import InUse, VolumeDirectories
 
 MEBI = 1 << 20
 
 
 @pytest.fixture
-def disk(tmp_path: Path) -> Folders:
-    made = Folders(str(tmp_path))
+def disk(tmp_path: Path) -> VolumeDirectories:
+    made = VolumeDirectories(str(tmp_path))
     made.enforced = False
     return made
 
@@ -70,7 +70,9 @@ def test_a_folder_that_becomes_a_link_meanwhile_leads_nowhere(
     assert list(target.iterdir()) == []
 
 
-async def test_a_snapshot_stays_as_it_was_and_outlives_the_process(disk: Folders, tmp_path: Path) -> None:
+async def test_a_snapshot_stays_as_it_was_and_outlives_the_process(
+    disk: VolumeDirectories, tmp_path: Path
+) -> None:
     disk.make("pvc-1", MEBI)
     (tmp_path / "pvc-1/file").write_text("first")
     made = await copies.Copies(disk).take("snapshot-1", "pvc-1", MEBI, now=7, room=MEBI)
@@ -95,7 +97,7 @@ async def test_a_snapshot_stays_as_it_was_and_outlives_the_process(disk: Folders
     assert sorted(path.name for path in tmp_path.iterdir()) == ["pvc-1", "pvc-3"]
 
 
-async def test_a_copy_that_fails_leaves_nothing(disk: Folders, tmp_path: Path) -> None:
+async def test_a_copy_that_fails_leaves_nothing(disk: VolumeDirectories, tmp_path: Path) -> None:
     found = copies.Copies(disk)
     with pytest.raises(FileNotFoundError, match="no such volume"):
         await found.begin_volume("pvc-2", MEBI, "pvc-1", MEBI)

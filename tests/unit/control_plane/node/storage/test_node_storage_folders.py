@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.node.storage.directories import Folders
+from control_plane.node.storage.directories import VolumeDirectories
 
 MEBI = 1 << 20
 
 
 @pytest.fixture
-def disk(tmp_path: Path) -> Folders:
-    made = Folders(str(tmp_path))
+def disk(tmp_path: Path) -> VolumeDirectories:
+    made = VolumeDirectories(str(tmp_path))
     made.enforced = False
     return made
 
 
 async def test_a_volume_is_made_once_and_removed_with_all_that_users_wrote(
-    disk: Folders, tmp_path: Path
+    disk: VolumeDirectories, tmp_path: Path
 ) -> None:
     disk.make("pvc-1", MEBI)
     deep = tmp_path / "pvc-1"
@@ -41,13 +41,13 @@ async def test_a_volume_is_made_once_and_removed_with_all_that_users_wrote(
     assert disk.names() == []
 
 
-def test_an_empty_folder_can_be_swept(disk: Folders) -> None:
+def test_an_empty_folder_can_be_swept(disk: VolumeDirectories) -> None:
     disk.make("pvc-1", MEBI)
     assert disk.sweep("pvc-1") and disk.sweep("pvc-1") and not disk.has("pvc-1")
 
 
 @pytest.mark.parametrize("name", ["pvc-../..", "other", "", "pvc-link"])
-def test_nothing_but_volumes_is_touched(disk: Folders, tmp_path: Path, name: str) -> None:
+def test_nothing_but_volumes_is_touched(disk: VolumeDirectories, tmp_path: Path, name: str) -> None:
     (tmp_path / "other").mkdir()
     (tmp_path / "pvc-link").symlink_to(tmp_path / "other")
     with pytest.raises(OSError, match=r"no such volume|must begin with"):
@@ -57,7 +57,7 @@ def test_nothing_but_volumes_is_touched(disk: Folders, tmp_path: Path, name: str
     assert (tmp_path / "other").exists()
 
 
-def test_what_is_promised_is_not_promised_again(disk: Folders) -> None:
+def test_what_is_promised_is_not_promised_again(disk: VolumeDirectories) -> None:
     free = disk.available({})
     assert free > 0
     found = os.statvfs(disk.path)

@@ -79,12 +79,12 @@ def test_the_next_step_follows_from_what_there_is(
 
 
 def test_claims_of_another_provisioner_or_for_another_node_are_not_ours() -> None:
-    assert volumes.is_wanted(_claim(), NODE)
-    assert not volumes.is_wanted(_claim("n2"), NODE)
-    assert not volumes.is_wanted(_claim(volumeName="by-hand"), NODE)
+    assert volumes.should_provision(_claim(), NODE)
+    assert not volumes.should_provision(_claim("n2"), NODE)
+    assert not volumes.should_provision(_claim(volumeName="by-hand"), NODE)
     other = _claim()
     other["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] = "disk.csi.test"
-    assert not volumes.is_wanted(other, NODE)
+    assert not volumes.should_provision(other, NODE)
 
 
 def test_of_other_nodes_claims_only_their_names_are_kept() -> None:
@@ -106,7 +106,7 @@ def test_of_other_nodes_claims_only_their_names_are_kept() -> None:
     ],
 )
 def test_what_a_folder_cannot_be_is_refused_by_name(fields: Any, told: str) -> None:
-    reason = volumes.why_not(_claim(**fields))
+    reason = volumes.unsupported_reason(_claim(**fields))
     assert reason.startswith(told) and bool(reason) == bool(told)
 
 
@@ -122,8 +122,10 @@ def test_a_volume_is_tied_to_its_node_and_held_until_its_data_is_gone() -> None:
 
 def test_small_changes_of_the_room_are_not_told() -> None:
     gibi = 1 << 30
-    assert capacity.is_told(100 * gibi, 99 * gibi) and not capacity.is_told(100 * gibi, 90 * gibi)
-    assert not capacity.is_told(0, gibi)
+    assert capacity.is_close_enough(100 * gibi, 99 * gibi) and not capacity.is_close_enough(
+        100 * gibi, 90 * gibi
+    )
+    assert not capacity.is_close_enough(0, gibi)
 
 
 def test_each_volume_has_a_quota_of_its_own() -> None:

@@ -34,7 +34,7 @@ CONTAINER    IMAGE    RUNTIME
 """
 
 
-def contents(architecture: str = "amd64", **images: nodes.Held) -> nodes.Contents:
+def contents(architecture: str = "amd64", **images: nodes.NodeImage) -> nodes.Contents:
     named = {f"docker.io/library/{name}:1": one for name, one in images.items()}
     return nodes.Contents(architecture=architecture, pins=True, images=named, blobs=frozenset(), used=())
 
@@ -53,18 +53,18 @@ def test_a_node_is_sent_what_it_lacks(tmp_path: Path) -> None:
         (image,) = archive.images
         config, digest = image.variants["amd64"].config, image.descriptor["digest"]
         sources = [(archive, image)]
-        assert push.parcel(sources, contents()).names == ("docker.io/library/app:1",)
+        assert push.plan_upload(sources, contents()).names == ("docker.io/library/app:1",)
         # Pulled from a registry it has another manifest and the same configuration.
-        pulled = nodes.Held(digest="sha256:other", size=1, config=config)
-        assert push.parcel(sources, contents(app=pulled)).names == ()
-        older = nodes.Held(digest="sha256:other", size=1, config="sha256:older")
-        assert push.parcel(sources, contents(app=older)).names == ("docker.io/library/app:1",)
+        pulled = nodes.NodeImage(digest="sha256:other", size=1, config=config)
+        assert push.plan_upload(sources, contents(app=pulled)).names == ()
+        older = nodes.NodeImage(digest="sha256:other", size=1, config="sha256:older")
+        assert push.plan_upload(sources, contents(app=older)).names == ("docker.io/library/app:1",)
 
         base = made.digest(made.layer("base"))
         has_base = nodes.Contents(
             architecture="amd64", pins=True, images={}, blobs=frozenset({base}), used=()
         )
-        sent = push.parcel(sources, has_base)
+        sent = push.plan_upload(sources, has_base)
         told: list[int] = []
         data = b"".join(push.stream(sent, told.append))
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
@@ -82,8 +82,8 @@ def test_an_image_for_other_machines_is_refused_by_name(tmp_path: Path) -> None:
     names = {"io.containerd.image.name": "quay.io/x/y:3"}
     with archives.opened(made.oci(tmp_path / "arm.tar", names, ("arm64",))) as archive:
         sources = [(archive, image) for image in archive.images]
-        assert list(push.unfit(sources, {"a1": "arm64"})) == []
-        assert list(push.unfit(sources, {"a1": "arm64", "w1": "amd64", "w2": "amd64"})) == [
+        assert list(push.architecture_problems(sources, {"a1": "arm64"})) == []
+        assert list(push.architecture_problems(sources, {"a1": "arm64", "w1": "amd64", "w2": "amd64"})) == [
             "quay.io/x/y:3 is for arm64, and w1, w2 are amd64"
         ]
 
@@ -102,7 +102,7 @@ def test_images_of_pods_are_those_of_all_their_containers_and_volumes() -> None:
 
 
 def test_each_architecture_gives_its_part() -> None:
-    one, two = nodes.Held(digest="sha256:aa", size=1), nodes.Held(digest="sha256:bb", size=1)
+    one, two = nodes.NodeImage(digest="sha256:aa", size=1), nodes.NodeImage(digest="sha256:bb", size=1)
     looked = {"w1": contents(app=one), "w2": contents(app=one), "a1": contents("arm64", app=one, db=two)}
     app, database, none = (f"docker.io/library/{name}:1" for name in ("app", "db", "none"))
     wanted, missing = save.choose((app, database, none), looked)
@@ -121,7 +121,7 @@ def test_what_was_saved_can_be_pushed(tmp_path: Path) -> None:
         digest = str(image.descriptor["digest"])
         writer = save.Writer(file)
         for architecture in ("amd64", "arm64"):
-            wanted = save.Wanted(name=image.name, digest=digest, architecture=architecture, machine="w1")
+            wanted = save.ImageSource(name=image.name, digest=digest, architecture=architecture, machine="w1")
             descriptor = writer.image(wanted, archive.chunks)
         writer.end([descriptor])
     with archives.opened(tmp_path / "out.tar") as again:
@@ -137,6 +137,6 @@ def test_a_damaged_layer_is_not_kept(tmp_path: Path) -> None:
             for chunk in archive.chunks(asked):
                 yield chunk.replace(b"top", b"pot") if asked != digest else chunk
 
-        wanted = save.Wanted(name="app:1", digest=digest, architecture="amd64", machine="w1")
+        wanted = save.ImageSource(name="app:1", digest=digest, architecture="amd64", machine="w1")
         with pytest.raises(errors.BundleError, match="arrived damaged"):
             save.Writer(file).image(wanted, fetch)

@@ -57,4 +57,4 @@ def test_what_gives_up_early_says_why(server: SshServer, tmp_path: Path) -> None
             lambda client, one: nodes.write(client, one, "echo 'no space left' >&2; exit 1", endless),
         )
     with pytest.raises(errors.MachineError, match=r"SSH authentication as .* failed"):
-        nodes.each([machine(server, ansible_password="wrong")], state, nodes.look)
+        nodes.each([machine(server, ansible_password="wrong")], state, nodes.read_contents)

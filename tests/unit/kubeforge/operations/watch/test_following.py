@@ -13,14 +13,14 @@ import pytest
 from kubeforge import errors
 from kubeforge.inventory import load, members, pool_sizes
 from kubeforge.operations.watch import checkout, observations, pools, unit
-from kubeforge.operations.watch.backoff import LONGEST, Patience, Told
+from kubeforge.operations.watch.backoff import LONGEST, Backoff, MessageDeduplicator
 from kubeforge.stages.pki import expiry
 from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import write
 
 
 def test_pauses_grow_until_it_works() -> None:
-    patience = Patience()
+    patience = Backoff()
     assert [patience.failed("up", 0) for _ in range(8)] == [30, 60, 120, 240, 480, 960, LONGEST, LONGEST]
     assert not patience.allows("up", LONGEST - 1)
     assert patience.allows("up", LONGEST) and patience.allows("other", 0)
@@ -29,7 +29,7 @@ def test_pauses_grow_until_it_works() -> None:
 
 
 def test_the_same_is_told_once_and_again_after_something_else() -> None:
-    told = Told()
+    told = MessageDeduplicator()
     assert [told.news("api", text) for text in ("away", "away", "", "away")] == [True, False, True, True]
 
 
@@ -49,8 +49,8 @@ def test_a_checkout_that_follows_a_branch_is_pulled(tmp_path: Path) -> None:
     git(origin, "add", ".")
     git(origin, "commit", "-m", "one")
     git(tmp_path, "clone", str(origin), str(here))
-    assert checkout.follows(here / "inventory.yml")
-    assert not checkout.follows(origin / "inventory.yml")
+    assert checkout.has_upstream(here / "inventory.yml")
+    assert not checkout.has_upstream(origin / "inventory.yml")
     (origin / "inventory.yml").write_text("two")
     git(origin, "commit", "-am", "two")
     checkout.pull(here / "inventory.yml")
@@ -65,7 +65,7 @@ def test_a_checkout_that_follows_a_branch_is_pulled(tmp_path: Path) -> None:
 
 def test_a_file_outside_a_checkout_is_only_read(tmp_path: Path) -> None:
     (tmp_path / "inventory.yml").touch()
-    assert not checkout.follows(tmp_path / "inventory.yml")
+    assert not checkout.has_upstream(tmp_path / "inventory.yml")
 
 
 def test_what_people_write_stays_text_in_the_unit(tmp_path: Path) -> None:
@@ -130,11 +130,11 @@ def test_a_machine_that_a_cloud_took_away_is_gone_and_one_that_is_ill_is_not(tmp
 def test_certificates_that_machines_did_not_renew_are_due_and_authorities_are_named() -> None:
     now, day = datetime.datetime(2026, 12, 20, tzinfo=datetime.UTC), datetime.timedelta(days=1)
     found = [
-        expiry.Ending(now + 29 * day, "a"),
-        expiry.Ending(now + 27 * day, "b"),
-        expiry.Ending(now + 1 * day, "kubelet", renewed=True),
-        expiry.Ending(now + 100 * day, "ca", authority=True),
-        expiry.Ending(now + 3000 * day, "other ca", authority=True),
+        expiry.Expiry(now + 29 * day, "a"),
+        expiry.Expiry(now + 27 * day, "b"),
+        expiry.Expiry(now + 1 * day, "kubelet", renewed=True),
+        expiry.Expiry(now + 100 * day, "ca", authority=True),
+        expiry.Expiry(now + 3000 * day, "other ca", authority=True),
     ]
     assert observations.overdue(found, now, 30 * day) == (["b"], ["ca expires on 2027-03-30"])
 

@@ -5,27 +5,28 @@ from __future__ import annotations
 import pytest
 
 from kubeforge.operations.watch import health
-from kubeforge.operations.watch.health import Seen, Verdict
+from kubeforge.operations.watch.health import ObservedMachine, Verdict
 
 
-def fleet(*broken: Seen, workers: int = 4, control_plane: int = 3) -> tuple[Seen, ...]:
+def fleet(*broken: ObservedMachine, workers: int = 4, control_plane: int = 3) -> tuple[ObservedMachine, ...]:
     every = {
-        f"cp{n}": Seen(name=f"cp{n}", control_plane=True, ready=True) for n in range(1, control_plane + 1)
+        f"cp{n}": ObservedMachine(name=f"cp{n}", control_plane=True, ready=True)
+        for n in range(1, control_plane + 1)
     }
-    every |= {f"w{n}": Seen(name=f"w{n}", ready=True) for n in range(1, workers + 1)}
+    every |= {f"w{n}": ObservedMachine(name=f"w{n}", ready=True) for n in range(1, workers + 1)}
     return tuple((every | {one.name: one for one in broken}).values())
 
 
-def judge(seen: tuple[Seen, ...], seconds: float = 300) -> Verdict:
-    return health.judge(seen, health.since(seen, {}, 0), seconds, 300)
+def judge(seen: tuple[ObservedMachine, ...], seconds: float = 300) -> Verdict:
+    return health.assess(seen, health.since(seen, {}, 0), seconds, 300)
 
 
-def silent(name: str) -> Seen:
-    return Seen(name=name, control_plane=name.startswith("cp"), runs=True, ready=False)
+def silent(name: str) -> ObservedMachine:
+    return ObservedMachine(name=name, control_plane=name.startswith("cp"), runs=True, ready=False)
 
 
 def test_a_machine_is_given_time_to_come_back() -> None:
-    seen = fleet(silent("w1"), Seen(name="w2", runs=False, ready=False))
+    seen = fleet(silent("w1"), ObservedMachine(name="w2", runs=False, ready=False))
     assert judge(seen, 299) == Verdict()
     assert judge(seen) == Verdict(stopped=("w2",), silent=("w1",))
 
@@ -42,7 +43,9 @@ def test_most_machines_silent_at_once_are_the_network() -> None:
 
 
 def test_machines_that_are_off_are_started_however_many() -> None:
-    seen = tuple(Seen(name=one.name, control_plane=one.control_plane, runs=False) for one in fleet())
+    seen = tuple(
+        ObservedMachine(name=one.name, control_plane=one.control_plane, runs=False) for one in fleet()
+    )
     assert len(judge(seen).stopped) == len(seen)
 
 
@@ -55,14 +58,20 @@ def test_machines_that_are_off_are_started_however_many() -> None:
     ],
 )
 def test_nothing_is_made_anew_that_had_the_clusters_data(lost: int, size: int, allowed: bool) -> None:
-    gone = (Seen(name=f"cp{n}", control_plane=True, exists=False, runs=False) for n in range(1, lost + 1))
+    gone = (
+        ObservedMachine(name=f"cp{n}", control_plane=True, exists=False, runs=False)
+        for n in range(1, lost + 1)
+    )
     verdict = judge(fleet(*gone, control_plane=size))
     assert bool(verdict.stopped) is allowed
     assert ("kubeforge restore" in verdict.problem) is not allowed
 
 
 def test_the_control_plane_is_replaced_one_machine_at_a_time() -> None:
-    assert health.replaceable(fleet(silent("cp1")), "cp1") == ""
-    assert "cp2" in health.replaceable(fleet(silent("cp1"), silent("cp2")), "cp1")
-    assert health.replaceable(fleet(silent("cp1"), control_plane=1), "cp1") == "it has the cluster's data"
-    assert health.replaceable(fleet(silent("cp1"), silent("w1")), "w1") == ""
+    assert health.replacement_blocker(fleet(silent("cp1")), "cp1") == ""
+    assert "cp2" in health.replacement_blocker(fleet(silent("cp1"), silent("cp2")), "cp1")
+    assert (
+        health.replacement_blocker(fleet(silent("cp1"), control_plane=1), "cp1")
+        == "it has the cluster's data"
+    )
+    assert health.replacement_blocker(fleet(silent("cp1"), silent("w1")), "w1") == ""

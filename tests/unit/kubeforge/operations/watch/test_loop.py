@@ -31,7 +31,7 @@ class World:
         self.failure: errors.KubeforgeError | None = None
         self.away = self.away_after = False
         """Whether the API is away, now and once an `up` has failed."""
-        self.broken: tuple[health.Seen, ...] = ()
+        self.broken: tuple[health.ObservedMachine, ...] = ()
         self.said: list[str] = []
         self.ups = 0
         monkeypatch.setattr(observations, "ready", self._ready)
@@ -167,8 +167,8 @@ def test_a_node_that_stays_after_all_takes_pods_once_the_api_answers(
 def test_a_silent_machine_of_ones_own_is_named_once(world: World) -> None:
     watch = world.watch()
     watch.turn()
-    fine = health.Seen(name="cp1", control_plane=True, ready=True)
-    world.broken = (fine, health.Seen(name="w1", ready=False))
+    fine = health.ObservedMachine(name="cp1", control_plane=True, ready=True)
+    world.broken = (fine, health.ObservedMachine(name="w1", ready=False))
     for _ in range(3):
         watch.turn()
         world.now += 300
@@ -198,8 +198,8 @@ def test_a_machine_that_answers_is_set_up_again_and_then_not_once_more(
     monkeypatch.setattr(observations, "answers", lambda *_: True)
     watch = world.watch()
     watch.turn()
-    fine = health.Seen(name="cp1", control_plane=True, ready=True)
-    world.broken = (fine, health.Seen(name="w1", ready=False))
+    fine = health.ObservedMachine(name="cp1", control_plane=True, ready=True)
+    world.broken = (fine, health.ObservedMachine(name="w1", ready=False))
     for _ in range(4):
         watch.turn()
         world.now += 300
@@ -222,6 +222,6 @@ def test_a_node_that_waits_for_the_users_own_network_is_left_alone(
     settings = schema.ClusterSettings(network=schema.NetworkSettings(plugin=plugin))
     ready = {"type": "Ready", "status": "False", "message": message}
     assert (
-        observations.works(settings, {"metadata": {"name": "w1"}, "status": {"conditions": [ready]}})
+        observations.is_healthy(settings, {"metadata": {"name": "w1"}, "status": {"conditions": [ready]}})
         is expected
     )

@@ -139,9 +139,9 @@ def test_sources_of_credentials_are_found_or_told(tmp_path: Path, monkeypatch: p
         (gcp, "GOOGLE_OAUTH_ACCESS_TOKEN", "no credentials for Google Cloud"),
     ):
         recipe.check_credentials({**home, variable: "x"})
-        with pytest.raises(credentials.Missing, match=words):
+        with pytest.raises(credentials.MissingCredentials, match=words):
             recipe.check_credentials(home)
-    with pytest.raises(credentials.Missing, match="names /nowhere, which does not exist"):
+    with pytest.raises(credentials.MissingCredentials, match="names /nowhere, which does not exist"):
         gcp.check_credentials({**home, "GOOGLE_APPLICATION_CREDENTIALS": "/nowhere"})
     (tmp_path / ".aws").mkdir()
     (tmp_path / ".aws" / "config").write_text("[profile work]\nregion = eu-central-1\n")

@@ -48,8 +48,10 @@ def test_a_change_is_told_with_what_it_costs_now() -> None:
 
 
 def test_what_stays_behind_has_a_price() -> None:
-    assert prices.left("aws", 100) == "about 8.00 US dollars a month"
-    assert prices.left("aws") == "about 0.08 US dollars a month for each GiB, 16 for each load balancer"
+    assert prices.leftover_cost("aws", 100) == "about 8.00 US dollars a month"
+    assert (
+        prices.leftover_cost("aws") == "about 0.08 US dollars a month for each GiB, 16 for each load balancer"
+    )
 
 
 @pytest.mark.parametrize("provider", providers.CLOUDS.values(), ids=providers.CLOUDS)

@@ -110,5 +110,5 @@ def _fail(*_: Any, **__: Any) -> None:
 
 def test_what_stays_is_forgotten_instead_of_deleted() -> None:
     group, machine = {"type": "a:Group", "urn": "g"}, {"type": "a:Machine", "urn": "m"}
-    found = interrupted_runs.leaving_behind({"resources": [group, machine]}, "a:Group")
+    found = interrupted_runs.retain_on_delete({"resources": [group, machine]}, "a:Group")
     assert found["resources"] == [{**group, "retainOnDelete": True}, machine]

@@ -47,10 +47,12 @@ def test_what_was_being_made_becomes_a_resource_where_it_was_found() -> None:
         ("aws:ec2/vpc:Vpc", "prod"),
         ("aws:ec2/eip:Eip", "a"),
     ]
-    settled = interrupted_runs.settled(state, {VPC: "vpc-1"})
+    settled = interrupted_runs.resolve_pending(state, {VPC: "vpc-1"})
     assert settled["resources"] == [resource("p$q::r"), resource(VPC, id="vpc-1")]
     assert settled["pending_operations"] == [other]
-    again = interrupted_runs.settled({**state, "resources": [resource(VPC, id="vpc-0")]}, {VPC: "vpc-1"})
+    again = interrupted_runs.resolve_pending(
+        {**state, "resources": [resource(VPC, id="vpc-0")]}, {VPC: "vpc-1"}
+    )
     assert again["resources"] == [resource(VPC, id="vpc-0", delete=True), resource(VPC, id="vpc-1")]
 
 
@@ -168,6 +170,6 @@ def test_an_engine_that_still_ends_its_work_is_waited_for(
         assert process.stdout is not None and process.stdout.readline() == b"ready\n"
         monkeypatch.setattr(automation, "ENDING", 0.0)
         with pytest.raises(interface.ProvisionError, match=f"process {process.pid}, is still using"):
-            automation._wait_for_end(process.pid)
+            automation._wait_for_exit(process.pid)
         process.communicate(b"\n")
-        automation._wait_for_end(process.pid)
+        automation._wait_for_exit(process.pid)

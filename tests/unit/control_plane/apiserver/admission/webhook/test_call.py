@@ -37,7 +37,13 @@ async def test_a_dry_run_is_refused_where_it_would_have_effects(
     attributes = attributes_of("CREATE", "pods", {"metadata": {}}, dry_run=True)
     webhook = compiled(sideEffects=side_effects, admissionReviewVersions=["v1"])
     with pytest.raises(StatusError) as raised:
-        await call.ask(clients, call.Invocation(webhook, 0, matching.own(attributes)), attributes, None, None)
+        await call.call_webhook(
+            clients,
+            call.Invocation(webhook, 0, matching.requested_resource(attributes)),
+            attributes,
+            None,
+            None,
+        )
     assert raised.value.code == 400
     assert raised.value.message == 'admission webhook "old.example.com" does not support dry run'
 
@@ -46,7 +52,13 @@ async def test_a_webhook_of_unknown_review_versions_cannot_be_asked(clients: cli
     attributes = attributes_of("CREATE", "pods", {"metadata": {}})
     webhook = compiled(sideEffects="None", admissionReviewVersions=["v7"])
     with pytest.raises(call.CallingFailed, match="could not create admission objects"):
-        await call.ask(clients, call.Invocation(webhook, 0, matching.own(attributes)), attributes, None, None)
+        await call.call_webhook(
+            clients,
+            call.Invocation(webhook, 0, matching.requested_resource(attributes)),
+            attributes,
+            None,
+            None,
+        )
 
 
 def test_what_cannot_be_in_a_stored_webhook_is_kept_as_its_problem() -> None:

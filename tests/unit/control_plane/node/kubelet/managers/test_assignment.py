@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE, SINGLE
 
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import assignment
 from control_plane.node.kubelet.managers.topology import Topology
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE, SINGLE
 
 _BOTH = [
     pytest.param(SINGLE, "0-7", 0, "", id="nothing"),

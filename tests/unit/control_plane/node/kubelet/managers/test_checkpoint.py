@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, SINGLE, container, pod
-from tests.unit.control_plane.node.kubelet.managers.test_cpus import give, manager
 
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import checkpoint, memory
 from control_plane.node.kubelet.managers.errors import StateMismatch
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, SINGLE, container, pod
+from tests.unit.control_plane.node.kubelet.managers.test_cpus import give, manager
 
 
 @pytest.mark.parametrize(

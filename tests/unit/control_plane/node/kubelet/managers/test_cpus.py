@@ -6,13 +6,13 @@ from fractions import Fraction
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, SINGLE, container, pod
 
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.managers import cpus
 from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
 from control_plane.node.kubelet.managers.hints import Hint
 from control_plane.node.kubelet.managers.topology import Topology
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, SINGLE, container, pod
 
 
 def manager(machine: Topology = SINGLE, *options: str, reserved: str = "") -> cpus.CpuManager:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE
 
 from control_plane.node.kubelet.managers.hints import ANYWHERE, Hint, Hints, Merger, Policy
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE
 
 
 def hints(*found: tuple[int | None, bool]) -> Hints:

@@ -6,12 +6,12 @@ import copy
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, container, pod
 
 from control_plane.node.kubelet.managers import memory
 from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
 from control_plane.node.kubelet.managers.hints import UNASKED, Hint
 from control_plane.node.kubelet.managers.topology import Node, Topology
+from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, container, pod
 
 RESERVED = {0: {"memory": GIB}}
 """Of two nodes with 4 GiB each."""

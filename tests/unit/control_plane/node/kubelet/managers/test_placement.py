@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.node.kubelet.managers.machines import container, pod
-from tests.unit.control_plane.node.kubelet.managers.test_topology import write
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
@@ -20,6 +18,8 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.managers.placement import ManagedPlacement
+from tests.unit.control_plane.node.kubelet.managers.machines import container, pod
+from tests.unit.control_plane.node.kubelet.managers.test_topology import write
 
 RESERVED = {"cpu": "500m", "memory": "1Mi"}
 HEAD = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}

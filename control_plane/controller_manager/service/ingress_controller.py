@@ -39,7 +39,7 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
-from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateRights
+from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateAccess
 from control_plane.node.gateway import ingress
 from control_plane.node.gateway.nginx import htpasswd
 
@@ -58,7 +58,7 @@ _TOLD = 16
 NOT_HELM = "type!=helm.sh/release.v1"
 
 
-def certificates_alone(secret: Object) -> Object:
+def slim_secret(secret: Object) -> Object:
     """Keeps only certificates and password hashes, because other values can be large."""
     data = secret.get("data") or {}
     kept = {
@@ -90,7 +90,7 @@ def service(families: v1.ServiceSpec) -> v1.Service:
     }
 
 
-class GatewayController:
+class IngressController:
     """Reconciles the objects, permissions and statuses that Ingresses need.
 
     A work queue key is ``OFFER`` for the shared objects, ``FAULTS`` for Events, a namespace for its RBAC
@@ -109,13 +109,13 @@ class GatewayController:
         self._told: frozenset[tuple[str, str, str]] = frozenset()
         informers = context.informers
         self._roles = informers.informer(ROLES)
-        self._rights = CertificateRights(context.client, self._roles, ROLE)
+        self._rights = CertificateAccess(context.client, self._roles, ROLE)
         self._classes = informers.informer(INGRESS_CLASSES)
         self._services: Informer[v1.Service] = informers.informer(SERVICES)
         self._slices: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
         self._ingresses = informers.informer(INGRESSES)
         self._nodes: Informer[v1.Node] = informers.informer(NODES)
-        self._secrets = informers.informer(SECRETS, transform=certificates_alone, field_selector=NOT_HELM)
+        self._secrets = informers.informer(SECRETS, transform=slim_secret, field_selector=NOT_HELM)
         self._ingresses.on_change(self._on_ingress)
         self._classes.on_change(self._on_all)
         self._nodes.add_handler(on_add=self._on_all, on_update=self._on_node, on_delete=self._on_all)
@@ -145,7 +145,7 @@ class GatewayController:
             self._on_ingress(item)
 
     def _on_node(self, old: v1.Node, new: v1.Node) -> None:
-        if gateway_nodes.entrances([old]) != gateway_nodes.entrances([new]):
+        if gateway_nodes.select_nodes([old]) != gateway_nodes.select_nodes([new]):
             self._on_all(new)
 
     def _on_service(self, item: v1.Service) -> None:
@@ -190,7 +190,7 @@ class GatewayController:
             self._classes.learn(await self._client.create(INGRESS_CLASSES, made))
         balanced = self._mode == "load-balancer"
         present = self._services.lister.get(SERVICE, NAMESPACE)
-        nodes = gateway_nodes.entrances(self._nodes.lister.list())
+        nodes = gateway_nodes.select_nodes(self._nodes.lister.list())
         families = gateway_nodes.families(nodes)
         if balanced and present is None:
             self._services.learn(await self._client.create(SERVICES, service(families)))
@@ -214,7 +214,7 @@ class GatewayController:
                 await self._delete(ENDPOINT_SLICES, key_of(old))
 
     def _ours(self, namespace: str = "") -> list[Object]:
-        return ingress.ours(self._ingresses.lister.list(namespace), self._classes.lister.list())
+        return ingress.managed_ingresses(self._ingresses.lister.list(namespace), self._classes.lister.list())
 
     async def _allow(self, namespace: str) -> None:
         """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""
@@ -223,7 +223,7 @@ class GatewayController:
 
     async def _tell_addresses(self, key: ObjectKey) -> None:
         item = self._ingresses.lister.by_key(key)
-        if item is None or not ingress.ours([item], self._classes.lister.list()):
+        if item is None or not ingress.managed_ingresses([item], self._classes.lister.list()):
             return
         balancer = {"ingress": self._addresses()}
         status = item.get("status") or {}
@@ -233,7 +233,7 @@ class GatewayController:
 
     def _addresses(self) -> Sequence[Mapping[str, Any]]:
         if self._mode == "nodes":
-            return gateway_nodes.addresses(gateway_nodes.entrances(self._nodes.lister.list()))[:_TOLD]
+            return gateway_nodes.addresses(gateway_nodes.select_nodes(self._nodes.lister.list()))[:_TOLD]
         status = (self._services.lister.get(SERVICE, NAMESPACE) or {}).get("status") or {}
         return [
             {name: one[name] for name in ("ip", "hostname") if one.get(name)}

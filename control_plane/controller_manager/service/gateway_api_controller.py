@@ -38,10 +38,10 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.service import gateway, gateway_nodes, gateway_objects
-from control_plane.controller_manager.service.certificate_rbac import CertificateRights
+from control_plane.controller_manager.service import gateway_nodes, gateway_objects, ingress_controller
+from control_plane.controller_manager.service.certificate_rbac import CertificateAccess
 from control_plane.node.gateway import gateway_api, kinds
-from control_plane.node.gateway.certificate_watches import Named
+from control_plane.node.gateway.certificate_watches import ObjectWatches
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ _SOON, _LATER = 0.2, 5.0
 class GatewayApiController:
     """Reconciles GatewayClasses, Gateways, routes and policies.
 
-    Without ``--gateway``, it deletes the GatewayClass, and ``gateway.GatewayController`` removes the rest.
+    Without ``--gateway``, it deletes the GatewayClass, and ``gateway.IngressController`` removes the rest.
     """
 
     def __init__(self, context: ControllerContext) -> None:
@@ -76,11 +76,11 @@ class GatewayApiController:
         self._nodes: Informer[v1.Node] = informers.informer(NODES)
         self._namespaces = informers.informer(NAMESPACES)
         self._roles = informers.informer(ROLES)
-        self._rights = CertificateRights(context.client, self._roles, ROLE)
+        self._rights = CertificateAccess(context.client, self._roles, ROLE)
         self._secrets = informers.informer(
-            SECRETS, transform=gateway.certificates_alone, field_selector=gateway.NOT_HELM
+            SECRETS, transform=ingress_controller.slim_secret, field_selector=ingress_controller.NOT_HELM
         )
-        self._config_maps = Named(context.client, CONFIG_MAPS, context.clock, self._trigger)
+        self._config_maps = ObjectWatches(context.client, CONFIG_MAPS, context.clock, self._trigger)
         self._named: set[ObjectKey] = set()
         self._services.on_change(self._trigger)
         self._secrets.on_change(self._on_secret)
@@ -95,7 +95,7 @@ class GatewayApiController:
             self._trigger(item)
 
     def _on_node(self, old: v1.Node, new: v1.Node) -> None:
-        if gateway_nodes.entrances([old]) != gateway_nodes.entrances([new]):
+        if gateway_nodes.select_nodes([old]) != gateway_nodes.select_nodes([new]):
             self._trigger(new)
 
     def _on_namespace(self, old: Object, new: Object) -> None:
@@ -153,7 +153,7 @@ class GatewayApiController:
                 port_of=gateway_api.ports_of(services) if is_balanced else None,
             )
         )
-        nodes = gateway_nodes.entrances(self._nodes.lister.list())
+        nodes = gateway_nodes.select_nodes(self._nodes.lister.list())
         for verdict in found.gateways:
             with self._alone("/".join(key_of(verdict.gateway))):
                 await self._see_to(verdict, nodes, is_balanced=is_balanced)
@@ -179,7 +179,11 @@ class GatewayApiController:
                 self._again = self._again or _LATER
 
     async def _see_to(
-        self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance], *, is_balanced: bool
+        self,
+        verdict: gateway_api.GatewayVerdict,
+        nodes: list[gateway_nodes.GatewayNode],
+        *,
+        is_balanced: bool,
     ) -> None:
         if is_balanced and not is_deleting(verdict.gateway):
             balancer = await self._lead(verdict, nodes)
@@ -240,7 +244,7 @@ class GatewayApiController:
                         await self._tell(resource, route, status)
 
     async def _lead(
-        self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.Entrance]
+        self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.GatewayNode]
     ) -> list[v1.LoadBalancerIngress]:
         """Reconciles the Gateway's Service and EndpointSlices, and returns its addresses."""
         key = gateway_api.service_of(key_of(verdict.gateway))
@@ -259,7 +263,7 @@ class GatewayApiController:
             created: v1.Service = await self._client.create(SERVICES, wanted)
             present = created
             self._services.learn(present)
-        elif not gateway_objects.is_as_wanted(present, wanted):
+        elif not gateway_objects.is_up_to_date(present, wanted):
             updated: v1.Service = await self._client.update(
                 SERVICES, gateway_objects.corrected(present, wanted)
             )

@@ -110,7 +110,7 @@ def retention(owner: Object) -> tuple[bool, bool]:
     return policy.get("whenDeleted") == "Delete", policy.get("whenScaled") == "Delete"
 
 
-def names_it(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: GroupVersionKind) -> bool:
+def refers_by_name(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: GroupVersionKind) -> bool:
     """Returns whether a reference matches an object's kind and name, regardless of its UID."""
     return (
         reference.get("apiVersion") == kind.api_version
@@ -126,7 +126,7 @@ def is_stale(owner: Object, claim: Object, pod_name: str) -> bool:
     """
     _, when_scaled = retention(owner)
     return when_scaled and any(
-        names_it(reference, {"metadata": {"name": pod_name}}, _POD_KIND)
+        refers_by_name(reference, {"metadata": {"name": pod_name}}, _POD_KIND)
         for reference in owner_references(claim)
     )
 
@@ -143,8 +143,8 @@ def has_other_controller(owner: Object, claim: Object, pod: v1.Pod) -> bool:
         reference.get("uid") not in ours
         and (
             bool(reference.get("controller"))
-            or names_it(reference, owner, KIND)
-            or names_it(reference, pod, _POD_KIND)
+            or refers_by_name(reference, owner, KIND)
+            or refers_by_name(reference, pod, _POD_KIND)
         )
         for reference in owner_references(claim)
     )
@@ -158,13 +158,13 @@ def claim_owners(owner: Object, claim: Object, pod: v1.Pod, *, condemned: bool) 
     present = owner_references(claim)
     both = ((owner, KIND), (pod, _POD_KIND))
     if any(
-        reference.get("uid") != uid_of(item) and names_it(reference, item, kind)
+        reference.get("uid") != uid_of(item) and refers_by_name(reference, item, kind)
         for reference in present
         for item, kind in both
     ):
         # The PVC will be deleted with an earlier StatefulSet or pod of the same name.
         return present
-    kept = [item for item in present if not any(names_it(item, *ours) for ours in both)]
+    kept = [item for item in present if not any(refers_by_name(item, *ours) for ours in both)]
     if has_other_controller(owner, claim, pod):
         return kept
     when_deleted, when_scaled = retention(owner)

@@ -39,7 +39,7 @@ def _pod_claim(claim: Object, names: set[str], path: str, found: Found) -> None:
     else:
         common.label(name, f"{path}.name", found)
         names.add(name)
-    shown = internal_types.shown("core.PodResourceClaim", claim)
+    shown = internal_types.to_internal("core.PodResourceClaim", claim)
     if direct is not None and template is not None:
         text = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
         found.append(errors.field_invalid(path, shown, text))

@@ -249,7 +249,7 @@ def plan_rolling_update(
 
     if surge == 0:
         return _replace_in_place(states.values(), unavailable, serves), []
-    return _replace_beside(states, set(wanted), surge, serves)
+    return _replace_with_surge(states, set(wanted), surge, serves)
 
 
 def _replace_in_place(
@@ -273,7 +273,7 @@ def _replace_in_place(
     return delete + candidates[: max(0, limit - spent)]
 
 
-def _replace_beside(
+def _replace_with_surge(
     states: Mapping[str, _NodeState], wanted: Set[str], limit: int, serves: Callable[[v1.Pod], bool]
 ) -> tuple[list[v1.Pod], list[str]]:
     """Returns the old pods whose replacement is available, and the nodes to surge on.
