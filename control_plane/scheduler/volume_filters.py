@@ -12,19 +12,21 @@ from typing import Protocol
 
 import numpy as np
 
-from control_plane.api import pvc_matching, v1
+from control_plane.api import pvc_matching
 from control_plane.api.meta import Object, labels_of
 from control_plane.scheduler import node_matching
 from control_plane.scheduler.node_table import Mask, NodeTable, Reasons, by_claim
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.volumes import Volumes, is_bound, plan_on, reachable
 
-_ZONE_LABELS = (
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-)
+_ZONE, _REGION = "topology.kubernetes.io/zone", "topology.kubernetes.io/region"
+#: Maps each topology label to its GA equivalent.
+_ZONE_LABELS = {
+    _ZONE: _ZONE,
+    _REGION: _REGION,
+    "failure-domain.beta.kubernetes.io/zone": _ZONE,
+    "failure-domain.beta.kubernetes.io/region": _REGION,
+}
 
 
 class VolumeView(Protocol):
@@ -159,19 +161,30 @@ def volume_binding(view: VolumeView, info: PodInfo) -> Reasons:
 
 
 def volume_zone(view: VolumeView, info: PodInfo) -> Reasons:
-    """Restricts a pod to the zones and regions in the labels of its PVs."""
+    """Restricts a pod to the zones and regions in the labels of its PVs.
+
+    A node without any topology label passes, because single-zone clusters often have none. A node without
+    a PV's beta label is matched by its GA label.
+    """
     if not info.claims:
         return {}
-    away: Mask = np.zeros(len(view.table.alive), dtype=np.bool_)
+    table = view.table
+    conflict: Mask = np.zeros(len(table.alive), dtype=np.bool_)
     for claim in view.volumes.claims_of(info):
         volume = view.volumes.volume(str(claim["spec"].get("volumeName") or ""))
         labels = labels_of(volume or {})
-        for key in _ZONE_LABELS:
-            if key in labels:
-                expression: v1.NodeSelectorRequirement = {
-                    "key": key,
-                    "operator": "In",
-                    "values": labels[key].split("__"),
-                }
-                away |= ~node_matching.expression_mask(expression, view.table)
-    return {"node(s) had no available volume zone": away}
+        for key, ga_key in _ZONE_LABELS.items():
+            zones = labels.get(key, "").split("__")
+            if all(zones):  # As upstream, a label with an empty entry is ignored.
+                conflict |= ~np.where(
+                    table.column(key).codes >= 0,
+                    _label_in(table, key, zones),
+                    _label_in(table, ga_key, zones),
+                )
+    if conflict.any():
+        conflict &= np.any([table.column(key).codes >= 0 for key in _ZONE_LABELS], axis=0)
+    return {"node(s) had no available volume zone": conflict}
+
+
+def _label_in(table: NodeTable, key: str, values: list[str]) -> Mask:
+    return node_matching.expression_mask({"key": key, "operator": "In", "values": values}, table)

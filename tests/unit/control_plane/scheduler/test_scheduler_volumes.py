@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from control_plane.scheduler import scores
 from control_plane.scheduler.filters import FilterResult, View, run_filters
 from control_plane.scheduler.node_table import NodeTable
@@ -13,6 +15,8 @@ from control_plane.scheduler.volumes import Volumes, plan_on
 
 Object = dict[str, Any]
 ZONE = "topology.kubernetes.io/zone"
+BETA_ZONE = "failure-domain.beta.kubernetes.io/zone"
+REGION = "topology.kubernetes.io/region"
 CLASS: Object = {
     "metadata": {"name": "sc"},
     "provisioner": "d.io",
@@ -123,6 +127,25 @@ def test_bound_volumes_keep_pods_where_they_can_be_reached() -> None:
     lost = cluster([claim("x", "1Gi", "gone")], [])
     result = run_filters(lost, pod("x"), FILTERS)
     assert result.reasons == {"node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)": 3}
+
+
+@pytest.mark.parametrize(
+    ("volume_labels", "node_labels", "fits"),
+    [
+        pytest.param({ZONE: "a"}, {}, True, id="node-without-topology"),
+        pytest.param({ZONE: "a"}, {REGION: "r"}, False, id="node-with-only-a-region"),
+        pytest.param({BETA_ZONE: "a"}, {ZONE: "a"}, True, id="beta-matches-ga"),
+        pytest.param({BETA_ZONE: "a"}, {ZONE: "b"}, False, id="beta-differs-from-ga"),
+        pytest.param({BETA_ZONE: "a"}, {BETA_ZONE: "b", ZONE: "a"}, False, id="beta-takes-precedence"),
+        pytest.param({ZONE: "a"}, {BETA_ZONE: "a"}, False, id="ga-does-not-match-beta"),
+        pytest.param({ZONE: "a____b"}, {ZONE: "c"}, True, id="malformed-label-is-ignored"),
+    ],
+)
+def test_zone_labels_match_as_upstream(volume_labels: Object, node_labels: Object, fits: bool) -> None:
+    view = cluster([claim("x", "1Gi", "v")], [volume("v", "1Gi", "", **volume_labels)])
+    status = {"allocatable": {"cpu": "1", "memory": "1Gi", "pods": "9"}}
+    view.table.set_node({"metadata": {"name": "n", "labels": node_labels}, "status": status})
+    assert ("n" in fitting(view, run_filters(view, pod("x"), FILTERS))) == fits
 
 
 def test_an_iscsi_disk_is_written_from_one_pod_alone() -> None:
