@@ -207,6 +207,10 @@ def _no_effect_warnings(config: KubeSchedulerConfiguration) -> Iterator[str]:
                 )
 
 
+def _gangs_enabled(values: Values) -> bool:
+    return feature_gates.is_on(values.mapping("feature-gates"), "GenericWorkload")
+
+
 def render_config(values: Values) -> str:
     """Validates the configuration and returns it as YAML for ``--write-config-to``.
 
@@ -215,7 +219,7 @@ def render_config(values: Values) -> str:
     custom_plugins.add_import_path(values.string("plugins"))
     config = configuration(values)
     for profile in config.profiles:
-        profile_settings(profile)
+        profile_settings(profile, gangs=_gangs_enabled(values))
     body = msgspec.to_builtins(config)
     return yaml.safe_dump({"apiVersion": API_VERSION, "kind": "KubeSchedulerConfiguration", **body})
 
@@ -275,7 +279,7 @@ def settings_of(values: Values) -> Settings:
     ]
     if not config.client_connection.kubeconfig:
         raise UsageError("no kubeconfig: set clientConnection.kubeconfig or --kubeconfig")
-    gangs = feature_gates.is_on(values.mapping("feature-gates"), "GenericWorkload")
+    gangs = _gangs_enabled(values)
     return Settings(
         kubeconfig=config.client_connection.kubeconfig,
         profiles={

@@ -76,6 +76,16 @@ def test_plug_ins_of_other_releases_and_features_may_be_switched_off(tmp_path: P
         load(tmp_path, gangs)
 
 
+def test_write_config_to_honors_the_generic_workload_gate(tmp_path: Path) -> None:
+    path = tmp_path / "config.yaml"
+    values = FLAG_SET.parse([f"--config={path}", "--feature-gates=GenericWorkload=true"])
+    path.write_text(HEAD + "profiles: [{plugins: {multiPoint: {enabled: [{name: GangScheduling}]}}}]")
+    assert "GangScheduling" in render_config(values)
+    path.write_text(HEAD + "profiles: [{plugins: {multiPoint: {disabled: [{name: GangScheduling}]}}}]")
+    with pytest.raises(UsageError, match="GangScheduling is always enabled"):
+        render_config(values)
+
+
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
