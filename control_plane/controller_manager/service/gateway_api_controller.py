@@ -38,6 +38,7 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
+from control_plane.controller_manager.pods import OWNER_INDEX, index_by_controller
 from control_plane.controller_manager.service import gateway_nodes, gateway_objects, ingress_controller
 from control_plane.controller_manager.service.certificate_rbac import CertificateAccess
 from control_plane.node.gateway import gateway_api, kinds
@@ -54,7 +55,7 @@ _SOON, _LATER = 0.2, 5.0
 class GatewayApiController:
     """Reconciles GatewayClasses, Gateways, routes and policies.
 
-    Without ``--gateway``, it deletes the GatewayClass, and ``gateway.IngressController`` removes the rest.
+    Without ``--gateway``, it deletes the GatewayClass, and ``IngressController`` removes the rest.
     """
 
     def __init__(self, context: ControllerContext) -> None:
@@ -73,6 +74,7 @@ class GatewayApiController:
         self._kinds = kinds.Kinds(context.client, informers, context.clock, self._trigger)
         self._services: Informer[v1.Service] = informers.informer(SERVICES)
         self._slices: Informer[v1.EndpointSlice] = informers.informer(ENDPOINT_SLICES)
+        self._slices.add_index(OWNER_INDEX, index_by_controller)
         self._nodes: Informer[v1.Node] = informers.informer(NODES)
         self._namespaces = informers.informer(NAMESPACES)
         self._roles = informers.informer(ROLES)
@@ -270,8 +272,13 @@ class GatewayApiController:
             present = updated
             self._services.learn(present)
         ports = {one["name"]: one["nodePort"] for one in present["spec"]["ports"]}
-        for name, item in gateway_nodes.slices(nodes, key, ports).items():
+        slices = gateway_nodes.slices(nodes, key, ports)
+        for name, item in slices.items():
             await self._put_slice(key.namespace, name, item, present)
+        for old in self._slices.lister.by_index(OWNER_INDEX, uid_of(present)):
+            if gateway_nodes.is_slice_of(old, key) and name_of(old) not in slices:
+                with self._alone("/".join(key_of(old))):
+                    await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace)
         return list(((present.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
     async def _put_slice(

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from control_plane.api import v1
-from control_plane.api.meta import ObjectKey, is_condition_true, labels_of, name_of
+from control_plane.api.meta import ObjectKey, is_condition_true, labels_of, name_of, namespace_of
 from control_plane.api.node_addresses import internal_ips, of_family
 from control_plane.controller_manager.service.certificate_rbac import LABELS
 
@@ -53,6 +53,12 @@ def families(entrances: Iterable[GatewayNode]) -> v1.ServiceSpec:
 def has_families(service: v1.Service, wanted: v1.ServiceSpec) -> bool:
     """Returns False for a single-stack Service in a cluster that has become dual-stack."""
     return not wanted.get("ipFamilyPolicy") or service["spec"].get("ipFamilyPolicy") != "SingleStack"
+
+
+def is_slice_of(item: v1.EndpointSlice, service: ObjectKey) -> bool:
+    """Returns whether ``slices`` built this EndpointSlice for the Service."""
+    labels = {**LABELS, "kubernetes.io/service-name": service.name}
+    return namespace_of(item) == service.namespace and labels.items() <= labels_of(item).items()
 
 
 def slices(

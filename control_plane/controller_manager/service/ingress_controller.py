@@ -210,7 +210,7 @@ class IngressController:
                 changed: v1.EndpointSlice = {**old, "endpoints": item["endpoints"]}
                 self._slices.learn(await self._client.update(ENDPOINT_SLICES, changed))
         for old in self._slices.lister.list(NAMESPACE):
-            if _is_ours(old) and name_of(old) not in wanted:
+            if gateway_nodes.is_slice_of(old, _SHARED) and name_of(old) not in wanted:
                 await self._delete(ENDPOINT_SLICES, key_of(old))
 
     def _ours(self, namespace: str = "") -> list[Object]:

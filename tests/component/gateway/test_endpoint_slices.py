@@ -1,0 +1,38 @@
+"""The EndpointSlices that send load balancer traffic to the gateway nodes."""
+
+from __future__ import annotations
+
+from tests.component.gateway.test_gateways import gateway
+from tests.component.gateway.ways_in import GATEWAY_API, NODE_ADDRESS, NODE_IPV6, WaysIn
+from tests.waiting import eventually
+
+SLICES = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name!=kubernetes"
+
+
+def test_each_controller_deletes_only_its_own_surplus_slices(ways: WaysIn) -> None:
+    def set_node_addresses(*ips: str) -> None:
+        status = {"addresses": [{"type": "InternalIP", "address": ip} for ip in ips]}
+        assert ways.admin.merge_patch("/api/v1/nodes/node-1/status", {"status": status}).status == 200
+
+    def uids() -> dict[str, str]:
+        items = ways.admin.get(SLICES).json["items"]
+        return {item["metadata"]["name"]: item["metadata"]["uid"] for item in items}
+
+    ways.manager.stop()
+    set_node_addresses(NODE_ADDRESS, NODE_IPV6)
+    ways.manager.start("--gateway=load-balancer", "--node-monitor-grace-period=24h")
+    eventually(lambda: len(uids()) == 2, "the slices for Ingresses")
+    # The slices for Ingresses are also in kube-system.
+    for name, namespace in (("web", "default"), ("system", "kube-system")):
+        body = gateway(name, {"name": "http", "port": 8000, "protocol": "HTTP"})
+        body["apiVersion"] = GATEWAY_API.removeprefix("/apis/")
+        assert ways.admin.post(f"{GATEWAY_API}/namespaces/{namespace}/gateways", body).status == 201
+    eventually(lambda: len(uids()) == 6, "a slice for each Service and IP family")
+    ipv4 = {name: uid for name, uid in uids().items() if "ipv6" not in name}
+
+    set_node_addresses(NODE_ADDRESS)
+    eventually(lambda: not any("ipv6" in name for name in uids()), "the deletion of the IPv6 slices")
+    assert uids() == ipv4
+
+    assert ways.admin.request("DELETE", "/api/v1/nodes/node-1").status == 200
+    eventually(lambda: not uids(), "the deletion of the last node's slices")
