@@ -9,7 +9,6 @@ Source: kubernetes/kubernetes pkg/registry/core/componentstatus, pkg/registry/co
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 
@@ -21,6 +20,7 @@ from control_plane.apiserver.registry.interface import ListOptions, ListResult, 
 from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Page, Store
+from control_plane.lib.http.client import Pool
 
 KIND = GroupVersionKind("", "v1", "ComponentStatus")
 DEPRECATED = "v1 ComponentStatus is deprecated in v1.19+"
@@ -45,29 +45,24 @@ def _insecure() -> ssl.SSLContext:
 async def probe(port: int) -> tuple[bool, str]:
     """Requests ``/healthz`` from a local component."""
     where = f"127.0.0.1:{port}"
-    request = f"GET /healthz HTTP/1.0\r\nHost: {where}\r\nUser-Agent: kube-probe/kubeforge\r\n\r\n"
+    pool = Pool("127.0.0.1", port, _insecure())
     try:
-        async with asyncio.timeout(_TIMEOUT):
-            reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=_insecure())
-            try:
-                writer.write(request.encode())
-                answer = await reader.read(_LONGEST_ANSWER)
-                while more := await reader.read(_LONGEST_ANSWER - len(answer)):
-                    answer += more
-            finally:
-                writer.close()
-                with contextlib.suppress(OSError):
-                    await writer.wait_closed()
+        async with (
+            asyncio.timeout(_TIMEOUT),
+            pool.exchange("GET", "/healthz", [("User-Agent", "kube-probe/kubeforge")]) as response,
+        ):
+            body = await response.read_all(_LONGEST_ANSWER)
+            if response.broken:
+                return False, f'Get "https://{where}/healthz": unexpected EOF'
     except ConnectionRefusedError:
         return False, f'Get "https://{where}/healthz": dial tcp {where}: connect: connection refused'
     except (OSError, TimeoutError) as error:
         return False, f'Get "https://{where}/healthz": {str(error) or type(error).__name__}'
-    head, _, body = answer.partition(b"\r\n\r\n")
-    status = head.split(b" ", 2)[1:2]
-    text = body.decode("utf-8", "replace")
-    if status and status[0].isdigit() and 200 <= int(status[0]) < 400:
-        return True, text
-    return False, f"HTTP probe failed with statuscode: {b''.join(status).decode('latin-1')}"
+    finally:
+        pool.close()
+    if 200 <= response.status < 400:
+        return True, body.decode("utf-8", "replace")
+    return False, f"HTTP probe failed with statuscode: {response.status}"
 
 
 def probes(store: Store) -> dict[str, Probe]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+import ssl
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +13,7 @@ from control_plane.api.errors import StatusError
 from control_plane.apiserver.registry import component_status
 from control_plane.apiserver.registry.interface import ListOptions
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
+from tests.component.apiserver.running_server import Authority
 
 
 def _context() -> RequestContext:
@@ -38,6 +42,29 @@ async def test_health_is_asked_when_read() -> None:
         [{"type": "Healthy", "status": "True", "message": "ok"}],
     ]
     assert context.warnings == ["v1 ComponentStatus is deprecated in v1.19+"]
+
+
+@pytest.mark.parametrize(
+    ("response", "healthy", "message"),
+    [
+        pytest.param(b"200 OK\r\nContent-Length: 2\r\n\r\nok", True, "ok", id="healthy"),
+        pytest.param(b"500 Error\r\nContent-Length: 0\r\n\r\n", False, "statuscode: 500", id="unhealthy"),
+        pytest.param(b"200 OK\r\nContent-Length: 9\r\n\r\nok", False, "unexpected EOF", id="truncated"),
+    ],
+)
+async def test_a_probe_reports_the_response(
+    tmp_path: Path, response: bytes, healthy: bool, message: str
+) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 " + response)
+        writer.transport.abort()
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*Authority(tmp_path).issue("scheduler", usage="server", names=("localhost",)))
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:
+        result = await component_status.probe(server.sockets[0].getsockname()[1])
+    assert result[0] == healthy and result[1].endswith(message)
 
 
 async def test_one_is_found_by_name_or_selector() -> None:
