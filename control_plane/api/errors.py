@@ -23,7 +23,7 @@ _ESCAPES: Final = {ord(letter): f"\\u{ord(letter):04x}" for letter in "<>&\u2028
 #: Errors with these codes always have ``details``, even if it is empty.
 _DETAILED: Final = frozenset((403, 404, 405, 422))
 #: Characters of an invalid string that an error repeats.
-_LONGEST_SHOWN: Final = 64 * 1024
+_MAX_SHOWN_CHARS: Final = 64 * 1024
 #: Items of an invalid list that an error repeats. Each item of the list can have such an error.
 _SHOWN_ITEMS: Final = 64
 #: Bytes of a field error besides its text.
@@ -87,8 +87,8 @@ def _show(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
-        shown = json.dumps(value[:_LONGEST_SHOWN], ensure_ascii=False)
-        return shown if len(value) <= _LONGEST_SHOWN else shown + "..."
+        shown = json.dumps(value[:_MAX_SHOWN_CHARS], ensure_ascii=False)
+        return shown if len(value) <= _MAX_SHOWN_CHARS else shown + "..."
     if value is None:
         return "null"
     if isinstance(value, list) and len(value) > _SHOWN_ITEMS:
@@ -268,7 +268,7 @@ def method_not_supported(resource: str, action: str, group: str = "") -> StatusE
 def invalid(kind: str, name: str, errors: Iterable[FieldError], group: str = "") -> StatusError:
     """422 with one cause for each field error; the message lists them as upstream's aggregate does."""
     listed, causes = _listed(errors)
-    name = name[:_LONGEST_SHOWN]
+    name = name[:_MAX_SHOWN_CHARS]
     message = f'{qualified(kind, group)} "{name}" is invalid: {listed}'
     return StatusError(422, "Invalid", message, _details(group, kind, name, causes=causes))
 

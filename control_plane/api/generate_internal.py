@@ -27,7 +27,7 @@ _MACHINERY: Final = "k8s.io/apimachinery/pkg/"
 _META: Final = _MACHINERY + "apis/meta/v1."
 _VERSIONS: Final = ("v2", "v1", "v1beta1", "v1alpha3")
 #: Types with custom JSON encoding.
-_OWN_FORM: Final = {
+_CUSTOM_JSON_TYPES: Final = {
     _MACHINERY + "api/resource.Quantity": "quantity",
     _MACHINERY + "util/intstr.IntOrString": "int",
     _MACHINERY + "runtime.RawExtension": "any",
@@ -56,7 +56,7 @@ def table(program: Path) -> dict[str, list[Row]]:
             if field.name != "TypeMeta"
         ]
         shapes = (field.shape.lstrip("*[]{}") for field in found[name])
-        waiting += (shape for shape in shapes if shape in found and shape not in _OWN_FORM)
+        waiting += (shape for shape in shapes if shape in found and shape not in _CUSTOM_JSON_TYPES)
     return dict(sorted(rows.items()))
 
 
@@ -64,7 +64,7 @@ def _row(field: go_types.GoField, wire: str, omitted: bool, *, tagged: bool) -> 
     element = field.shape.lstrip("*[]{}")
     around = field.shape.removesuffix(element)
     shown = "" if field.embedded else wire if tagged else field.name
-    return shown, wire, around + _OWN_FORM.get(element, _short(element)), tagged and omitted
+    return shown, wire, around + _CUSTOM_JSON_TYPES.get(element, _short(element)), tagged and omitted
 
 
 def _json(field: go_types.GoField) -> tuple[str, bool]:

@@ -12,7 +12,7 @@ import re
 from typing import Final
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
-_MOST_DIGITS: Final = 20
+_MAX_DIGITS: Final = 20
 _EXPONENT_FROM: Final = 1e21
 
 
@@ -20,7 +20,7 @@ def parse(text: str, bits: int = 64) -> int:
     """Parses a decimal integer like strconv.ParseInt. Raises: ValueError with Go's message."""
     if not _INTEGER.fullmatch(text):
         raise ValueError(f"strconv.ParseInt: parsing {json.dumps(text, ensure_ascii=False)}: invalid syntax")
-    short = len(text.lstrip("+-").lstrip("0")) <= _MOST_DIGITS
+    short = len(text.lstrip("+-").lstrip("0")) <= _MAX_DIGITS
     if not short or not -(2 ** (bits - 1)) <= (number := int(text)) < 2 ** (bits - 1):
         raise ValueError(
             f"strconv.ParseInt: parsing {json.dumps(text, ensure_ascii=False)}: value out of range"

@@ -25,8 +25,8 @@ DATA: Final = Path(__file__).parent / "data" / "internal.json.gz"
 #: The zero values of non-pointer types.
 _ZEROES: Final = {"string": "", "int": 0, "bool": False, "float": 0, "quantity": "0"}
 #: Longer values are not diffed, because the quadratic cost would stall other requests.
-_MOST_LINES: Final = 2000
-_FEWEST_LINES: Final = 3  # of a struct
+_MAX_LINES: Final = 2000
+_MIN_LINES: Final = 3  # of a struct
 
 
 @cache
@@ -68,10 +68,10 @@ def invalid(path: str, kind: str, value: Any, detail: str) -> errors.FieldError:
 
 def difference(kind: str, old: Any, new: Any) -> str:
     """Returns a unified diff of two values, or an empty string if they are too long."""
-    if any(json.dumps(value).count("{") * _FEWEST_LINES > _MOST_LINES for value in (old, new)):
+    if any(json.dumps(value).count("{") * _MIN_LINES > _MAX_LINES for value in (old, new)):
         return ""
     before, after = (_lines(to_internal(kind, value)) for value in (old, new))
-    if max(len(before), len(after)) > _MOST_LINES:
+    if max(len(before), len(after)) > _MAX_LINES:
         return ""
     return "".join(list(difflib.unified_diff(before, after))[2:])
 

@@ -22,7 +22,7 @@ APPLY_PATCH: Final = "application/apply-patch+yaml"
 MAX_JSON_PATCH_OPERATIONS: Final = limits.JSON_PATCH_OPERATIONS
 MAX_COPIED_BYTES: Final = limits.JSON_PATCH_COPIED_BYTES
 #: The digits of a Go int. The limit also keeps Python's conversion fast.
-_LONGEST_INDEX: Final = 19
+_MAX_INDEX_DIGITS: Final = 19
 
 
 class _Unprocessable(Exception):
@@ -175,7 +175,7 @@ _INDEX: Final = re.compile(r"[+-]?[0-9]+")
 
 def _index(token: str, length: int) -> int:
     """A position below `length`; a negative one counts from the end."""
-    if not _INDEX.fullmatch(token) or len(token) > _LONGEST_INDEX:
+    if not _INDEX.fullmatch(token) or len(token) > _MAX_INDEX_DIGITS:
         raise _Unprocessable(f'strconv.Atoi: parsing "{token}": invalid syntax')
     index = int(token)
     if not -length <= index < length:

@@ -89,7 +89,7 @@ def list_message(api_version: str, kind: str, metadata: meta.Object, items: Iter
     return [head, *parts, ENVELOPE_TAIL]
 
 
-_EVENT_LEADS: Final = {
+_EVENT_PREFIXES: Final = {
     kind: b"\x0a" + protobuf_encoder.sized(kind.encode()) + b"\x12" for kind in _EVENT_TYPES
 }
 
@@ -97,7 +97,7 @@ _EVENT_LEADS: Final = {
 def event_head(event_type: str, size: int) -> bytes:
     """Returns the start of a watch frame for an enveloped object of `size` bytes."""
     extension = b"\x0a" + protobuf_encoder.length(size)
-    lead = _EVENT_LEADS[event_type] + protobuf_encoder.length(len(extension) + size)
+    lead = _EVENT_PREFIXES[event_type] + protobuf_encoder.length(len(extension) + size)
     return struct.pack(">I", len(lead) + len(extension) + size) + lead + extension
 
 

@@ -23,8 +23,8 @@ from control_plane.api import go_json, meta, protobuf_table, schema
 Encode = Callable[[Any], bytes]
 
 _MASK: Final = (1 << 64) - 1
-_KEPT: Final = 64
-_KEPT_LENGTH: Final = 64
+_MAX_CACHED: Final = 64
+_MAX_CACHED_LENGTH: Final = 64
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _to_json: Final = msgspec.json.Encoder().encode
@@ -72,8 +72,8 @@ class _Leaf(dict[Any, bytes]):
 
     def __missing__(self, value: Any) -> bytes:
         made = self._make(value)
-        if len(made) <= _KEPT_LENGTH:
-            if len(self) >= _KEPT:
+        if len(made) <= _MAX_CACHED_LENGTH:
+            if len(self) >= _MAX_CACHED:
                 self.clear()
             self[value] = made
         return made
@@ -171,7 +171,7 @@ def _leaf(number: int, type_: schema.Type) -> Encode:
     lead = tag(number)
     if form == "string":
         return _Leaf(string_field(lead)).__getitem__
-    make = _MAKERS[form]
+    make = _ENCODERS[form]
     if form in ("any", "bytes"):
         return lambda value: lead + sized(make(value))
     return _Leaf(lambda value: lead + sized(make(value))).__getitem__
@@ -282,7 +282,7 @@ def _raw(value: Any) -> bytes:
     return b"\x0a" + sized(go_json.escaped(_to_json(value)))
 
 
-_MAKERS: Final[dict[str, Encode]] = {
+_ENCODERS: Final[dict[str, Encode]] = {
     "quantity": _quantity,
     "int_or_string": _int_or_string,
     "time": _time,

@@ -23,7 +23,7 @@ _Selector = TypeVar("_Selector", "LabelSelector", "FieldSelector")
 _SHOWN_KEY: Final = 320
 _SHOWN_PROBLEMS: Final = 10
 #: Terms, or values of one term, up to which a selector is matched term by term.
-_FEW: Final = 16
+_MAX_LINEAR_TERMS: Final = 16
 _SYMBOLS: Final = {"in": "In", "notin": "NotIn"}
 _TOKEN: Final = re.compile(r"\s*(==|!=|=|!|<|>|\(|\)|,|[^\s=!<>(),]+)")
 _SIGNS: Final = {"=", "!", "<", ">", "(", ")", "==", "!=", ","}
@@ -146,7 +146,9 @@ class LabelSelector:
         self._rest = tuple(
             r for r in self.requirements if not (r.operator in ("=", "In") and len(r.values) == 1)
         )
-        long = len(requirements) > _FEW or (self._rest and any(len(r.values) > _FEW for r in self._rest))
+        long = len(requirements) > _MAX_LINEAR_TERMS or (
+            self._rest and any(len(r.values) > _MAX_LINEAR_TERMS for r in self._rest)
+        )
         self._index = _LabelIndex(requirements) if long else None
 
     def matches(self, labels: Mapping[str, str] | None) -> bool:

@@ -34,7 +34,7 @@ _PERCENT: Final = "[0-9]+%"
 _HTTP_PATH: Final = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+"
 _WILDCARD: Final = r"\*\." + _DNS1123_SUBDOMAIN
 
-_CONSISTS: Final = (
+_QUALIFIED_NAME_MESSAGE: Final = (
     "must consist of alphanumeric characters, '-', '_' or '.', "
     "and must start and end with an alphanumeric character"
 )
@@ -67,7 +67,7 @@ _NAMES: Final = {
 }  # fmt: skip
 #: The matcher needs time and memory for each label of these patterns, and a valid name has 253 characters.
 _DOTTED: Final = frozenset((_DNS1123_SUBDOMAIN, _WILDCARD, _UNDERSCORED))
-_LONGEST_MATCHED: Final = 4096
+_MAX_MATCH_LENGTH: Final = 4096
 
 
 def max_length_error(length: int, unit: str = "characters") -> str:
@@ -95,7 +95,7 @@ def regex_error(message: str, pattern: str, *examples: str) -> str:
 
 
 def _matches(pattern: str, text: str) -> bool:
-    if len(text) > _LONGEST_MATCHED and pattern in _DOTTED:
+    if len(text) > _MAX_MATCH_LENGTH and pattern in _DOTTED:
         return False
     return _NAMES[pattern].fullmatch(text) is not None
 
@@ -115,7 +115,7 @@ def is_qualified_name(text: str) -> list[str]:
     else:
         return [
             "a valid label key "
-            + regex_error(_CONSISTS, _QUALIFIED, "MyName", "my.name", "123-abc")
+            + regex_error(_QUALIFIED_NAME_MESSAGE, _QUALIFIED, "MyName", "my.name", "123-abc")
             + " with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
         ]
     if not name:
@@ -123,7 +123,9 @@ def is_qualified_name(text: str) -> list[str]:
     elif _longer(name, QUALIFIED_NAME_MAX_LENGTH):
         errors.append("name part " + max_length_error(QUALIFIED_NAME_MAX_LENGTH, "bytes"))
     if not _matches(_QUALIFIED, name):
-        errors.append("name part " + regex_error(_CONSISTS, _QUALIFIED, "MyName", "my.name", "123-abc"))
+        errors.append(
+            "name part " + regex_error(_QUALIFIED_NAME_MESSAGE, _QUALIFIED, "MyName", "my.name", "123-abc")
+        )
     return errors
 
 

@@ -35,7 +35,7 @@ _BASES: Final = (16, 2, 8, 8, 10)
 _FLOAT: Final = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 _DATE: Final = re.compile(r"\d{4}-\d{1,2}-\d{1,2}([Tt ]\d{1,2}:\d{1,2}:\d{1,2}(\.\d+)?(Z|[+-]\d\d:\d\d)?)?")
 #: Digits of an integer that Go can hold; longer ones are floats there.
-_MOST_DIGITS: Final = 70
+_MAX_DIGITS: Final = 70
 #: From here on Go writes a number without a fraction with an exponent.
 _EXPONENT_FROM: Final = 1e21
 #: The same for keys, as a power of ten.
@@ -66,7 +66,7 @@ def _plain(text: str) -> Any:
     if text[0] not in "+-.0123456789":
         return text
     bare = text if text[0] == "." else text.replace("_", "")
-    if len(bare) <= _MOST_DIGITS and (integer := _integer(bare)) is not None:
+    if len(bare) <= _MAX_DIGITS and (integer := _integer(bare)) is not None:
         return integer
     if _FLOAT.fullmatch(bare) and math.isfinite(value := float(bare)):
         return value

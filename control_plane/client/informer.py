@@ -291,20 +291,20 @@ class Informer(Generic[ObjectT]):
         if old is not None and uid_of(old) != uid_of(obj):
             # The object was recreated, and we missed its deletion.
             gone = old
-            self._tell(lambda handler: handler.on_delete and handler.on_delete(gone))
+            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(gone))
             old = None
         if old is None:
-            self._tell(lambda handler: handler.on_add and handler.on_add(obj))
+            self._notify_handlers(lambda handler: handler.on_add and handler.on_add(obj))
         elif resource_version_of(old) != resource_version_of(obj):
-            self._tell(lambda handler: handler.on_update and handler.on_update(old, obj))
+            self._notify_handlers(lambda handler: handler.on_update and handler.on_update(old, obj))
 
     def _remove(self, key: ObjectKey, final: ObjectT | None = None) -> None:
         old = self.lister.remove(key)
         if old is not None:
             last = final or old
-            self._tell(lambda handler: handler.on_delete and handler.on_delete(last))
+            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(last))
 
-    def _tell(self, call: Callable[[Handler], object]) -> None:
+    def _notify_handlers(self, call: Callable[[Handler], object]) -> None:
         for handler in self._handlers:
             try:
                 call(handler)

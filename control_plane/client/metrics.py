@@ -58,7 +58,7 @@ _UNFINISHED: Final = Gauge(
     "How many seconds of work has been done that is in progress and hasn't been observed by work_duration.",
     ["name"],
 )
-_LONGEST: Final = Gauge(
+_LONGEST_RUNNING: Final = Gauge(
     "workqueue_longest_running_processor_seconds",
     "How many seconds has the longest running processor for workqueue been running.",
     ["name"],
@@ -103,7 +103,7 @@ class QueueMetrics:
         self._latency = _LATENCY.labels(name)
         self._work = _WORK.labels(name)
         _UNFINISHED.labels(name).set_function(lambda: sum(self._running()))
-        _LONGEST.labels(name).set_function(lambda: max(self._running(), default=0.0))
+        _LONGEST_RUNNING.labels(name).set_function(lambda: max(self._running(), default=0.0))
 
     def _running(self) -> list[float]:
         now = self._now()

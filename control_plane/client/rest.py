@@ -142,11 +142,11 @@ class Client:
         async with contextlib.AsyncExitStack() as stack:
             async with asyncio.timeout(_REQUEST_TIMEOUT):
                 target, headers = self._target(path, params), self._headers(None, await self._token())
-                answer = await stack.enter_async_context(self._beside_watches(target, headers))
+                answer = await stack.enter_async_context(self._watch_exchange(target, headers))
             yield answer
 
     @contextlib.asynccontextmanager
-    async def _beside_watches(
+    async def _watch_exchange(
         self, target: str, headers: Sequence[tuple[str, str]]
     ) -> AsyncIterator[Connection | streams.StreamResponse]:
         watches = self._open_streams()
@@ -186,7 +186,7 @@ class Client:
         """Reports a rejected token and returns whether a new one is available."""
         return False
 
-    def _told(self, method: str, code: str, seconds: float | None = None) -> None:
+    def _notify_observers(self, method: str, code: str, seconds: float | None = None) -> None:
         for observe in observers:
             observe(urlsplit(self._config.server).netloc, method, code, seconds)
 
@@ -227,7 +227,7 @@ class Client:
                 headers = self._headers(content_type, token, accept)
                 started = time.perf_counter()
                 exchange = (
-                    self._beside_watches(target, headers)
+                    self._watch_exchange(target, headers)
                     if beside_watches
                     else self._open().exchange(method, target, headers, body)
                 )
@@ -235,9 +235,9 @@ class Client:
                     data = await (answer.body() if timeout else _body(answer.chunks(), deadline))
                     status, retry_after = answer.status, answer.retry_after
             except OSError as error:
-                self._told(method, "<error>")
+                self._notify_observers(method, "<error>")
                 raise Unavailable(f"{method} {path}: {type(error).__name__}: {error}") from error
-            self._told(method, str(status), time.perf_counter() - started)
+            self._notify_observers(method, str(status), time.perf_counter() - started)
             if status < 300:
                 return data
             if status == 429 and retry_after.isdigit() and attempt < _RETRIES_429:
@@ -432,7 +432,7 @@ class Client:
         path = resource.path(namespace)
         try:
             async with self.stream(path, params) as answer:
-                self._told("GET", str(answer.status))
+                self._notify_observers("GET", str(answer.status))
                 if answer.status >= 300:
                     raise error_of(answer.status, await answer.body())
                 rest = bytearray()

@@ -29,7 +29,7 @@ MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
 ALIVE = "kubeforge.io/alive"
 _RESYNC = 30.0
 #: Seconds between heartbeats, and seconds until one expires.
-RENEWAL, _LIFE = 10.0, 40.0
+RENEWAL, _TTL = 10.0, 40.0
 #: Seconds to wait for the API server when withdrawing.
 _WITHDRAWAL = 3.0
 
@@ -126,8 +126,8 @@ class Registration:
             return await self._register(current, age)
         if current is None or labels_of(current).get(MANAGED_BY) != self._manager:
             return None
-        if age < _LIFE:
-            return _LIFE - age
+        if age < _TTL:
+            return _TTL - age
         endpoint = current["endpoints"][0]
         node = self._nodes.lister.get(str(endpoint.get("nodeName")))
         if node is None:

@@ -20,9 +20,9 @@ from control_plane.api import memo
 
 INTERVAL: Final = 60.0
 #: The share of one CPU below which the process has time to refill its caches.
-_QUIET: Final = 0.1
+_IDLE_CPU_SHARE: Final = 0.1
 #: With more objects than this, a full garbage collection stalls the event loop for over 0.1 s.
-_MOST_OBJECTS: Final = 1_000_000
+_MAX_OBJECTS: Final = 1_000_000
 #: By how much the number of objects must have changed, so that a steady process keeps its caches.
 _CHANGE: Final = 0.02
 
@@ -58,12 +58,12 @@ class Releaser:
         """Clears caches and frees memory if the process was idle. Called once per interval."""
         used, objects = self._cpu_clock() - self._cpu, self._objects()
         self._cpu += used
-        if used > _QUIET * INTERVAL:
+        if used > _IDLE_CPU_SHARE * INTERVAL:
             self._settled = -1  # The count is always 0 with PYTHONMALLOC=malloc.
             return
         if abs(objects - self._settled) > _CHANGE * objects:
             memo.clear_all()
-            if self._objects() < _MOST_OBJECTS:
+            if self._objects() < _MAX_OBJECTS:
                 gc.collect()
             self._settled = self._objects()
         trim()

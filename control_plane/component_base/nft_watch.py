@@ -32,7 +32,7 @@ _BUFFER = 16 << 20
 _SO_RCVBUFFORCE = 33
 #: The nft timeout in seconds. A table with thousands of Services can take a minute on a busy kernel, and is
 #: committed even if we stop waiting.
-_PATIENCE = 600.0
+_NFT_TIMEOUT = 600.0
 #: The kernel's numbers of families, in the byte after a message's header.
 _FAMILIES: Final = {"inet": 1, "ip": 2, "ip6": 10}
 #: The buffer overflowed, so a message about the table may have been lost.
@@ -104,7 +104,7 @@ class TableWatch:
         self._applying = True
         try:
             await subprocesses.run(
-                "nft", "-f", "-", stdin=script.encode(), timeout=_PATIENCE, started=started
+                "nft", "-f", "-", stdin=script.encode(), timeout=_NFT_TIMEOUT, started=started
             )
         finally:
             others = (self._meanwhile | self._drain()) - {own, _UNKNOWN}
@@ -112,16 +112,16 @@ class TableWatch:
             self._applying = False
             if others:
                 # Defer the callback until the caller has recorded what it applied.
-                asyncio.get_running_loop().call_soon(self._tell)
+                asyncio.get_running_loop().call_soon(self._report_change)
 
     def _on_readable(self) -> None:
         found = self._drain()
         if self._applying:
             self._meanwhile |= found
         elif found:
-            self._tell()
+            self._report_change()
 
-    def _tell(self) -> None:
+    def _report_change(self) -> None:
         name = f"{self._family} {self._table}".strip()
         log.warning("%s %s was changed by another process", self._kind, name)
         self._callback()

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _FIRST_PAUSE: Final = 1.0
-_LONGEST_PAUSE: Final = 30.0
+_MAX_PAUSE: Final = 30.0
 
 
 class IsolatingTaskGroup(asyncio.TaskGroup):
@@ -58,7 +58,7 @@ async def forever(name: str, loop: Callable[[], Awaitable[None]], clock: Clock) 
             return
         except Exception:
             log.exception("%s failed, restarting in %.0f s", name, pause)
-        if clock.monotonic() - began > _LONGEST_PAUSE:
+        if clock.monotonic() - began > _MAX_PAUSE:
             pause = _FIRST_PAUSE
         await clock.sleep(pause)
-        pause = min(pause * 2, _LONGEST_PAUSE)
+        pause = min(pause * 2, _MAX_PAUSE)

@@ -10,7 +10,7 @@ from control_plane.controller_manager.controllers import ALIASES, CONTROLLERS, U
 
 __all__ = ["FLAG_SET", "options_of", "selection_of"]
 
-_MOST_IN_SLICE = 1000
+_MAX_IN_SLICE = 1000
 
 
 def options_of(values: Values) -> Options:
@@ -72,9 +72,9 @@ def options_of(values: Values) -> Options:
         mirroring_endpointslice_updates_batch_period=values.seconds(
             "mirroring-endpointslice-updates-batch-period"
         ),
-        max_endpoints_per_slice=_between(values, "max-endpoints-per-slice", 1, _MOST_IN_SLICE),
+        max_endpoints_per_slice=_between(values, "max-endpoints-per-slice", 1, _MAX_IN_SLICE),
         mirroring_max_endpoints_per_subset=_between(
-            values, "mirroring-max-endpoints-per-subset", 1, _MOST_IN_SLICE
+            values, "mirroring-max-endpoints-per-subset", 1, _MAX_IN_SLICE
         ),
         gateway=values.string("gateway"),
         generic_workload=feature_gates.is_on(values.mapping("feature-gates"), "GenericWorkload"),

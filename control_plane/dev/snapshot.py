@@ -21,7 +21,11 @@ from control_plane.lib.files import atomic_write
 
 log = logging.getLogger(__name__)
 
-_FLEETING: Final = ("/registry/events/", "/registry/masterleases/", "/registry/leases/kube-system/apiserver-")
+_TRANSIENT_PREFIXES: Final = (
+    "/registry/events/",
+    "/registry/masterleases/",
+    "/registry/leases/kube-system/apiserver-",
+)
 _WEBHOOKS: Final = (
     "/registry/validatingwebhookconfigurations/",
     "/registry/mutatingwebhookconfigurations/",
@@ -91,7 +95,7 @@ def _opened(source: str) -> Iterator[entries.Entries]:
 
 def _skip_reason(key: str, content: bytes, reached: Set[tuple[str, str]], *, keeps_sealed: bool) -> str:
     """Returns why an object is skipped, or an empty string if it is restored."""
-    if key.startswith(_FLEETING):
+    if key.startswith(_TRANSIENT_PREFIXES):
         return "Events and API server Leases"
     if content.startswith(ciphers.ENCRYPTED_PREFIX):
         return "" if keeps_sealed else "objects that are encrypted with an unavailable key"

@@ -36,7 +36,7 @@ class RealClock:
         await asyncio.sleep(seconds)
 
 
-_LEAST_STEP, _MOST_STEPS, _MOMENT = 10.0, 20, 0.01
+_MIN_STEP, _MAX_STEPS, _MOMENT = 10.0, 20, 0.01
 
 
 class MovableClock:
@@ -72,7 +72,7 @@ class MovableClock:
             raise ValueError("time does not run backwards")
         # Advance in steps with a real pause after each. Periodic checks must observe a state before the last
         # step to measure how long it has been unchanged.
-        step = max(_LEAST_STEP, seconds / _MOST_STEPS)
+        step = max(_MIN_STEP, seconds / _MAX_STEPS)
         while seconds > 0:
             await self._move(min(step, seconds))
             seconds -= step

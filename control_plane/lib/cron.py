@@ -31,8 +31,8 @@ _MINUTE = timedelta(minutes=1)
 #: A schedule that never comes true (30 February) is given up after this many years.
 _YEARS = 5
 #: The limits of Go's int and time.Duration.
-_LARGEST_NUMBER = (1 << 63) - 1
-_LONGEST_SECONDS = _LARGEST_NUMBER / 1e9
+_MAX_NUMBER = (1 << 63) - 1
+_MAX_SECONDS = _MAX_NUMBER / 1e9
 
 
 class Schedule(msgspec.Struct, frozen=True):
@@ -132,7 +132,7 @@ def _interval(text: str) -> float:
         seconds = parse_duration(duration)
     except ValueError as error:
         raise ValueError(f"failed to parse duration {text}: {error}") from None
-    if abs(seconds) > _LONGEST_SECONDS:
+    if abs(seconds) > _MAX_SECONDS:
         raise ValueError(f'failed to parse duration {text}: time: invalid duration "{duration}"')
     return max(1.0, float(int(seconds)))
 
@@ -175,7 +175,7 @@ def _number(text: str, names: dict[str, int]) -> int:
     if not (digits.isascii() and digits.isdigit()):
         raise ValueError(f"{failure}: invalid syntax")
     digits = digits.lstrip("0") or "0"
-    if len(digits) > len(str(_LARGEST_NUMBER)) or int(digits) > _LARGEST_NUMBER:
+    if len(digits) > len(str(_MAX_NUMBER)) or int(digits) > _MAX_NUMBER:
         raise ValueError(f"{failure}: value out of range")
     if text.startswith("-") and int(digits):
         raise ValueError(f"negative number (-{digits}) not allowed: {text}")

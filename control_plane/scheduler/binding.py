@@ -145,7 +145,7 @@ class Binder:
         if node not in self.table.index:
             raise VolumesNotBound(f'node "{node}" not found')
 
-    async def _ask_permits(self, info: PodInfo, node: str) -> None:
+    async def _run_permit_plugins(self, info: PodInfo, node: str) -> None:
         """Runs the permit plugins. They can be slow, so this releases the binding slot.
 
         Raises: NotPermitted, PluginError.
@@ -165,7 +165,7 @@ class Binder:
             if decision.plan is not None or decision.devices is not None:
                 await self._bind_claims(info, decision)
             if self._permits.get(info.scheduler_name):
-                await self._ask_permits(info, node)
+                await self._run_permit_plugins(info, node)
             if not (self._extenders and await self._extenders.bind(info, node)):
                 await self.writer.bind(info, node)
         except _NOT_BOUND as error:

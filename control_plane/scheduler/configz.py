@@ -19,7 +19,7 @@ from control_plane.scheduler.config_schema import Plugin, PluginSet, Profile
 from control_plane.scheduler.plugins import GANGS
 
 #: The default plugins, in upstream's order.
-_USUAL: Final = (
+_DEFAULT_PLUGINS: Final = (
     Plugin("SchedulingGates"),
     Plugin("PrioritySort"),
     Plugin("NodeName"),
@@ -53,7 +53,7 @@ def render(values: Values, settings: config.Settings) -> Object:
     """
     configuration = config.configuration(values)
     found: Object = msgspec.to_builtins(configuration)
-    usual = (*_USUAL, Plugin(GANGS)) if settings.gangs else _USUAL
+    usual = (*_DEFAULT_PLUGINS, Plugin(GANGS)) if settings.gangs else _DEFAULT_PLUGINS
     found["profiles"] = [
         _profile(profile, usual, settings.profiles[profile.name].arguments)
         for profile in configuration.profiles

@@ -112,7 +112,7 @@ class Decider:
             name: Placer(
                 self._views[name],
                 profile,
-                partial(self._own_points, name) if self._own_scores.get(name) else None,
+                partial(self._custom_scores, name) if self._own_scores.get(name) else None,
             )
             for name, profile in profiles.items()
         }
@@ -146,7 +146,11 @@ class Decider:
     async def alone(self, info: PodInfo) -> Decision:
         """Runs one scheduling attempt without preemption. An internal error fails only this attempt."""
         try:
-            return await self._asked(info) if self._extenders.are_asked_about(info) else self.decide(info)
+            return (
+                await self._decide_with_extenders(info)
+                if self._extenders.are_asked_about(info)
+                else self.decide(info)
+            )
         except (ExtenderError, AllocationFailed, PluginError) as error:
             return Decision("", str(error), reason=SCHEDULER_ERROR)
         except Exception as error:
@@ -204,7 +208,7 @@ class Decider:
             return self._placed(info, int(result.fits.argmax()), result)
         totals = run_scores(view, info, result.fits, profile.scores)
         if self._own_scores.get(info.scheduler_name):
-            totals += self._own_points(info.scheduler_name, info, result.fits)
+            totals += self._custom_scores(info.scheduler_name, info, result.fits)
         for name, points in (verdict.scores if verdict is not None else {}).items():
             row = self.table.index.get(name)
             if row is not None and result.fits[row]:
@@ -221,7 +225,7 @@ class Decider:
         plan = plan_on(row, offers) if offers else None
         return Decision(self.table.names[row], result=result, plan=plan, devices=devices)
 
-    def _own_points(self, profile: str, info: PodInfo, fits: Mask) -> Ints:
+    def _custom_scores(self, profile: str, info: PodInfo, fits: Mask) -> Ints:
         """Returns the weighted scores of the custom plugins, with zero for infeasible nodes."""
         total = np.zeros(len(fits), dtype=np.int64)
         for plugin in self._own_scores[profile]:
@@ -275,7 +279,7 @@ class Decider:
 
     # --- extenders
 
-    async def _asked(self, info: PodInfo) -> Decision:
+    async def _decide_with_extenders(self, info: PodInfo) -> Decision:
         """Runs ``decide`` and consults the extenders about the feasible nodes.
 
         The cluster can change during the calls, so their results are applied to the state afterwards.
@@ -302,14 +306,14 @@ class Decider:
 
         Raises: ExtenderError.
         """
-        decision = await self._asked(info)
+        decision = await self._decide_with_extenders(info)
         if decision.node:
             return decision
         found = self._search(info, decision)
         if isinstance(found, Decision):
             return found
         try:
-            candidates = await self._agreed(info, found.candidates)
+            candidates = await self._approved_candidates(info, found.candidates)
         except ExtenderError as error:
             return msgspec.structs.replace(decision, message=f"{decision.message} preemption: {error}")
         return self._nominate(info, decision, candidates)
@@ -318,7 +322,7 @@ class Decider:
         rows = [int(row) for row in np.flatnonzero(fits)]
         return {self.table.names[row]: self.table.nodes[row] or {} for row in rows}
 
-    async def _agreed(
+    async def _approved_candidates(
         self, info: PodInfo, candidates: Sequence[preemption.Candidate]
     ) -> list[preemption.Candidate]:
         """Returns the preemption candidates as filtered and amended by the extenders.

@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 _TIMEOUT = 5.0
 #: Extenders score from 0 to 10, and plugins from 0 to 100.
 _SCALE = 10
-_WHOLE = "whole"
+_FULL_POD_KEY = "whole"
 
 
 class ManagedResource(Strict, frozen=True):
@@ -122,13 +122,13 @@ class Victims(msgspec.Struct, frozen=True):
 
 def keep_full_pod(pod: v1.Pod) -> Object:
     """An informer transform that also keeps the full pod, for extenders and custom plugins."""
-    return {**slim_pod(pod), _WHOLE: pod}
+    return {**slim_pod(pod), _FULL_POD_KEY: pod}
 
 
 def full_pod(info: PodInfo) -> v1.Pod:
     """Returns the full pod if it was kept, or else the reduced one."""
     cached: Mapping[str, Any] = info.pod
-    return cached.get(_WHOLE) or info.pod
+    return cached.get(_FULL_POD_KEY) or info.pod
 
 
 def _fields(answer: Any) -> dict[str, Any]:
@@ -162,7 +162,7 @@ class Extender:
             for name in amounts
         )
 
-    async def _ask(self, verb: str, question: object) -> Any:
+    async def _post(self, verb: str, question: object) -> Any:
         url = f"{self.config.url_prefix.rstrip('/')}/{verb}"
         try:
             async with asyncio.timeout(self._timeout):
@@ -180,7 +180,7 @@ class Extender:
         except (Unavailable, msgspec.DecodeError) as error:
             raise ExtenderError(f"{url}: {error}") from error
 
-    def _about(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Object:
+    def _extender_args(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> Object:
         if self.config.node_cache_capable:
             return {"Pod": full_pod(info), "Nodes": None, "NodeNames": list(nodes)}
         return {
@@ -196,7 +196,7 @@ class Extender:
         """
         if not self.config.filter_verb:
             return ExtenderResult(list(nodes))
-        answer = _fields(await self._ask(self.config.filter_verb, self._about(info, nodes)))
+        answer = _fields(await self._post(self.config.filter_verb, self._extender_args(info, nodes)))
         if answer.get("error"):
             raise ExtenderError(str(answer["error"]))
         names = answer.get("nodenames") if self.config.node_cache_capable else None
@@ -214,7 +214,7 @@ class Extender:
 
         Raises: ExtenderError.
         """
-        answer = await self._ask(self.config.prioritize_verb, self._about(info, nodes))
+        answer = await self._post(self.config.prioritize_verb, self._extender_args(info, nodes))
         found = [_fields(item) for item in answer or ()]
         return {str(item["host"]): int(item["score"]) * self.config.weight * _SCALE for item in found}
 
@@ -224,7 +224,7 @@ class Extender:
         Raises: ExtenderError.
         """
         question = {"PodName": info.name, "PodNamespace": info.namespace, "PodUID": info.uid, "Node": node}
-        answer = _fields(await self._ask(self.config.bind_verb, question) or {})
+        answer = _fields(await self._post(self.config.bind_verb, question) or {})
         if answer.get("error"):
             raise ExtenderError(str(answer["error"]))
 
@@ -248,7 +248,7 @@ class Extender:
             "NodeNameToVictims": None if meta else told,
             "NodeNameToMetaVictims": told if meta else None,
         }
-        answer = _fields(await self._ask(self.config.preempt_verb, question))
+        answer = _fields(await self._post(self.config.preempt_verb, question))
         chosen = {}
         for node, one in (answer.get("nodenametometavictims") or {}).items():
             fields = _fields(one or {})

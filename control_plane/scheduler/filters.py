@@ -39,7 +39,7 @@ from control_plane.scheduler.volumes import Volumes
 
 NO_PORTS = "node(s) didn't have free ports for the requested pod ports"
 TOO_MANY_PODS = "Too many pods"
-_NO_FRIENDS = "node(s) didn't match pod affinity rules"
+_AFFINITY_MISMATCH = "node(s) didn't match pod affinity rules"
 _NO_DOMAIN = "node(s) didn't match pod topology spread constraints (missing required label)"
 
 
@@ -268,7 +268,7 @@ def inter_pod_affinity(view: View, info: PodInfo) -> Reasons:
     """
     reasons: Reasons = {}
     if info.affinity:
-        reasons[_NO_FRIENDS] = ~_affinity_mask(view, info)
+        reasons[_AFFINITY_MISMATCH] = ~_affinity_mask(view, info)
     if info.anti_affinity:
         repelled = np.zeros(len(view.table.alive), dtype=np.bool_)
         for term in info.anti_affinity:
@@ -363,7 +363,7 @@ UNRESOLVABLE = frozenset(
     )
 )
 #: Unresolvable reasons from plugins whose other rejections can be resolved.
-_UNRESOLVABLE_REASONS = frozenset((_NO_FRIENDS, _NO_DOMAIN))
+_UNRESOLVABLE_REASONS = frozenset((_AFFINITY_MISMATCH, _NO_DOMAIN))
 
 
 class FilterResult(msgspec.Struct, frozen=True):

@@ -82,9 +82,9 @@ class GangPlacer:
             for item, decision in zip(items, decisions, strict=True):
                 if decision.node:
                     self._binder.take_back(item.info, decision)
-            chosen = await self._make_room(gang, items)
+            chosen = await self._preempt_for_gang(gang, items)
         ALGORITHM.observe(time.perf_counter() - first.tried)
-        group.create_task(self._tell_group(self._gangs.get(gang.key), decisions, enough))
+        group.create_task(self._update_group_condition(self._gangs.get(gang.key), decisions, enough))
         # The pods wait for the evictions. An earlier retry would not see that preemption is in progress.
         evicted = group.create_task(self._evict_for(first.info, chosen)) if chosen else None
         for item, decision in zip(items, decisions, strict=True):
@@ -100,7 +100,7 @@ class GangPlacer:
                 decision = Decision("", TOO_FEW, _for_any_change(decision))
             group.create_task(self._binder.reject(item, decision, moves, evicted))
 
-    async def _make_room(self, gang: Gang, items: Sequence[Queued]) -> tuple[PodInfo, ...]:
+    async def _preempt_for_gang(self, gang: Gang, items: Sequence[Queued]) -> tuple[PodInfo, ...]:
         """Returns the victims to preempt for a gang, and nominates nodes for its pods."""
         if not all(self._preempts(item.info) for item in items):
             return ()
@@ -139,9 +139,13 @@ class GangPlacer:
 
     async def tell_group_of(self, info: PodInfo, decision: Decision) -> None:
         """Updates a PodGroup without ``minCount``, which counts as scheduled once any pod is."""
-        await self._tell_group(self._gangs.get(key_of_group(info)), [decision], bool(decision.node))
+        await self._update_group_condition(
+            self._gangs.get(key_of_group(info)), [decision], bool(decision.node)
+        )
 
-    async def _tell_group(self, group: Object, decisions: Sequence[Decision], enough: bool) -> None:
+    async def _update_group_condition(
+        self, group: Object, decisions: Sequence[Decision], enough: bool
+    ) -> None:
         condition = condition_of(group, decisions, self._clock.now(), enough=enough)
         try:
             if group and condition is not None:

@@ -37,7 +37,7 @@ TOO_FEW: Final = "waiting for minCount pods from a gang to be scheduled"
 _SCHEDULED: Final = "PodGroupInitiallyScheduled"
 _ALL: Final = "all pods in a single pod group"
 #: The time limit in seconds for reprieving victims one by one.
-_SPARING: Final = 0.5
+_REPRIEVE_SECONDS: Final = 0.5
 
 
 class Gang(msgspec.Struct, frozen=True):
@@ -202,7 +202,7 @@ def victims(table: NodeTable, units: Sequence[Unit], fits: Callable[[], bool]) -
         middle = (low + high) // 2
         low, high = (low, middle) if without(units[:middle]) else (middle, high)
     chosen = list(units[:high])
-    until = time.perf_counter() + _SPARING
+    until = time.perf_counter() + _REPRIEVE_SECONDS
     for unit in reversed(units[:high]):
         if time.perf_counter() > until:
             break

@@ -136,7 +136,7 @@ class NodeTable:
         row = self.index.get(name)
         new = row is None
         if row is None:
-            row = self._take_row(name)
+            row = self._allocate_row(name)
         before = self.nodes[row]
         self.nodes[row] = node
         static = new or before is None or _static_part(before) != _static_part(node)
@@ -223,7 +223,7 @@ class NodeTable:
         self._free.append(row)
         self.static_version += 1
 
-    def _take_row(self, name: str) -> int:
+    def _allocate_row(self, name: str) -> int:
         if not self._free:
             self._grow()
         row = self._free.pop()

@@ -32,9 +32,9 @@ _LOCAL_SCORES = frozenset(("NodeResourcesFit", "NodeResourcesBalancedAllocation"
 #: Returns the weighted scores of the custom plugins.
 OwnScores = Callable[[PodInfo, Mask], Ints]
 _KINDS = 100
-_JUDGED = 10_000
+_MAX_CACHED_RESULTS = 10_000
 #: Up to this many rows are faster to evaluate one by one. A DaemonSet pod has just one.
-_FEW = 4
+_MAX_INDIVIDUAL_ROWS = 4
 
 
 class _CachedResult(msgspec.Struct, eq=False):
@@ -155,35 +155,35 @@ class Placer:
             {},
         )
         rows = np.flatnonzero(allowed)
-        if len(rows) > _FEW:
-            known.fits, known.totals = self._judge(self._view, info, allowed, images)
-        for row in rows if len(rows) <= _FEW else ():
-            known.fits[row], known.totals[row] = self._judge_row(known, info, int(row))
+        if len(rows) > _MAX_INDIVIDUAL_ROWS:
+            known.fits, known.totals = self._evaluate(self._view, info, allowed, images)
+        for row in rows if len(rows) <= _MAX_INDIVIDUAL_ROWS else ():
+            known.fits[row], known.totals[row] = self._evaluate_row(known, info, int(row))
         return known
 
     def _catch_up(self, known: _CachedResult, info: PodInfo) -> None:
         """Re-evaluates the rows that have changed."""
         table = self._view.table
-        if len(known.judged) > _JUDGED:
+        if len(known.judged) > _MAX_CACHED_RESULTS:
             known.judged.clear()
         for row in set(table.changes[known.seen - table.changes_from :]):
             state = tuple([column.item(row) for column in known.columns])
             judged = known.judged.get(state)
             if judged is None:
-                judged = known.judged[state] = self._judge_row(known, info, row)
+                judged = known.judged[state] = self._evaluate_row(known, info, row)
             known.fits[row], known.totals[row] = judged
         known.seen = table.changes_from + len(table.changes)
 
-    def _judge_row(self, known: _CachedResult, info: PodInfo, row: int) -> tuple[bool, int]:
+    def _evaluate_row(self, known: _CachedResult, info: PodInfo, row: int) -> tuple[bool, int]:
         rows = slice(row, row + 1)
         images = known.images if isinstance(known.images, int) else known.images[rows]
         part = cast(
             View, _PartialView(_rows(self._view.table, info, rows), self._view.arguments, self._view.devices)
         )
-        fits, totals = self._judge(part, info, known.allowed[rows], images)
+        fits, totals = self._evaluate(part, info, known.allowed[rows], images)
         return bool(fits[0]), int(totals[0])
 
-    def _judge(self, view: View, info: PodInfo, allowed: Mask, images: Ints | int) -> tuple[Mask, Ints]:
+    def _evaluate(self, view: View, info: PodInfo, allowed: Mask, images: Ints | int) -> tuple[Mask, Ints]:
         """Returns the feasible rows and their scores according to the node-local plugins."""
         fits = allowed.copy()
         if "NodeResourcesFit" in self._profile.filters:

@@ -26,7 +26,7 @@ from control_plane.scheduler.pod_info import PodInfo
 
 log = logging.getLogger(__name__)
 
-_MOST: Final = 100
+_MAX_SCORE: Final = 100
 #: The timeout of a permit plugin in seconds. Source: upstream's framework/runtime (maxTimeout).
 PERMIT_SECONDS: Final = 15 * 60.0
 
@@ -139,7 +139,7 @@ class PluginRunner:
 
         Raises: PluginError.
         """
-        fits = np.asarray(self._ask("filter", info, Nodes(view.table)))
+        fits = np.asarray(self._call_plugin("filter", info, Nodes(view.table)))
         if fits.dtype != np.bool_ or fits.shape != view.table.alive.shape:
             raise PluginError(self.name, "filter", "the result is not one boolean for each row")
         reason = getattr(self._object, "reason", f"node(s) were rejected by {self.name}")
@@ -148,12 +148,12 @@ class PluginRunner:
     def score(self, view: View, info: PodInfo, fits: Mask) -> Ints | int:
         """Returns a score from 0 to 100 for each row. After an error, it logs and returns zero."""
         try:
-            points = np.asarray(self._ask("score", info, Nodes(view.table)))
+            points = np.asarray(self._call_plugin("score", info, Nodes(view.table)))
             if points.shape not in ((), fits.shape) or points.dtype.kind not in "iufb":
                 raise PluginError(self.name, "score", "the result is not one number for each row")
             checked = points[fits] if points.shape else points
-            if not ((checked >= 0) & (checked <= _MOST)).all():
-                raise PluginError(self.name, "score", f"a score is not between 0 and {_MOST}")
+            if not ((checked >= 0) & (checked <= _MAX_SCORE)).all():
+                raise PluginError(self.name, "score", f"a score is not between 0 and {_MAX_SCORE}")
             return np.where(fits, points, 0).astype(np.int64)
         except PluginError as fault:
             if str(fault) != self._told:
@@ -167,7 +167,7 @@ class PluginRunner:
         Raises: PluginError.
         """
         try:
-            answer = self._ask("permit", info, node)
+            answer = self._call_plugin("permit", info, node)
             if inspect.isawaitable(answer):
                 async with asyncio.timeout(PERMIT_SECONDS):
                     answer = await answer
@@ -179,7 +179,7 @@ class PluginRunner:
             raise PluginError(self.name, "permit", error) from error
         return str(answer or "")
 
-    def _ask(self, point: str, info: PodInfo, about: object) -> Any:
+    def _call_plugin(self, point: str, info: PodInfo, about: object) -> Any:
         if self._fault is not None:
             raise self._fault
         try:

@@ -19,7 +19,7 @@ from control_plane.scheduler.requests import pod_limits, pod_requests
 
 _LABELS: Final = ("namespace", "pod", "node", "scheduler", "priority", "resource", "unit")
 _UNITS: Final = {"cpu": "cores", "memory": "bytes", "storage": "bytes", "ephemeral-storage": "bytes"}
-_MEANING: Final = (
+_HELP_SUFFIX: Final = (
     "broken down by pod. This shows the resource usage the scheduler and kubelet expect per pod for "
     "resources along with the unit for the resource if any."
 )
@@ -43,7 +43,7 @@ def figures(pods: Sequence[v1.Pod]) -> Iterable[GaugeMetricFamily]:
         ("kube_pod_resource_request", pod_requests, "Resources requested by workloads on the cluster"),
         ("kube_pod_resource_limit", pod_limits, "Resources limit for workloads on the cluster"),
     ):
-        family = GaugeMetricFamily(name, f"{meaning}, {_MEANING}", labels=_LABELS)
+        family = GaugeMetricFamily(name, f"{meaning}, {_HELP_SUFFIX}", labels=_LABELS)
         for pod in pods:
             spec = pod.get("spec") or {}
             priority = spec.get("priority")

@@ -15,7 +15,7 @@ from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Reasons
 from control_plane.scheduler.pod_info import PodInfo
 
-_ON_PAPER = ("NodePorts", "NodeResourcesFit")
+_SIMULATED_FILTERS = ("NodePorts", "NodeResourcesFit")
 
 
 class DryRun:
@@ -29,7 +29,7 @@ class DryRun:
     ) -> None:
         self.view, self.info, self.rivals = view, info, rivals
         self.has_fit, self.has_ports = ("NodeResourcesFit" in enabled), ("NodePorts" in enabled)
-        self._beyond = [name for name in enabled if name not in _ON_PAPER]
+        self._beyond = [name for name in enabled if name not in _SIMULATED_FILTERS]
         self.at_first = list(self.look())
 
     def look(self) -> Iterator[Reasons]:

@@ -124,9 +124,9 @@ class SchedulingQueue:
         self._pods.pop(uid, None)
         self._state.pop(uid, None)
         self._unschedulable.pop(uid, None)
-        self._land(uid)
+        self._clear_in_flight(uid)
 
-    def _fly(self, uid: str) -> Queued:
+    def _mark_in_flight(self, uid: str) -> Queued:
         """Marks the pod as in flight and counts the attempt."""
         self._state[uid] = "in-flight"
         self._flying.add(uid)
@@ -134,7 +134,7 @@ class SchedulingQueue:
         item.attempts += 1
         return item
 
-    def _land(self, uid: str) -> None:
+    def _clear_in_flight(self, uid: str) -> None:
         self._flying.discard(uid)
         if not self._flying and self._backoff:
             self._wake.set()
@@ -147,7 +147,7 @@ class SchedulingQueue:
         while self._active:
             _, _, _, uid = heapq.heappop(self._active)
             if self._state.get(uid) == "active":
-                return self._fly(uid)
+                return self._mark_in_flight(uid)
         return None
 
     def _try_pop_early(self) -> Queued | None:
@@ -155,7 +155,7 @@ class SchedulingQueue:
         while self._backoff and not self._flying:
             _, _, uid = heapq.heappop(self._backoff)
             if self._state.get(uid) == "backoff":
-                return self._fly(uid)
+                return self._mark_in_flight(uid)
         return None
 
     def release(self, uid: str) -> None:
@@ -168,7 +168,7 @@ class SchedulingQueue:
         if self._state.get(uid) not in ("active", "backoff", "unschedulable"):
             return None
         self._unschedulable.pop(uid, None)
-        return self._fly(uid)
+        return self._mark_in_flight(uid)
 
     async def pop(self) -> Queued:
         while True:
@@ -197,7 +197,7 @@ class SchedulingQueue:
         else:
             self._state[uid] = "unschedulable"
             self._unschedulable[uid] = item
-        self._land(uid)
+        self._clear_in_flight(uid)
 
     def _may_have_helped(self, item: Queued, moves: int) -> bool:
         """Returns whether any of the last ``moves`` cluster events could help the pod."""

@@ -129,7 +129,7 @@ class Volumes:
 
     def _offer(self, claim: Object, table: NodeTable) -> ClaimOptions:
         storage_class = self.storage_class(pvc_matching.class_of(claim)) or {}
-        roomy, capacity = self._room(claim, storage_class, table)
+        roomy, capacity = self._storage_capacity(claim, storage_class, table)
         chosen = self.promised.get(key_of(claim)) or annotations_of(claim).get(pvc_matching.SELECTED_NODE)
         if chosen:
             # The volume is already being provisioned for that node.
@@ -147,7 +147,7 @@ class Volumes:
             makeable = topology_mask(storage_class.get("allowedTopologies") or (), table)
         return ClaimOptions(claim, free, makeable, roomy, capacity)
 
-    def _room(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
+    def _storage_capacity(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
         """Returns the nodes with enough CSIStorageCapacity for the PVC, and their capacities.
 
         All nodes qualify if the driver does not report capacity.

@@ -136,17 +136,17 @@ def _parse_element(text: str) -> str | None:
 # ---- order
 
 
-_MOST_SETTLED: Final = 8192
+_MAX_SETTLED: Final = 8192
 #: Frequently reused nodes that are already sorted, by identity.
-_settled: Final[dict[int, FieldSet]] = memo.Memo(_MOST_SETTLED)
+_settled: Final[dict[int, FieldSet]] = memo.Memo(_MAX_SETTLED)
 #: Their JSON, cached on second use because many are used only once.
-_texts: Final[dict[int, msgspec.Raw | None]] = memo.Memo(_MOST_SETTLED)
+_texts: Final[dict[int, msgspec.Raw | None]] = memo.Memo(_MAX_SETTLED)
 
 
 def settled(node: FieldSet) -> FieldSet:
     """Sorts a node that many sets will share, and remembers it so that `ordered` can skip it."""
     result = ordered(node)
-    if len(_settled) >= _MOST_SETTLED:
+    if len(_settled) >= _MAX_SETTLED:
         _settled.clear()
         _texts.clear()
     elif _settled.get(id(result)) is result:

@@ -300,7 +300,7 @@ class RepeatedMap(GranularMap):
         #: Results by the hash of the operation and value.
         self._known: memo.Memo[int, Any] = memo.Memo(self._MOST)
 
-    def _once(self, value: Any, question: tuple[object, ...], answer: Callable[[], T]) -> T:
+    def _memoized(self, value: Any, question: tuple[object, ...], answer: Callable[[], T]) -> T:
         text = _encode(value)
         if len(text) > self._LONGEST:
             return answer()
@@ -312,15 +312,15 @@ class RepeatedMap(GranularMap):
 
     def stated(self, value: Any, member: bool, strict: bool = False) -> FieldSet | None:
         make = partial(GranularMap.stated, self, value, member, strict)
-        return self._once(value, ("stated", member, strict), make)
+        return self._memoized(value, ("stated", member, strict), make)
 
     def added(self, value: Any) -> FieldSet:
-        return self._once(value, ("added",), partial(GranularMap.added, self, value))
+        return self._memoized(value, ("added",), partial(GranularMap.added, self, value))
 
     def compare(self, old: Any, new: Any) -> Difference:
         if not is_empty(old):
             return GranularMap.compare(self, old, new)
-        return self._once(new, ("compare",), partial(GranularMap.compare, self, None, new))
+        return self._memoized(new, ("compare",), partial(GranularMap.compare, self, None, new))
 
 
 class RepeatedKeys(GranularMap):

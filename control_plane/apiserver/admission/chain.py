@@ -15,7 +15,7 @@ from control_plane.apiserver.admission.plugin import Plugin, Target
 
 #: The plugins for a group, resource, subresource and operation.
 _Chosen = memo.Memo[tuple[str, str, str, Operation], tuple[Plugin, ...]]
-_MOST_CHOSEN = 4096
+_CACHE_SIZE = 4096
 
 
 class Chain:
@@ -23,8 +23,8 @@ class Chain:
 
     def __init__(self, plugins: Sequence[Plugin]) -> None:
         self.plugins = tuple(plugins)
-        self._mutating: _Chosen = memo.Memo(_MOST_CHOSEN)
-        self._validating: _Chosen = memo.Memo(_MOST_CHOSEN)
+        self._mutating: _Chosen = memo.Memo(_CACHE_SIZE)
+        self._validating: _Chosen = memo.Memo(_CACHE_SIZE)
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)

@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 SUFFIX = ".static.k8s.io"
 FIELD = "staticManifestsDir"
 _API_VERSION = "admissionregistration.k8s.io/v1"
-_ENDINGS = (".yaml", ".yml", ".json")
+_SUFFIXES = (".yaml", ".yml", ".json")
 
 #: Validates and defaults a document as the API would. Raises StatusError.
 Check = Callable[[Object], Object]
@@ -114,7 +114,7 @@ def load(folder: str, plugin: str, check: Check) -> LoadedManifests:
 def _files(folder: str) -> Iterator[tuple[str, bytes]]:
     try:
         for path in sorted(Path(folder).iterdir()):
-            if path.suffix.lower() in _ENDINGS and path.is_file() and (data := path.read_bytes()):
+            if path.suffix.lower() in _SUFFIXES and path.is_file() and (data := path.read_bytes()):
                 yield str(path), data
     except OSError as error:
         raise UsageError(f"failed to read manifest directory {folder}: {error}") from error

@@ -164,13 +164,13 @@ class Availability:
                 for name in waiting:
                     if name in running and not running[name].done():
                         # A check is in progress, so repeat it afterwards.
-                        running[name].add_done_callback(self._again(name))
+                        running[name].add_done_callback(self._requeue_callback(name))
                         continue
                     running[name] = group.create_task(self._sync(name), name=f"apiservice {name}")
                 for name in [name for name, task in running.items() if task.done()]:
                     del running[name]
 
-    def _again(self, name: str) -> Callable[[asyncio.Task[None]], None]:
+    def _requeue_callback(self, name: str) -> Callable[[asyncio.Task[None]], None]:
         return lambda task: self._enqueue(name)
 
     async def _resync(self) -> None:
@@ -194,7 +194,7 @@ class Availability:
         verdict = LOCAL if remote is None else await self.check(remote)
         before = services.condition_of(obj)
         try:
-            await self._tell(name, remote, verdict)
+            await self._update_condition(name, remote, verdict)
         except (errors.StatusError, BackendUnavailable) as error:
             log.error("unable to write the status of APIService %s: %s", name, error)
             await self._clock.sleep(RETRY)
@@ -209,7 +209,7 @@ class Availability:
         if not available:
             log.info("APIService %s is not available: %s: %s", name, verdict.reason, verdict.message)
 
-    async def _tell(self, name: str, checked: Remote | None, verdict: Verdict) -> None:
+    async def _update_condition(self, name: str, checked: Remote | None, verdict: Verdict) -> None:
         obj = self._known.get(name)
         if obj is None or with_condition(obj, verdict, self._clock.now()) is obj:
             return
@@ -233,7 +233,7 @@ class Availability:
             found = check_service(self._known.store, remote)
         if found is not None:
             return found
-        tasks = [asyncio.create_task(self._ask(remote)) for _ in range(ATTEMPTS)]
+        tasks = [asyncio.create_task(self._probe_server(remote)) for _ in range(ATTEMPTS)]
         problem = ""
         try:
             for done in asyncio.as_completed(tasks):
@@ -246,7 +246,7 @@ class Availability:
             await asyncio.gather(*tasks, return_exceptions=True)
         return Verdict("False", "FailedDiscoveryCheck", problem)
 
-    async def _ask(self, remote: Remote) -> str:
+    async def _probe_server(self, remote: Remote) -> str:
         """Probes the server and returns the error, or an empty string on success."""
         url = remote.root
         try:

@@ -118,7 +118,7 @@ class Discovery:
 
     async def _refresh(self) -> None:
         remotes = dict(self._services.remote)
-        found = await asyncio.gather(*(self._ask(remote) for remote in remotes.values()))
+        found = await asyncio.gather(*(self._fetch_discovery(remote) for remote in remotes.values()))
         known: dict[tuple[str, str], RemoteResources] = {}
         for key, resources in zip(remotes, found, strict=True):
             if resources is not None:
@@ -129,7 +129,7 @@ class Discovery:
             self._known = known
             self._generation += 1
 
-    async def _ask(self, remote: Remote) -> tuple[Object, ...] | None:
+    async def _fetch_discovery(self, remote: Remote) -> tuple[Object, ...] | None:
         if not remote.available:
             return None
         group, version = remote.group, remote.version
@@ -157,7 +157,7 @@ class Discovery:
 
     # -- documents
 
-    def _once(self, key: str, make: Any) -> Any:
+    def _cached(self, key: str, make: Any) -> Any:
         stamp = (self._catalog.generation, self._services.generation, self._generation)
         found = self._made.get(key)
         if found is None or found[0] != stamp:
@@ -175,7 +175,7 @@ class Discovery:
 
     def order(self) -> dict[str, list[str]]:
         """Returns all local and aggregated groups with their versions."""
-        found: dict[str, list[str]] = self._once("order", self._order)
+        found: dict[str, list[str]] = self._cached("order", self._order)
         return found
 
     def group_list(self) -> Object:
@@ -192,7 +192,7 @@ class Discovery:
 
     def aggregated(self, version: discovery.AggregatedVersion) -> tuple[bytes, str]:
         """Returns the aggregated discovery document and its quoted ETag."""
-        made: tuple[bytes, str] = self._once(f"aggregated {version}", lambda: self._aggregated(version))
+        made: tuple[bytes, str] = self._cached(f"aggregated {version}", lambda: self._aggregated(version))
         return made
 
     def _aggregated(self, version: discovery.AggregatedVersion) -> tuple[bytes, str]:

@@ -170,21 +170,21 @@ class Documents:
 
     async def refresh(self) -> None:
         remotes = list(self._services.remote.values())
-        found = await asyncio.gather(*(self._ask(remote) for remote in remotes))
+        found = await asyncio.gather(*(self._fetch_or_keep(remote) for remote in remotes))
         self._found = {remote.name: item for remote, item in zip(remotes, found, strict=True)}
 
-    async def _ask(self, remote: Remote) -> RemoteDocuments:
+    async def _fetch_or_keep(self, remote: Remote) -> RemoteDocuments:
         """Fetches a server's documents, or keeps the cached ones while it is unavailable."""
         before = self._found.get(remote.name, RemoteDocuments())
         if not remote.available:
             return before
         try:
-            return await self._asked(remote, before)
+            return await self._fetch_documents(remote, before)
         except Exception as error:  # A bad response must not stop this server.
             log.warning("the OpenAPI documents of APIService %s are unusable: %r", remote.name, error)
             return before
 
-    async def _asked(self, remote: Remote, before: RemoteDocuments) -> RemoteDocuments:
+    async def _fetch_documents(self, remote: Remote, before: RemoteDocuments) -> RemoteDocuments:
         v3 = await self._index(remote, before.v3 if not before.made else "")
         v2, etag = await self._document(remote, "/openapi/v2", before.v2, before.v2_etag)
         if v3 or not v2:

@@ -175,7 +175,7 @@ class Transport:
         listed = list(headers)
         key = (host, port, remote.server_name, remote.ca_bundle, remote.insecure)
         while not fresh:
-            kept = self._take(key)
+            kept = self._pop_idle(key)
             if kept is None:
                 break
             try:
@@ -211,7 +211,7 @@ class Transport:
         except OSError as error:
             raise failure.of_dial(host, port, error) from error
 
-    def _take(self, key: tuple[str, int, str, bytes, bool]) -> Connection | None:
+    def _pop_idle(self, key: tuple[str, int, str, bytes, bool]) -> Connection | None:
         now = asyncio.get_running_loop().time()
         connections = self._idle.get(key)
         while connections:

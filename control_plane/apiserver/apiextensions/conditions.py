@@ -19,7 +19,7 @@ from control_plane.apiserver.apiextensions import crd_info
 
 APPROVED_ANNOTATION = "api-approved.kubernetes.io"
 _PROTECTED = ("k8s.io", "kubernetes.io")
-_SEE = "see https://github.com/kubernetes/enhancements/pull/1111"
+_APPROVAL_HINT = "see https://github.com/kubernetes/enhancements/pull/1111"
 
 
 def put(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
@@ -163,7 +163,7 @@ def approval(annotations: Mapping[str, str] | None) -> tuple[str, str]:
     text = (annotations or {}).get(APPROVED_ANNOTATION) or ""
     lead = f'protected groups must have approval annotation "{APPROVED_ANNOTATION}"'
     if not text:
-        return "Missing", f"{lead}, {_SEE}"
+        return "Missing", f"{lead}, {_APPROVAL_HINT}"
     try:
         parts = urlsplit(text)
     except ValueError:
@@ -172,7 +172,7 @@ def approval(annotations: Mapping[str, str] | None) -> tuple[str, str]:
         return "Approved", f"approved in {text}"
     if text.startswith("unapproved"):
         return "Bypassed", f"not approved: {msgspec.json.encode(text).decode()}"
-    return "Invalid", f'{lead} with either a URL or a reason starting with "unapproved", {_SEE}'
+    return "Invalid", f'{lead} with either a URL or a reason starting with "unapproved", {_APPROVAL_HINT}'
 
 
 _APPROVALS = {

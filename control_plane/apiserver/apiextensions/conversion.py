@@ -44,7 +44,7 @@ _BUCKETS = (
     8.192,
     16.384,
 )
-_KEPT = ("name", "namespace", "uid")
+_IMMUTABLE_FIELDS = ("name", "namespace", "uid")
 _CHANGEABLE = ("labels", "annotations")
 
 _DURATION = Histogram(
@@ -200,7 +200,7 @@ def _restored(before: Object, after: object, api_version: str, fail: Fail) -> Ob
     metadata, old = after.get("metadata"), before.get("metadata") or {}
     if not isinstance(metadata, dict):
         raise _invalid("metadata is missing", before, fail)
-    for field in _KEPT:
+    for field in _IMMUTABLE_FIELDS:
         if (metadata.get(field) or "") != (old.get(field) or ""):
             raise _invalid(
                 f"must have the same {'UID' if field == 'uid' else field}: "

@@ -15,7 +15,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import schemas
 
 #: Characters of a path in a warning. A body can have 300,000 unknown fields below one long key.
-_LONGEST_PATH = 256
+_MAX_PATH_LENGTH = 256
 #: Takes a value, its path and a list for the pruned paths. Changes the value in place.
 Pruner = Callable[[Any, str, list[str]], None]
 _CONTAINERS = (dict, list)
@@ -43,7 +43,7 @@ def prune_all(value: Any, path: str, unknown: list[str]) -> None:
 
 
 def _join(path: str, key: str) -> str:
-    return (f"{path}.{key}" if path else key)[:_LONGEST_PATH]
+    return (f"{path}.{key}" if path else key)[:_MAX_PATH_LENGTH]
 
 
 def _drops_null(schema: Object) -> bool:

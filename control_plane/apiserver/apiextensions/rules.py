@@ -31,7 +31,7 @@ OUT_OF_BUDGET = "validation failed due to running out of cost budget, no further
 _NO_MORE = "no further validation rules will be run due to call cost exceeds limit for"
 _OMITTED = ("object", "array")
 #: The cost that may be evaluated on the event loop, which takes a few milliseconds.
-_QUICK = 20_000
+_INLINE_COST_LIMIT = 20_000
 
 
 #: Whether the nearest correlated ancestor is unchanged. Only called when a rule fails.
@@ -101,7 +101,7 @@ class RuleSet:
 
         Raises: TooCostly if ``quick`` is set and evaluation would block the event loop.
         """
-        run = _Run(_QUICK if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
+        run = _Run(_INLINE_COST_LIMIT if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
         with contextlib.suppress(_Stop):
             self._node.validate(run, new, old, path, values.MISSING if old is None else old, _changed)
         return run.found

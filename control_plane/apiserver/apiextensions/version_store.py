@@ -61,7 +61,7 @@ class VersionStore:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
 
-    def _is_there(self, entry: Entry) -> bool:
+    def _has_api_version(self, entry: Entry) -> bool:
         match = _API_VERSION.search(entry.data, 0, _HEAD)
         return match is not None and match[1] == self._api_version
 
@@ -74,7 +74,7 @@ class VersionStore:
         result = list(entries)
         waiting: list[int] = []
         for index, entry in enumerate(result):
-            if self._is_there(entry):
+            if self._has_api_version(entry):
                 continue
             known = self._known.get((entry.key, entry.revision))
             if known is None:
@@ -111,7 +111,7 @@ class VersionStore:
             self._known_bytes -= len(self._known.popitem(last=False)[1].data)
 
     async def entry(self, entry: Entry) -> Entry:
-        return entry if self._is_there(entry) else (await self.entries((entry,)))[0]
+        return entry if self._has_api_version(entry) else (await self.entries((entry,)))[0]
 
     async def _to_stored(self, obj: Object) -> Object:
         copied = {**obj, "metadata": dict(obj["metadata"])}

@@ -51,7 +51,7 @@ _USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY
 #: The accepted digests. Ed25519 and Ed448 have theirs built in (``None``).
 _DIGESTS = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 #: Critical extensions that are checked here or say nothing about clients.
-_UNDERSTOOD = frozenset(
+_HANDLED_EXTENSIONS = frozenset(
     (
         ExtensionOID.BASIC_CONSTRAINTS,
         ExtensionOID.KEY_USAGE,
@@ -111,7 +111,7 @@ def _check_link(certificate: x509.Certificate, now: float) -> None:
     for extension in certificate.extensions:
         if extension.oid == ExtensionOID.NAME_CONSTRAINTS:
             raise ValueError("x509: name constraints are not supported")
-        if extension.critical and extension.oid not in _UNDERSTOOD:
+        if extension.critical and extension.oid not in _HANDLED_EXTENSIONS:
             raise ValueError("x509: unhandled critical extension")
     _check_usage(certificate)
 
@@ -211,12 +211,12 @@ class CertificateAuthorities:
         self._refresh(now)
         known = self._known.get(presented.fingerprint)
         if known is None or not _holds(known, now):
-            known = self._look(presented, now)
+            known = self._verify_and_cache(presented, now)
         if isinstance(known, str):
             raise ValueError(known)
         return known
 
-    def _look(self, presented: PeerCertificate, now: float) -> ClientCertificate | str:
+    def _verify_and_cache(self, presented: PeerCertificate, now: float) -> ClientCertificate | str:
         result: ClientCertificate | str
         try:
             result = self._check(presented, now)

@@ -32,7 +32,7 @@ class Fetcher:
         try:
             async with asyncio.timeout(TIMEOUT):
                 for _ in range(_MAX_REDIRECTS + 1):
-                    answer = await self._once(url, token)
+                    answer = await self._get_once(url, token)
                     target = answer.headers.get("location", "")
                     if answer.status not in _REDIRECTS or not target:
                         break
@@ -47,7 +47,7 @@ class Fetcher:
             raise FetchError(f'Get "{url}": unexpected status {answer.status}')
         return answer
 
-    async def _once(self, url: str, token: str) -> connection.Response:
+    async def _get_once(self, url: str, token: str) -> connection.Response:
         parts = urlsplit(url)
         if parts.scheme != "https" or not parts.hostname:
             raise ValueError(f"unsupported protocol scheme {parts.scheme!r}")

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 ALGORITHMS = ("ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512")
 _JWS = PyJWS(algorithms=list(ALGORITHMS))
 _WELL_KNOWN = "/.well-known/openid-configuration"
-_TRY_AGAIN = 10.0
+_RETRY_SECONDS = 10.0
 #: Providers' clocks may be ahead, in seconds.
 _NOT_BEFORE_LEEWAY = 300.0
 _GOOGLE = "https://accounts.google.com"
@@ -126,7 +126,7 @@ class Provider:
                     raise fetch.FetchError("oidc: the provider's configuration has no jwks_uri")
             except (fetch.FetchError, msgspec.DecodeError) as error:
                 log.error("oidc authenticator: initializing plugin: %s", error)
-                await asyncio.sleep(_TRY_AGAIN)
+                await asyncio.sleep(_RETRY_SECONDS)
                 continue
             self._jwks_uri = document["jwks_uri"]
             return

@@ -114,7 +114,7 @@ class ServiceAccountAuthenticator:
             if len(self._verified) >= CACHE_SIZE:
                 self._verified.clear()
             self._verified[token] = known
-        await self._judge(known)
+        await self._validate(known)
         claims = known.claims
         # Tokens stored in Secrets name no audience. They are valid for the API server only.
         valid_for = claims.audiences or self._api_audiences
@@ -175,7 +175,7 @@ class ServiceAccountAuthenticator:
                 raise errors.unauthorized(f"malformed token claims: {error}") from error
         raise errors.unauthorized("invalid bearer token") from failure
 
-    async def _judge(self, known: _Verified) -> None:
+    async def _validate(self, known: _Verified) -> None:
         claims = known.claims
         now = self._now()
         if now > claims.expires + LEEWAY:
@@ -193,7 +193,7 @@ class ServiceAccountAuthenticator:
         if len(entries) == len(known.seen) and all(a is b for a, b in zip(entries, known.seen, strict=True)):
             return
         if claims.legacy_token:
-            await self._judge_legacy(known, *entries)
+            await self._validate_legacy(known, *entries)
             return
         lasting = True
         for reference, entry in zip(claims.references, entries, strict=True):
@@ -208,7 +208,7 @@ class ServiceAccountAuthenticator:
                 raise errors.unauthorized(_other_uid(reference, meta.uid_of(obj)))
         known.seen = tuple(entries) if lasting else ()
 
-    async def _judge_legacy(self, known: _Verified, account: Entry, secret: Entry) -> None:
+    async def _validate_legacy(self, known: _Verified, account: Entry, secret: Entry) -> None:
         reference, stored = known.claims.references[0], secret.decode()
         legacy_token.check_secret(stored, known.claims.legacy_token)
         owner = account.decode()

@@ -100,16 +100,18 @@ class TokenCache:
             return found[1]
         started = self._clock()
         try:
-            return await self._ask(key, token, audiences)
+            return await self._shared_fetch(key, token, audiences)
         finally:
             METRICS.miss(self._clock() - started)
 
-    async def _ask(self, key: bytes, token: str, audiences: tuple[str, ...]) -> interface.TokenResult | None:
+    async def _shared_fetch(
+        self, key: bytes, token: str, audiences: tuple[str, ...]
+    ) -> interface.TokenResult | None:
         asking = self._asking.get(key)
         if asking is None:
             asking = asyncio.ensure_future(self._fetch(key, token, audiences))
             self._asking[key] = asking
-            asking.add_done_callback(lambda done: self._asked(key, done))
+            asking.add_done_callback(lambda done: self._on_fetch_done(key, done))
         METRICS.active["blocked"] += 1
         try:
             # Cancelling one caller must not cancel the lookup for the others.
@@ -117,7 +119,7 @@ class TokenCache:
         finally:
             METRICS.active["blocked"] -= 1
 
-    def _asked(self, key: bytes, done: asyncio.Future[interface.TokenResult | None]) -> None:
+    def _on_fetch_done(self, key: bytes, done: asyncio.Future[interface.TokenResult | None]) -> None:
         del self._asking[key]
         # Retrieve the exception in case all callers were cancelled.
         if not done.cancelled():

@@ -145,12 +145,12 @@ class RBACAuthorizer:
             key = (user.name, user.groups, attributes.verb, attributes.path)
         answer = self._answers.get(key)
         if answer is None:
-            answer = self._answers.keep(key, self._answer(attributes))
+            answer = self._answers.keep(key, self._evaluate(attributes))
         if answer.always is not None:
             return answer.always
         return answer.by_name.get(attributes.name, answer.otherwise)
 
-    def _answer(self, attributes: interface.AuthorizationAttributes) -> _CachedDecisions:
+    def _evaluate(self, attributes: interface.AuthorizationAttributes) -> _CachedDecisions:
         verb, subresource = attributes.verb, attributes.subresource
         namespace = attributes.namespace if attributes.is_resource_request else ""
         granted, problems = self.granted(attributes.user, namespace)

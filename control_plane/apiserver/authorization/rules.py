@@ -20,7 +20,7 @@ from control_plane.api.meta import Object
 
 ALL: Final = "*"
 #: Characters of a value in a message, which repeats the value for each combination.
-_LONGEST_SHOWN: Final = 512
+_MAX_SHOWN_CHARS: Final = 512
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -218,7 +218,7 @@ def show(rule: Rule) -> str:
 
 
 def _quote(text: str) -> str:
-    return '"' + text[:_LONGEST_SHOWN].replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return '"' + text[:_MAX_SHOWN_CHARS].replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def to_object(rule: Rule) -> Object:

@@ -16,7 +16,7 @@ from control_plane.api.meta import Object
 from control_plane.api.selectors import Requirement
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes
 
-_SHOWN = {
+_OPERATOR_NAMES = {
     "=": "In",
     "In": "In",
     "!=": "NotIn",
@@ -51,11 +51,11 @@ def label_requirements(attributes: AuthorizationAttributes) -> tuple[Requirement
 def show(requirements: Iterable[Requirement]) -> list[Object]:
     """Formats requirements for an access review, omitting unsupported operators."""
     return [
-        {"key": r.key, "operator": _SHOWN[r.operator], "values": list(r.values)}
+        {"key": r.key, "operator": _OPERATOR_NAMES[r.operator], "values": list(r.values)}
         if r.operator not in ("Exists", "DoesNotExist")
         else {"key": r.key, "operator": r.operator}
         for r in requirements
-        if r.operator in _SHOWN
+        if r.operator in _OPERATOR_NAMES
     ]
 
 

@@ -76,7 +76,7 @@ class WebhookAuthorizer:
         if found is not None and found[0] > self._clock():
             return found[1]
         try:
-            status = await self._ask(spec)
+            status = await self._send_review(spec)
         except CallFailed as error:
             return interface.Decision(self._on_error, error=str(error))
         decision = _decision(status)
@@ -90,7 +90,7 @@ class WebhookAuthorizer:
     def rules_for(self, user: UserInfo, namespace: str) -> interface.Rules:
         return interface.Rules([], [], True, "webhook authorizer does not support user rule resolution")
 
-    async def _ask(self, spec: Object) -> dict[str, Any]:
+    async def _send_review(self, spec: Object) -> dict[str, Any]:
         measured = metrics.webhook()
         started = self._clock()
         result = "error"

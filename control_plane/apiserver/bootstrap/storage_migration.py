@@ -35,7 +35,7 @@ _REASONS: Final = {
 #: The resync interval in seconds, which detects the loss of the active server.
 INTERVAL: Final = 30.0
 #: A server counts as dead when its identity Lease is this many seconds old.
-_SILENT: Final = 60
+_DEAD_AFTER_SECONDS: Final = 60
 
 
 class Migrator:
@@ -63,7 +63,7 @@ class Migrator:
             while True:
                 self._changed.clear()
                 try:
-                    if self._leads():
+                    if self._is_leader():
                         await self._round(found.storage_prefix)
                 except (errors.StatusError, BackendUnavailable, NotRegistered, TimeoutError) as error:
                     log.error("storage version migration will be retried: %s", error)
@@ -80,14 +80,14 @@ class Migrator:
             waiting.cancel()
             pausing.cancel()
 
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         """Whether no API server that is alive comes before this one."""
         now = self._clock.now()
         for entry in self._store.scan("leases", identity.NAMESPACE):
             if entry.labels.get(identity.IDENTITY_LABEL) != identity.IDENTITY or entry.name >= self._own:
                 continue
             renewed = (entry.decode().get("spec") or {}).get("renewTime")
-            if renewed and meta.parse_time(renewed) + timedelta(seconds=_SILENT) > now:
+            if renewed and meta.parse_time(renewed) + timedelta(seconds=_DEAD_AFTER_SECONDS) > now:
                 return False
         return True
 

@@ -58,7 +58,7 @@ class Documents:
         # A thread that is still building a document stores it in the discarded dict.
         self._made = {}
 
-    def _once(self, key: str, make: Callable[[], T]) -> T:
+    def _cached(self, key: str, make: Callable[[], T]) -> T:
         made = self._made
         if key not in made:
             made[key] = make()
@@ -73,15 +73,15 @@ class Documents:
 
     def v2_gzip(self) -> bytes:
         """Returns the v2 document as compressed JSON."""
-        return self._once("v2", lambda: self._make_v2(self._json))
+        return self._cached("v2", lambda: self._make_v2(self._json))
 
     def v2_protobuf_gzip(self) -> bytes:
         """Returns the v2 document as compressed protobuf."""
-        return self._once("v2 protobuf", lambda: self._make_v2(self._protobuf))
+        return self._cached("v2 protobuf", lambda: self._make_v2(self._protobuf))
 
     def v2_etag(self) -> str:
         """Returns the quoted ETag of the v2 document."""
-        return self._once("v2 etag", self._make_v2_etag)
+        return self._cached("v2 etag", self._make_v2_etag)
 
     def _make_v2_etag(self) -> str:
         digest = hashlib.sha512(_source_digest())
@@ -128,7 +128,7 @@ class Documents:
 
     def v3_index(self) -> bytes:
         """Returns the v3 index. Its URLs contain a hash, which makes the documents cacheable."""
-        return self._once("v3", self._make_v3_index)
+        return self._cached("v3", self._make_v3_index)
 
     def _make_v3_index(self) -> bytes:
         return codec.encode(
@@ -150,7 +150,7 @@ class Documents:
         found = self._group_version_paths().get(group_version_path)
         if found is None:
             return None
-        return self._once(f"v3 {group_version_path}", lambda: self._make_v3(*found))
+        return self._cached(f"v3 {group_version_path}", lambda: self._make_v3(*found))
 
     def _make_v3(self, group: str, version: str) -> bytes:
         paths = msgspec.Raw(codec.encode(openapi_paths.paths(self._catalog, group, version)))
@@ -175,7 +175,7 @@ class Documents:
 
     def v3_hash(self, group_version_path: str) -> str:
         """Returns a hash of a document's inputs, without building the document."""
-        return self._once(f"hash {group_version_path}", lambda: self._make_v3_hash(group_version_path))
+        return self._cached(f"hash {group_version_path}", lambda: self._make_v3_hash(group_version_path))
 
     def _make_v3_hash(self, group_version_path: str) -> str:
         group, version = self._group_version_paths()[group_version_path]
@@ -190,7 +190,7 @@ class Documents:
         return f'"{self.v3_hash(group_version_path)}"'
 
     def _group_version_paths(self) -> dict[str, tuple[str, str]]:
-        return self._once(
+        return self._cached(
             "paths",
             lambda: {
                 openapi_paths.prefix_of(group, version)[1:]: (group, version)

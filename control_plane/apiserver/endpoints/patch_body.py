@@ -80,7 +80,7 @@ def _undecodable(value: Any, wanted: str) -> errors.StatusError:
 
 
 _MISMATCH = re.compile(r"json: cannot unmarshal (\w+)(?: (\S+))? into Go .*? of type (\S+)$")
-_MADE_OF = {"object": "map", "array": "slice", "number": "int64"}
+_GO_KINDS = {"object": "map", "array": "slice", "number": "int64"}
 
 
 def restored(detail: str) -> str:
@@ -92,7 +92,7 @@ def restored(detail: str) -> str:
     if match is None:
         return detail
     kind, number, wanted = match.groups()
-    made = "float64" if number and "." in number else _MADE_OF.get(kind, kind)
+    made = "float64" if number and "." in number else _GO_KINDS.get(kind, kind)
     if wanted.startswith("map[") or wanted == "v1.ResourceList":
         return f"cannot restore map from {made}"
     if wanted.startswith("[]"):

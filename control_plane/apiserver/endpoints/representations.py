@@ -27,7 +27,7 @@ from control_plane.apiserver.storage.interface import Entry, Event
 
 #: A watch event in parts, so that the stored bytes in it are copied only into the write itself.
 Frame = tuple[bytes, ...]
-_LEADS = {
+_EVENT_PREFIXES = {
     kind: b'{"type":"%s","object":' % kind.encode()
     for kind in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 }
@@ -223,13 +223,13 @@ class Rendering:
 
     def added(self, entry: Entry, columns: bool) -> Frame:
         """The frame of an initial object. ``columns``: the first table of a watch names its columns."""
-        return (_LEADS["ADDED"], self._watched(entry, columns), _TAIL)
+        return (_EVENT_PREFIXES["ADDED"], self._watched(entry, columns), _TAIL)
 
     def event(self, event: Event, kind: str, columns: bool) -> Frame:
         """Renders a watch event as type ``kind``. Conversions are shared by all watchers of a format."""
         left = kind == "DELETED" and event.type != "DELETED"
         if not self.form.transform and not left:
-            return (_LEADS[kind], event.entry.data, _TAIL)
+            return (_EVENT_PREFIXES[kind], event.entry.data, _TAIL)
         key = (left, self.kind, self.form, columns)
         data = event.forms.get(key)
         if data is None:
@@ -239,7 +239,7 @@ class Rendering:
                 # revision.
                 entry = as_of(event.previous, entry.revision)
             data = event.forms[key] = self._watched(entry, columns)
-        return (_LEADS[kind], data, _TAIL)
+        return (_EVENT_PREFIXES[kind], data, _TAIL)
 
     def _watched(self, entry: Entry, columns: bool) -> bytes:
         if not self.form.transform:
@@ -274,10 +274,10 @@ class Rendering:
             }
         else:
             obj = {"kind": self.kind.kind, "apiVersion": self.kind.api_version, "metadata": metadata}
-        return (_LEADS["BOOKMARK"], _encode(obj), _TAIL)
+        return (_EVENT_PREFIXES["BOOKMARK"], _encode(obj), _TAIL)
 
     def error(self, status: Object) -> Frame:
-        return (_LEADS["ERROR"], _encode(status), _TAIL)
+        return (_EVENT_PREFIXES["ERROR"], _encode(status), _TAIL)
 
 
 def as_of(entry: Entry, revision: int) -> Entry:

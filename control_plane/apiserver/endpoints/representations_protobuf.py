@@ -39,13 +39,13 @@ class ProtobufRendering(representations.Rendering):
         return encoded_cache.shared.get(self._convert, entry)
 
     @cached_property
-    def _envelope_lead(self) -> bytes:
+    def _envelope_prefix(self) -> bytes:
         kind = self._kind()
         return protobuf.envelope_lead(kind.api_version, kind.kind)
 
     def _enveloped(self, message: bytes) -> bytes:
         size = protobuf_encoder.length(len(message))
-        return b"".join((self._envelope_lead, size, message, protobuf.ENVELOPE_TAIL))
+        return b"".join((self._envelope_prefix, size, message, protobuf.ENVELOPE_TAIL))
 
     def one(self, reply: Entry | Object) -> bytes:
         if isinstance(reply, Entry):
@@ -88,7 +88,7 @@ class ProtobufRendering(representations.Rendering):
 
     def added(self, entry: Entry, columns: bool) -> representations.Frame:
         message, tail = self._message(entry), protobuf.ENVELOPE_TAIL
-        head = self._envelope_lead + protobuf_encoder.length(len(message))
+        head = self._envelope_prefix + protobuf_encoder.length(len(message))
         return (protobuf.event_head("ADDED", len(head) + len(message) + len(tail)) + head, message, tail)
 
     def event(self, event: Event, kind: str, columns: bool) -> representations.Frame:

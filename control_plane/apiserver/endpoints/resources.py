@@ -32,7 +32,7 @@ _DEPRECATED = {
 
 
 #: The groups of reviews and token requests.
-_ASKED = ("authentication.k8s.io", "authorization.k8s.io")
+_REVIEW_GROUPS = ("authentication.k8s.io", "authorization.k8s.io")
 
 
 class Connector(Protocol):
@@ -113,7 +113,7 @@ class Resources:
     ) -> managed_fields.FieldManager | None:
         """Returns the field manager for stored objects, reviews and tokens, but not for actions."""
         kept = resource.stored and (not subresource or "update" in registry.verbs)
-        if not kept and registry.kind.group not in _ASKED:
+        if not kept and registry.kind.group not in _REVIEW_GROUPS:
             return None
         return managed_fields.of(registry, resource, subresource, self._clock)
 

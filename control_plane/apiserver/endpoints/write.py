@@ -22,7 +22,7 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry
 
 BODY_LIMIT = limits.BODY_BYTES
-_LEAD = re.compile(
+_MESSAGE_PREFIX = re.compile(
     r"\S+ in version \"[^\"]*\" cannot be handled as a \S+: "
     r"|the object provided is unrecognized \(must be of type \S+\): "
 )
@@ -377,7 +377,7 @@ async def _delete_body(request: http.Request, context: RequestContext, target: T
 
 def _cause(message: str) -> str:
     """A decoding error without the kind before it and the start of the body after it."""
-    if lead := _LEAD.match(message):
+    if lead := _MESSAGE_PREFIX.match(message):
         message = message[lead.end() :]
     cause, bracket, shown = message.rpartition(" (")
     return cause if bracket and shown.endswith(")") and not {*"()"} & {*shown[:-1]} else message

@@ -23,7 +23,7 @@ _representer: Final = yaml.representer.SafeRepresenter()
 _WIDTH: Final = 80
 #: A longer key is written in the explicit form, with a question mark.
 _KEY_LENGTH: Final = 128
-_DEEPEST_INDENT: Final = 64
+_MAX_INDENT: Final = 64
 #: What a plain scalar cannot contain (YAML 1.1, section 9.1.3).
 _INDICATOR: Final = re.compile(r"""^(?:[ #,\[\]{}&*!|>'"%@`]|[-?](?: |$)|---|\.\.\.)|: | #|[: ]$""")
 
@@ -58,7 +58,7 @@ class _Writer:
         self._delegated = 0
 
     def mapping(self, value: dict[str, Any], lead: str, indent: str) -> None:
-        if len(indent) > _DEEPEST_INDENT:
+        if len(indent) > _MAX_INDENT:
             raise _Unusual
         write, known, inner = self.lines.append, _one_line.get, indent + "  "
         for key in sorted(value):
@@ -85,7 +85,7 @@ class _Writer:
             lead = indent
 
     def sequence(self, value: list[Any], lead: str, indent: str) -> None:
-        if len(indent) > _DEEPEST_INDENT:
+        if len(indent) > _MAX_INDENT:
             raise _Unusual
         inner = indent + "  "
         for item in value:

@@ -18,9 +18,9 @@ from control_plane.apiserver.filters.exchange import Exchange
 
 _PRIVATE = ("x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-")
 #: Users that are counted by their own name.
-_SHOWN = frozenset(("admin", "client", "kube_proxy"))
+_NAMED_USERS = frozenset(("admin", "client", "kube_proxy"))
 #: Most requests have no other headers.
-_USUAL = ("host", "accept", "accept-encoding", "user-agent", "content-type", "content-length")
+_COMMON_HEADERS = ("host", "accept", "accept-encoding", "user-agent", "content-type", "content-length")
 
 
 class Authenticate:
@@ -34,9 +34,9 @@ class Authenticate:
     def __init__(self, authenticator: Authenticator, private_headers: Iterable[str] = ()) -> None:
         self._authenticator = authenticator
         self._private = (*_PRIVATE, *(name.lower() for name in private_headers if name))
-        self._plain = frozenset(name for name in _USUAL if not name.startswith(self._private))
+        self._plain = frozenset(name for name in _COMMON_HEADERS if not name.startswith(self._private))
         #: The set is fixed, so that arbitrary user names cannot exhaust memory.
-        self._users = dict.fromkeys((*_SHOWN, "email_id", "other"), 0)
+        self._users = dict.fromkeys((*_NAMED_USERS, "email_id", "other"), 0)
         self._outcomes = Outcomes(
             "authentication", "Authentication duration in seconds broken out by result."
         )
@@ -61,7 +61,9 @@ class Authenticate:
             self._outcomes.observe("failure", time.perf_counter() - started)
             raise errors.unauthorized()
         self._outcomes.observe("success", time.perf_counter() - started)
-        self._users[user.name if user.name in _SHOWN else "email_id" if "@" in user.name else "other"] += 1
+        self._users[
+            user.name if user.name in _NAMED_USERS else "email_id" if "@" in user.name else "other"
+        ] += 1
         # Nothing behind this stage may see the credentials, least of all a proxied backend.
         headers.pop("authorization", None)
         if not self._plain.issuperset(headers):

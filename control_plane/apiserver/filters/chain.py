@@ -173,7 +173,7 @@ class Chain:
             for release in exchange.release:
                 release()
             if error is not None:
-                response = self._refusal(exchange, error)
+                response = self._error_response(exchange, error)
             if self._auditor is not None:
                 if exchange.record is not None:
                     await self._auditor.ended(exchange, response, error)
@@ -182,7 +182,7 @@ class Chain:
             self._account(exchange, key, response)
         return response
 
-    def _refusal(self, exchange: Exchange, error: errors.StatusError) -> http.Response | None:
+    def _error_response(self, exchange: Exchange, error: errors.StatusError) -> http.Response | None:
         request = exchange.request
         if request.status:
             # The headers are already sent, so only an aborted connection can signal the error.

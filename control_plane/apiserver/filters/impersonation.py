@@ -132,16 +132,16 @@ class _Mode:
         """The user to act as. Raises StatusError 403."""
         if self._name:
             verb = f"impersonate-on:{self._name}:{attributes.verb}"
-            await self._ask(msgspec.structs.replace(attributes, verb=verb))
+            await self._authorize(msgspec.structs.replace(attributes, verb=verb))
         requestor = attributes.user
-        await self._ask(self._name_question(requestor, wanted.name))
+        await self._authorize(self._name_question(requestor, wanted.name))
         if wanted.uid:
-            await self._ask(self._question(requestor, _AUTHENTICATION, "uids", wanted.uid))
+            await self._authorize(self._question(requestor, _AUTHENTICATION, "uids", wanted.uid))
         await self._check_groups(requestor, wanted)
         await self._check_extra(requestor, wanted)
         return UserInfo(wanted.name, wanted.uid, self._groups(wanted), wanted.extra)
 
-    async def _ask(self, attributes: AuthorizationAttributes) -> None:
+    async def _authorize(self, attributes: AuthorizationAttributes) -> None:
         if self._name == "associated-node":
             attributes = _without_node(attributes, self._verb)
         decision = await self._decide(attributes)
@@ -190,7 +190,7 @@ class _Mode:
             ):
                 return
         for group in groups:
-            await self._ask(self._question(requestor, self._group, "groups", group))
+            await self._authorize(self._question(requestor, self._group, "groups", group))
 
     async def _check_extra(self, requestor: UserInfo, wanted: UserInfo) -> None:
         if self._name:
@@ -204,7 +204,7 @@ class _Mode:
                 return
         for key, values in wanted.extra.items():
             for value in values:
-                await self._ask(self._question(requestor, _AUTHENTICATION, "userextras", value, key))
+                await self._authorize(self._question(requestor, _AUTHENTICATION, "userextras", value, key))
 
     async def _may(self, attributes: AuthorizationAttributes) -> bool:
         return (await self._decide(attributes)).allowed

@@ -104,7 +104,7 @@ class HttpConnection(asyncio.Protocol):
                 self.pause_reading()
             return
         between = self.current is None and self._incoming is None and not self.head_since
-        if between and self._begin_usual(data):
+        if between and self._begin_cached(data):
             return
         try:
             self._parser.feed_data(data)
@@ -120,7 +120,7 @@ class HttpConnection(asyncio.Protocol):
             elif between and self.current is not None and not self._queue:
                 self._usual.learn(self.current, data)
 
-    def _begin_usual(self, data: bytes) -> bool:
+    def _begin_cached(self, data: bytes) -> bool:
         """Starts the request without parsing if its headers match the cached ones."""
         target = self._usual.target(data)
         if target is None:

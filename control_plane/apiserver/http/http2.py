@@ -161,7 +161,7 @@ class Http2Connection(asyncio.Protocol):
         elif len(self._out) == 1:
             self.loop.call_soon(self._flush)
 
-    def _demanded(self) -> None:
+    def _count_control_frame(self) -> None:
         """Counts a frame that needs a reply. Replies would pile up for a client that never reads."""
         if not self._outlet.stopped:
             return
@@ -268,7 +268,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _reject(self, number: int, code: int) -> None:
         """A stream error that the client caused. Raises: Http2ConnectionError if there are too many."""
-        self._demanded()
+        self._count_control_frame()
         self._reader.count_overhead()
         if number in self._streams:
             self.reset(self._streams[number], code)
@@ -305,7 +305,7 @@ class Http2Connection(asyncio.Protocol):
             if kind == frames.SETTINGS and not flags & frames.ACK:
                 self._on_settings(payload)
             elif kind == frames.PING and not flags & frames.ACK:
-                self._demanded()
+                self._count_control_frame()
                 self.write(frames.frame(frames.PING, frames.ACK, 0, payload))
 
     def _stream(self, number: int) -> Http2Stream | None:
@@ -346,7 +346,7 @@ class Http2Connection(asyncio.Protocol):
             raise Http2ConnectionError(frames.STREAM_CLOSED, f"stream {number} is closed")
 
     def _begin(self, number: int, flags: int, headers: hpack.Headers, size: int) -> None:
-        self._demanded()
+        self._count_control_frame()
         limit = self.server.stream_limit
         if self._running >= RUNNING_FACTOR * limit:
             raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "too many requests were reset")
@@ -370,7 +370,7 @@ class Http2Connection(asyncio.Protocol):
         stream.begin(request)
         self._running += 1
         if stream.task is not None:
-            stream.task.add_done_callback(self._ran)
+            stream.task.add_done_callback(self._on_task_done)
             if excess > 0:
                 stream.header_bytes = self._large[stream.task] = excess
 
@@ -403,7 +403,7 @@ class Http2Connection(asyncio.Protocol):
         request.expects_continue = fields.get("expect", "").lower() == "100-continue"
         return request
 
-    def _ran(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._running -= 1
         self._large.pop(task, None)
 
@@ -411,7 +411,7 @@ class Http2Connection(asyncio.Protocol):
         size = len(payload)
         self._owed += size
         if self._owed >= READ_AHEAD:
-            self._demanded()
+            self._count_control_frame()
             self.write(frames.frame(frames.WINDOW_UPDATE, 0, 0, frames.U32.pack(self._owed)))
             self._owed = 0
         stream = self._streams.get(number) or self._stream(number)
@@ -473,7 +473,7 @@ class Http2Connection(asyncio.Protocol):
             if stream.window > frames.MAX_WINDOW:
                 raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
         self._reader.work += len(self._streams) + len(payload) // 32
-        self._demanded()
+        self._count_control_frame()
         self.write(frames.frame(frames.SETTINGS, frames.ACK, 0))
         if self._blocked:
             self._pump()

@@ -14,7 +14,7 @@ from control_plane.apiserver.http.messages import READ_AHEAD, Disconnected, Pair
 from control_plane.apiserver.http.streams import Channel, RawStream, Stream
 
 #: A client can send its body in chunks of one byte, each of which costs a callback.
-_CHUNKS_AHEAD = 1024
+_MAX_BUFFERED_CHUNKS = 1024
 
 
 class Server(Protocol):
@@ -185,13 +185,13 @@ class Request:
     def feed(self, data: bytes) -> None:
         self._chunks.append(data)
         self._size += len(data)
-        if self._size > READ_AHEAD or len(self._chunks) > _CHUNKS_AHEAD:
+        if self._size > READ_AHEAD or len(self._chunks) > _MAX_BUFFERED_CHUNKS:
             self.connection.pause_reading()
         self.wake()
 
     def compact(self) -> None:
         """Joins many small chunks, each of which takes far more memory than its data."""
-        if len(self._chunks) > _CHUNKS_AHEAD:
+        if len(self._chunks) > _MAX_BUFFERED_CHUNKS:
             self._chunks = [b"".join(self._chunks)]
 
     def wake(self) -> None:
@@ -237,7 +237,7 @@ class Request:
             self.connection.ask_for_body()
         while True:
             chunks, self._chunks, self._size = self._chunks, [], 0
-            if len(chunks) > _CHUNKS_AHEAD:
+            if len(chunks) > _MAX_BUFFERED_CHUNKS:
                 chunks = [b"".join(chunks)]
             for chunk in chunks:
                 yield chunk

@@ -28,7 +28,7 @@ DEPRECATED = "v1 ComponentStatus is deprecated in v1.19+"
 PORTS = {"controller-manager": 10257, "scheduler": 10259}
 _STORE = "etcd-0"
 _TIMEOUT = 5.0
-_LONGEST_ANSWER = 64 * 1024
+_MAX_RESPONSE_BYTES = 64 * 1024
 
 #: Returns whether a component is healthy, and its message.
 Probe = Callable[[], Awaitable[tuple[bool, str]]]
@@ -51,7 +51,7 @@ async def probe(port: int) -> tuple[bool, str]:
             asyncio.timeout(_TIMEOUT),
             pool.exchange("GET", "/healthz", [("User-Agent", "kube-probe/kubeforge")]) as response,
         ):
-            body = await response.read_all(_LONGEST_ANSWER)
+            body = await response.read_all(_MAX_RESPONSE_BYTES)
             if response.broken:
                 return False, f'Get "https://{where}/healthz": unexpected EOF'
     except ConnectionRefusedError:

@@ -111,7 +111,7 @@ class FieldManager:
         metadata = new.get("metadata")
         if not isinstance(metadata, dict):
             return
-        managed, entries = self._taken(live, metadata)
+        managed, entries = self._starting_fields(live, metadata)
         if not managed.owners and live is not None:
             # Only an apply starts tracking an untracked object.
             metadata.pop("managedFields", None)
@@ -145,7 +145,9 @@ class FieldManager:
         managed_entries.cap(managed)
         managed_entries.put(metadata, managed_entries.encode(managed))
 
-    def _taken(self, live: Object | None, metadata: Object) -> tuple[managed_entries.Managed, list[Object]]:
+    def _starting_fields(
+        self, live: Object | None, metadata: Object
+    ) -> tuple[managed_entries.Managed, list[Object]]:
         """Returns the client's managed fields if it sent valid ones, otherwise the live object's.
 
         A subresource's are always the live object's; one empty entry resets them. An empty list does not: it
@@ -217,7 +219,7 @@ class FieldManager:
         if isinstance(metadata, dict) and metadata.get("managedFields") is not None:
             raise errors.bad_request("metadata.managedFields must be nil")
 
-    def _unfit(self, config: Object) -> errors.StatusError:
+    def _schema_error(self, config: Object) -> errors.StatusError:
         """Builds upstream's error for a configuration that does not match the schema."""
         problems: list[str] = []
         self._type.check(config, "", problems)
@@ -240,7 +242,7 @@ class FieldManager:
             try:
                 return await self._updater.apply(before, config, managed.owners, identity, force)
             except types.Unfit as error:
-                raise self._unfit(config) from error
+                raise self._schema_error(config) from error
         except RecursionError as error:
             raise errors.bad_request("json: exceeded max depth") from error
 

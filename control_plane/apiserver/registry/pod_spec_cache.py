@@ -15,7 +15,7 @@ from control_plane.api import memo
 from control_plane.api.meta import Object
 
 _TOKEN_VOLUME: Final = re.compile("kube-api-access-[a-z0-9]{5}")
-_MOST: Final = 8192
+_MAX_ENTRIES: Final = 8192
 _encode: Final = msgspec.json.Encoder().encode
 _last: tuple[Object, bytes] = {}, b""
 
@@ -54,6 +54,6 @@ class PassedSpecs:
         return found in self._marks
 
     def add(self, found: int) -> None:
-        if len(self._marks) >= _MOST:
+        if len(self._marks) >= _MAX_ENTRIES:
             self._marks.clear()
         self._marks.add(found)

@@ -48,7 +48,7 @@ class _Review(BaseRegistry):
     def __init__(self, group: str, kind: str, resource: str) -> None:
         super().__init__(GroupVersionKind(group, "v1", kind), resource, group)
 
-    def _answer(self, obj: Object, status: Object) -> Object:
+    def _response(self, obj: Object, status: Object) -> Object:
         answer: Object = {
             "kind": self.kind.kind,
             "apiVersion": self.kind.api_version,
@@ -86,23 +86,23 @@ class TokenReviewRegistry(_Review):
             raise errors.bad_request("token is required for TokenReview in authentication")
         await validating(obj, None)
         if self._authenticator is None:
-            return self._answer(obj, {"authenticated": False, "user": {}})
+            return self._response(obj, {"authenticated": False, "user": {}})
         audiences = tuple(spec.get("audiences") or self._audiences)
         try:
             result = await self._authenticator.authenticate_token(token, audiences)
         except StatusError as error:
             # Upstream checks its loopback token first, which adds this message.
             why = error.message if error.message == _NO_TOKEN else f"[{_NO_TOKEN}, {error.message}]"
-            return self._answer(obj, {"user": {}, "error": why})
+            return self._response(obj, {"user": {}, "error": why})
         if result is None:
             status = {"user": {}, "error": _NO_TOKEN} if token.strip() else {"user": {}}
-            return self._answer(obj, status)
+            return self._response(obj, status)
         status = {"authenticated": True, "user": show_user(result.user)}
         # Report which of the requested audiences the token is valid for.
         granted = [name for name in audiences if name in result.audiences] or list(result.audiences)
         if granted:
             status["audiences"] = granted
-        return self._answer(obj, status)
+        return self._response(obj, status)
 
 
 class SelfSubjectReviewRegistry(_Review):
@@ -116,7 +116,7 @@ class SelfSubjectReviewRegistry(_Review):
     ) -> Reply:
         await validating(obj, None)
         metadata = {"creationTimestamp": meta.format_time(datetime.now(UTC))}
-        return {**self._answer({}, {"userInfo": show_user(context.user)}), "metadata": metadata}
+        return {**self._response({}, {"userInfo": show_user(context.user)}), "metadata": metadata}
 
 
 def _attributes(spec: Mapping[str, Any], user: UserInfo) -> tuple[AuthorizationAttributes, list[str]]:
@@ -245,7 +245,7 @@ class AccessReviewRegistry(_Review):
                 spec.get("user") or "", spec.get("uid") or "", tuple(spec.get("groups") or ()), extra
             )
         if self._authorizer is None:
-            return self._answer(obj, {"allowed": True})
+            return self._response(obj, {"allowed": True})
         attributes, unclear = await budget.run(_attributes, spec, user)
         decision = await self._authorizer.authorize(attributes)
         status: Object = {"allowed": decision.allowed}
@@ -256,7 +256,7 @@ class AccessReviewRegistry(_Review):
         problems = [*filter(None, (decision.error,)), *unclear]
         if problems:
             status["evaluationError"] = "; ".join(problems)
-        return self._answer(obj, status)
+        return self._response(obj, status)
 
 
 class RulesReviewRegistry(_Review):
@@ -275,7 +275,7 @@ class RulesReviewRegistry(_Review):
         await validating(obj, None)
         if self._resolver is None:
             status: Object = {"resourceRules": [], "nonResourceRules": [], "incomplete": True}
-            return self._answer({"spec": {}}, status)
+            return self._response({"spec": {}}, status)
         found = self._resolver.rules_for(context.user, wanted)
         status = {
             "resourceRules": found.resource,
@@ -284,7 +284,7 @@ class RulesReviewRegistry(_Review):
         }
         if found.error:
             status["evaluationError"] = found.error
-        return self._answer({"spec": {}}, status)
+        return self._response({"spec": {}}, status)
 
 
 def build(

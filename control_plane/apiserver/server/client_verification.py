@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 _CALLBACK = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p)
 _ACCEPTED = 1
-_HANDSHAKE_TURNS = 10
+_HANDSHAKE_ROUNDS = 10
 
 
 def _accept(store: int | None, argument: int | None) -> int:
@@ -131,7 +131,7 @@ def _shown(certificate: str, key: bytes, *, leave_to_us: bool) -> bytes | None:
         server.wrap_bio(to_server, to_client, server_side=True),
         client.wrap_bio(to_client, to_server),
     )
-    for _ in range(_HANDSHAKE_TURNS):
+    for _ in range(_HANDSHAKE_ROUNDS):
         waiting = 0
         for end in ends:
             try:

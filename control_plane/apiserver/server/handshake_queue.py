@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-_A_TURN = 8
+_BATCH_SIZE = 8
 #: The ALPN entry for HTTP/2 in a ClientHello (RFC 7301, section 3.1).
 _HTTP2 = b"\x02h2"
 
@@ -32,14 +32,14 @@ class HandshakeQueue:
         waiting[turn] = None
         if not self._giving:
             self._giving = True
-            self._loop.call_soon(self._give)
+            self._loop.call_soon(self._release_batch)
         try:
             await turn
         finally:
             waiting.pop(turn, None)
 
-    def _give(self) -> None:
-        for _ in range(_A_TURN):
+    def _release_batch(self) -> None:
+        for _ in range(_BATCH_SIZE):
             waiting = self._plain or self._http2
             if not waiting:
                 self._giving = False
@@ -47,4 +47,4 @@ class HandshakeQueue:
             turn = waiting.popitem()[0]
             if not turn.cancelled():
                 turn.set_result(None)
-        self._loop.call_soon(self._give)
+        self._loop.call_soon(self._release_batch)

@@ -31,10 +31,10 @@ TLS_CLOSE_TIMEOUT = 1.0
 BACKLOG = 4096
 #: Above this many pending handshakes, the oldest is dropped.
 PENDING_LIMIT = limits.PENDING_HANDSHAKES
-_ACCEPTS_A_TURN = 128
+_ACCEPT_BATCH_SIZE = 128
 _HELLO_SIZE = 4096
 _TLS_HANDSHAKE = 0x16
-_PLAIN_HTTP_ANSWER = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
+_PLAIN_HTTP_RESPONSE = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 
 
 def bind(address: str, port: int, *, shared: bool = False) -> socket.socket:
@@ -92,7 +92,7 @@ class Acceptor:
         await asyncio.gather(*pending, return_exceptions=True)
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTS_A_TURN):
+        for _ in range(_ACCEPT_BATCH_SIZE):
             try:
                 connection, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -182,6 +182,6 @@ class Acceptor:
     async def _refuse_plain(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
             connection.recv(65536)
-            connection.send(_PLAIN_HTTP_ANSWER)
+            connection.send(_PLAIN_HTTP_RESPONSE)
             connection.shutdown(socket.SHUT_WR)
         connection.close()

@@ -45,7 +45,7 @@ TRIM_INTERVAL = 300.0
 #: The seconds left for remaining responses after the streams have ended.
 LAST_GRACE = 5.0
 _RETRY_AFTER = (("Retry-After", "5"), ("X-Content-Type-Options", "nosniff"))
-_ALWAYS_ANSWERED = ("/metrics", "/readyz", "/livez", "/healthz")
+_ALWAYS_SERVED = ("/metrics", "/readyz", "/livez", "/healthz")
 
 Handler = Callable[[http.Request], Awaitable[http.Response | None]]
 
@@ -163,7 +163,7 @@ class HttpServer:
         deadline = self.clock() + grace
         self.draining = True
         if retry_after:
-            self.handler = self._send_away
+            self.handler = self._reject_during_shutdown
             await self._until(lambda: not self._running(), deadline)
         for acceptor in self._acceptors:
             await acceptor.close()
@@ -211,8 +211,8 @@ class HttpServer:
             if connection.unsent:
                 connection.abort()
 
-    async def _send_away(self, request: http.Request) -> http.Response | None:
-        if request.path.startswith(_ALWAYS_ANSWERED):
+    async def _reject_during_shutdown(self, request: http.Request) -> http.Response | None:
+        if request.path.startswith(_ALWAYS_SERVED):
             return await self._handler(request)
         request.keep_alive = False
         request.deadline = self.clock() + LAST_GRACE

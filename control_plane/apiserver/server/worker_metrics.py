@@ -23,9 +23,9 @@ Collect = Callable[[], Iterable[Metric]]
 Join = Callable[[float, float], float]
 
 #: The timeout in seconds for other workers. A partial result would be wrong.
-_ANSWER = 5.0
+_WORKER_TIMEOUT = 5.0
 #: Metrics for which each worker reports the same, complete value.
-_WHOLE = (
+_GLOBAL_METRICS = (
     "aggregator_unavailable_apiservice",
     "apiserver_flowcontrol_seat_fair_frac",
     "apiserver_process_start_time_seconds",
@@ -41,11 +41,11 @@ _WHOLE = (
     "process_start_time_seconds",
     "python_info",
 )
-_WHOLE_ENDINGS = ("_limit_seats", "_target_seats", "_timestamp_seconds", "_info")
+_GLOBAL_SUFFIXES = ("_limit_seats", "_target_seats", "_timestamp_seconds", "_info")
 #: Metrics that are not summed. A health check only passes if it passes in every worker.
 _JOIN: Mapping[str, Join] = {
     "kubernetes_healthcheck": min,
-    **dict.fromkeys(_WHOLE, max),
+    **dict.fromkeys(_GLOBAL_METRICS, max),
 }
 
 
@@ -79,7 +79,7 @@ def add_up(documents: Iterable[Iterable[Family]]) -> list[Metric]:
             metrics[family.name] = Metric(family.name, family.documentation, family.type)
             values[family.name] = {}
         known = values[family.name]
-        join: Join = _JOIN.get(family.name, max if family.name.endswith(_WHOLE_ENDINGS) else operator.add)
+        join: Join = _JOIN.get(family.name, max if family.name.endswith(_GLOBAL_SUFFIXES) else operator.add)
         for name, labels, value in family.samples:
             key = name, tuple(labels.items())
             known[key] = join(known[key], value) if key in known else value
@@ -115,13 +115,13 @@ class Workers:
         Raises: StatusError 503, when another worker does not answer.
         """
         try:
-            async with asyncio.timeout(_ANSWER):
-                found = await asyncio.gather(*(self._ask(other, name) for other in self._others))
+            async with asyncio.timeout(_WORKER_TIMEOUT):
+                found = await asyncio.gather(*(self._query_worker(other, name) for other in self._others))
             return add_up(map(_decode, (encode(own()), *found)))
         except (OSError, msgspec.DecodeError) as error:
             raise errors.service_unavailable("a worker process did not report its metrics") from error
 
-    async def _ask(self, number: int, name: str) -> bytes:
+    async def _query_worker(self, number: int, name: str) -> bytes:
         reader, writer = await asyncio.open_unix_connection(self._socket(number))
         try:
             writer.write(f"{name}\n".encode())

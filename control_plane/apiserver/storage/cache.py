@@ -168,12 +168,12 @@ class ResourceCache:
             self.count += 1
         node = entry.fields.get(NODE_NAME)
         if previous is not None and previous.fields.get(NODE_NAME) != node:
-            self._leave_node(previous)
+            self._remove_from_node_index(previous)
         if node:
             self._by_node.setdefault(node, {})[entry.key] = entry
         return previous
 
-    def _leave_node(self, entry: Entry) -> None:
+    def _remove_from_node_index(self, entry: Entry) -> None:
         if node := entry.fields.get(NODE_NAME):
             del self._by_node[node][entry.key]
             if not self._by_node[node]:
@@ -191,7 +191,7 @@ class ResourceCache:
         previous = bucket.remove(name) if bucket else None
         if previous is not None:
             self.count -= 1
-            self._leave_node(previous)
+            self._remove_from_node_index(previous)
             if bucket and not bucket.names:
                 del self._buckets[namespace]
                 self._order = None

@@ -40,9 +40,9 @@ _PING_SECONDS = 2.0
 _LIST_SECONDS = 30.0
 _COMPACTED = "required revision has been compacted"
 _NO_LEASE = "requested lease not found"
-_NO_ROOM = "mvcc: database space exceeded"
+_NO_SPACE = "mvcc: database space exceeded"
 #: Errors that a retry cannot fix, which are passed to the client unchanged.
-_FINAL = ("request is too large", "received message larger than max", _NO_ROOM)
+_FINAL = ("request is too large", "received message larger than max", _NO_SPACE)
 
 
 class LeaseGone(BackendUnavailable):
@@ -211,7 +211,7 @@ class EtcdBackend:
                 raise RevisionCompacted from error
             if _NO_LEASE in error.details:
                 raise LeaseGone(f"etcd: {error.details}") from error
-            self._refused = self._refused or _NO_ROOM in error.details
+            self._refused = self._refused or _NO_SPACE in error.details
             if any(phrase in error.details for phrase in _FINAL):
                 raise errors.StatusError(500, "", error.details) from error
             raise BackendUnavailable(f"etcd: {error.details}") from error

@@ -20,7 +20,7 @@ from control_plane.lib import clock as clocks
 _REUSE_SHARE = 0.05
 #: How much longer than asked for a lease may live, so that later keys can share it.
 REUSE_SECONDS = 60.0
-_KEYS_MOST = 1000
+_MAX_KEYS = 1000
 
 
 class _Lease(msgspec.Struct):
@@ -58,7 +58,7 @@ class Leases:
 
     def _usable(self, ttl: int) -> _Lease | None:
         lease = self._leases.get(ttl)
-        if lease is None or lease.keys >= _KEYS_MOST or self._clock.monotonic() > lease.usable_until:
+        if lease is None or lease.keys >= _MAX_KEYS or self._clock.monotonic() > lease.usable_until:
             return None
         return lease
 

@@ -43,7 +43,7 @@ _TICK = 0.1
 _PROBE_TIMEOUT = 1.0
 _PROBE_PAUSE = 0.05
 _CALM = 10.0
-_TELL_AFTER = 3.0
+_WARN_AFTER = 3.0
 
 _METHODS: dict[str, tuple[str, Callable[[bytes], Any]]] = {
     "range": ("/etcdserverpb.KV/Range", pb.RangeResponse.FromString),
@@ -166,7 +166,7 @@ class Members:
         reason = "timed out"
         while True:
             if self._contest is not None:
-                await self._contest_over(deadline)
+                await self._wait_for_selection(deadline)
             remaining = deadline - self._loop.time()
             if remaining <= 0:
                 raise BackendUnavailable(f"etcd: {reason}")
@@ -182,7 +182,7 @@ class Members:
             except MessageTooLarge:
                 raise
             except RpcError as error:
-                reason = self._judge(member, error)
+                reason = self._retry_reason(member, error)
                 if reason == _OVERLOADED:
                     await asyncio.sleep(_PROBE_PAUSE)
             except asyncio.CancelledError:
@@ -207,34 +207,36 @@ class Members:
                 answers.append(None)
         return answers
 
-    def _judge(self, member: Member, error: RpcError) -> str:
+    def _retry_reason(self, member: Member, error: RpcError) -> str:
         """Returns the reason for a retry, or raises if the error is permanent."""
         code, details = error.code, error.details
         if code in _RETRIED:
             if member is self.current:
-                self._compete(suspicion=False, reason=details)
+                self._start_selection(suspicion=False, reason=details)
             return details
         if code is Code.RESOURCE_EXHAUSTED and details == _OVERLOADED:
             return details
         raise Rejected(error) from error
 
-    async def _contest_over(self, deadline: float) -> None:
+    async def _wait_for_selection(self, deadline: float) -> None:
         contest = self._contest
         if contest is not None:
             await asyncio.wait([contest], timeout=max(0.0, deadline - self._loop.time()))
 
     # -- contests
 
-    def _compete(self, *, suspicion: bool, reason: str) -> None:
+    def _start_selection(self, *, suspicion: bool, reason: str) -> None:
         if self._contest is None:
             self._last_contest = self._loop.time()
-            self._contest = self._loop.create_task(self._hold_contest(suspicion, reason), name="etcd-contest")
+            self._contest = self._loop.create_task(
+                self._select_member(suspicion, reason), name="etcd-contest"
+            )
 
-    async def _hold_contest(self, suspicion: bool, reason: str) -> None:
+    async def _select_member(self, suspicion: bool, reason: str) -> None:
         before = self.current
         stuck = list(before.flight)
         try:
-            winner = await self._first_to_prove(before, HEAD_START if suspicion else 0.0, reason)
+            winner = await self._first_healthy(before, HEAD_START if suspicion else 0.0, reason)
             self._heard = self._loop.time()
             if winner is before:
                 # The member was slow or its leader changed. Resend its pending calls, which may be lost, and
@@ -258,7 +260,7 @@ class Members:
         for watch in watches:
             watch.cancel()
 
-    async def _first_to_prove(self, favourite: Member, head_start: float, reason: str) -> Member:
+    async def _first_healthy(self, favourite: Member, head_start: float, reason: str) -> Member:
         async def run(member: Member) -> Member:
             if member is not favourite and head_start:
                 await asyncio.sleep(head_start)
@@ -270,7 +272,7 @@ class Members:
             done: set[asyncio.Task[Member]] = set()
             while not done:
                 done, _ = await asyncio.wait(
-                    runners, timeout=_TELL_AFTER, return_when=asyncio.FIRST_COMPLETED
+                    runners, timeout=_WARN_AFTER, return_when=asyncio.FIRST_COMPLETED
                 )
                 if not done:
                     log.warning("etcd: none of %s is available: %s", ", ".join(self._endpoints), reason)
@@ -293,10 +295,10 @@ class Members:
             oldest = next(iter(self.current.flight.values()), None)
             if oldest is not None:
                 if now - oldest > self._suspect_after and now - self._last_contest > self._suspect_after:
-                    self._compete(suspicion=True, reason=f"no response for {now - oldest:.1f} s")
+                    self._start_selection(suspicion=True, reason=f"no response for {now - oldest:.1f} s")
             elif now - self._heard > HEARTBEAT and (self._heart is None or self._heart.done()):
-                self._heart = self._loop.create_task(self._beat(), name="etcd-heartbeat")
+                self._heart = self._loop.create_task(self._heartbeat(), name="etcd-heartbeat")
 
-    async def _beat(self) -> None:
+    async def _heartbeat(self) -> None:
         with contextlib.suppress(BackendUnavailable, Rejected):
             await self.call("range", QUORUM_READ, budget=_PROBE_TIMEOUT)

@@ -23,10 +23,10 @@ PROBLEM: Final = "etcd is out of space; delete unneeded objects, or raise its qu
 _DEFRAGMENT_SECONDS: Final = 120.0
 _STATUS_SECONDS: Final = 5.0
 #: The free fraction of a member's file that justifies the pause for defragmentation.
-_WORTH: Final = 0.1
+_MIN_FREE_FRACTION: Final = 0.1
 #: The initial and maximum delay in seconds between speculative attempts.
 _FIRST_PAUSE: Final = 30.0
-_LONGEST_PAUSE: Final = 600.0
+_MAX_PAUSE: Final = 600.0
 #: A write of about the largest size that etcd accepts. The quota is checked before the comparison fails.
 _PROBE_BYTES: Final = 1_400_000
 
@@ -56,7 +56,7 @@ class Backoff:
         if now < self._next_defragmentation or revision == self._revision:
             return False
         self._next_defragmentation, self._revision = now + self._pause, revision
-        self._pause = min(2 * self._pause, _LONGEST_PAUSE)
+        self._pause = min(2 * self._pause, _MAX_PAUSE)
         return True
 
 
@@ -77,7 +77,7 @@ async def recover_space(members: Members, backoff: Backoff | None = None) -> str
         log.debug("nothing to compact: %s", error)
     before = await _sizes(members)
     # etcd 3.3 does not report the size in use.
-    is_worth = any(0 < used < total * (1 - _WORTH) for total, used in before)
+    is_worth = any(0 < used < total * (1 - _MIN_FREE_FRACTION) for total, used in before)
     if not is_worth and not backoff.may_probe():
         return PROBLEM
     if is_worth or (not all(used for _, used in before) and backoff.may_defragment(revision)):

@@ -27,7 +27,7 @@ from control_plane.lib.grpc.status import RpcError
 log = logging.getLogger(__name__)
 
 _PAUSE = 0.05
-_PAUSE_MOST = 1.0
+_MAX_PAUSE = 1.0
 
 
 class _Broken(Exception):
@@ -55,7 +55,7 @@ async def watch(
         except (_Broken, BackendUnavailable) as error:
             log.info("restarting the etcd watch from revision %d: %s", start, error)
         await asyncio.sleep(pause)
-        pause = min(pause * 2, _PAUSE_MOST)
+        pause = min(pause * 2, _MAX_PAUSE)
 
 
 def _next_revision(expected: int, batch: Sequence[BackendEvent]) -> int:

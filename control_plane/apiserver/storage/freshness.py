@@ -18,7 +18,7 @@ from control_plane.apiserver.storage.interface import BackendUnavailable
 
 #: The loop iterations that a query waits for more readers. They take microseconds on an idle server, and
 #: batch many reads on a busy one.
-_JOINING_TURNS = 4
+_BATCHING_ITERATIONS = 4
 
 
 class RevisionGate:
@@ -76,14 +76,14 @@ class Freshness:
     async def _run(self) -> None:
         try:
             while self._readers:
-                for _ in range(_JOINING_TURNS):
+                for _ in range(_BATCHING_ITERATIONS):
                     await asyncio.sleep(0)
                 readers, self._readers = self._readers, []
-                await self._answer(readers)
+                await self._resolve_readers(readers)
         finally:
             self._asking = None
 
-    async def _answer(self, readers: list[asyncio.Future[int]]) -> None:
+    async def _resolve_readers(self, readers: list[asyncio.Future[int]]) -> None:
         try:
             revision = await self._ask()
         except Exception as error:

@@ -21,7 +21,7 @@ _LIVE = """
 SELECT key, value, expires FROM changes JOIN (SELECT MAX(revision) AS newest FROM changes GROUP BY key)
 ON revision = newest WHERE deleted = 0
 """
-_AT_ONCE = 32
+_CONCURRENCY = 32
 
 
 async def _keys(backend: Backend) -> AsyncIterator[tuple[str, int]]:
@@ -47,7 +47,7 @@ async def move(database: sqlite3.Connection, target: Backend, now: float) -> int
             copied += 1
 
     async with asyncio.TaskGroup() as group:
-        for _ in range(_AT_ONCE):
+        for _ in range(_CONCURRENCY):
             group.create_task(copy())
     return copied
 

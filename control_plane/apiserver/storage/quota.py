@@ -12,9 +12,9 @@ from control_plane.lib import clock as clocks
 log = logging.getLogger(__name__)
 
 #: The check interval in seconds while the datastore is full or unreachable, or after a rejected write.
-_SOON: Final = 10.0
+_CHECK_INTERVAL: Final = 10.0
 #: Otherwise checks are this many intervals apart, because each adds an entry to etcd's log.
-_CALM: Final = 6
+_IDLE_INTERVALS: Final = 6
 
 
 class QuotaMonitor:
@@ -35,9 +35,9 @@ class QuotaMonitor:
                 log.info("cannot determine whether the datastore has free space: %s", error)
             if self.problem != before:
                 log.warning("%s", self.problem or "the datastore has free space again")
-            for _ in range(1 if self.problem or not is_known else _CALM):
+            for _ in range(1 if self.problem or not is_known else _IDLE_INTERVALS):
                 # Jitter keeps API servers that share an etcd from checking at the same time.
-                await self._clock.sleep(_SOON * random.uniform(0.8, 1.2))
+                await self._clock.sleep(_CHECK_INTERVAL * random.uniform(0.8, 1.2))
                 if self._backend.refused():
                     break
 

@@ -119,7 +119,7 @@ class Replica:
             self._history.forget(known)
             resource.unreadable.update(known.unreadable)
             for entry in known.scan():
-                self._take(resource, entry.key, known.stored_value(entry), entry.revision)
+                self._cache_silently(resource, entry.key, known.stored_value(entry), entry.revision)
         for key in [key for key in self._unclaimed if key.startswith(resource.root)]:
             self._claim(resource, self._unclaimed.pop(key))
 
@@ -128,17 +128,17 @@ class Replica:
         try:
             entry = self.read(resource, item)
         except value.UnreadableValue as error:
-            self._refuse(resource, error)
+            self._mark_unreadable(resource, error)
             return
         resource.put(entry)
         self._call_subscribers(resource, Event("ADDED", entry, None))
 
-    def _take(self, resource: Resource, key: str, stored: bytes, revision: int) -> Entry | None:
+    def _cache_silently(self, resource: Resource, key: str, stored: bytes, revision: int) -> Entry | None:
         """Caches an object without emitting an event."""
         try:
             entry = resource.read(key, stored, revision)
         except value.UnreadableValue as error:
-            self._refuse(resource, error)
+            self._mark_unreadable(resource, error)
             return None
         resource.put(entry)
         return entry
@@ -151,7 +151,7 @@ class Replica:
         resource.at_rest.clear()
         changed = False
         for entry, stored in values:
-            new = self._take(resource, entry.key, stored, entry.revision)
+            new = self._cache_silently(resource, entry.key, stored, entry.revision)
             changed = changed or new is None or new.data != entry.data or new.fields != entry.fields
         if changed:
             self._history.forget(resource)
@@ -203,14 +203,14 @@ class Replica:
         if self._transformer is not None and self._mender is None:
             await self._transformer.start()
             self._transformer.subscribe(self._mending.set)
-            self._mender = asyncio.create_task(self._mend(), name="storage-unreadable")
+            self._mender = asyncio.create_task(self._retry_unreadable(), name="storage-unreadable")
         await self._backend.start()
         try:
             revision = await self._load_first()
         except BaseException:
             await self._backend.close()
             raise
-        self._became(revision)
+        self._reset_to(revision)
         self._follower = asyncio.create_task(self._follow(), name="storage-watch")
         self._follower.add_done_callback(self._follower_ended)
         self._forgetter = asyncio.create_task(self._forget(), name="storage-history")
@@ -310,9 +310,9 @@ class Replica:
             self._load_item(item)
         for resource in tuple(self.resources.values()):
             resource.fanout.end_all()
-        self._became(revision)
+        self._reset_to(revision)
 
-    def _became(self, revision: int) -> None:
+    def _reset_to(self, revision: int) -> None:
         self._history.clear()
         self._rounds.clear()
         for resource in tuple(self.resources.values()):
@@ -345,7 +345,7 @@ class Replica:
             if resource is None:
                 self._keep_unclaimed(change)
                 continue
-            event = self._apply_own(own) if own else self._apply_told(resource, change)
+            event = self._apply_own(own) if own else self._apply_watched(resource, change)
             if event is not None:
                 touched.setdefault(resource, []).append(event)
         for resource, events in touched.items():
@@ -389,7 +389,7 @@ class Replica:
             return self._remove(own.resource, own.namespace, own.name, own.revision)
         return self._store(own.resource, own.entry)
 
-    def _apply_told(self, resource: Resource, change: BackendEvent) -> Event | None:
+    def _apply_watched(self, resource: Resource, change: BackendEvent) -> Event | None:
         if not change.deleted:
             own = self.writing.get(change.key)
             if own is not None and own.sealed == change.value:
@@ -409,7 +409,7 @@ class Replica:
         if self._transformer is not None:
             await self._transformer.prepare((item.key, item.value) for item in items)
 
-    async def _mend(self) -> None:
+    async def _retry_unreadable(self) -> None:
         """Retries unreadable values whenever the transformer reports a change."""
         while True:
             await self._mending.wait()
@@ -463,10 +463,10 @@ class Replica:
         try:
             return self._store(resource, self.read(resource, item))
         except value.UnreadableValue as error:
-            self._refuse(resource, error)
+            self._mark_unreadable(resource, error)
             return None
 
-    def _refuse(self, resource: Resource, error: value.UnreadableValue) -> None:
+    def _mark_unreadable(self, resource: Resource, error: value.UnreadableValue) -> None:
         """Makes reads of an object fail. It is not reported as deleted, which controllers would act on."""
         log.error("%s; %s cannot be listed until it is removed or rewritten", error, resource.prefix)
         resource.unreadable[error.key] = error.reason
@@ -482,7 +482,7 @@ class Replica:
         resource.put(entry)
         if resource.unreadable:
             resource.unreadable.pop(entry.key, None)
-        return self._tell(resource, Event("MODIFIED" if previous else "ADDED", entry, previous))
+        return self._emit(resource, Event("MODIFIED" if previous else "ADDED", entry, previous))
 
     def _remove(self, resource: Resource, namespace: str, name: str, revision: int) -> Event | None:
         previous = resource.remove(namespace, name)
@@ -491,9 +491,9 @@ class Replica:
         last = msgspec.structs.replace(
             previous, revision=revision, data=value.with_revision(previous.data, revision)
         )
-        return self._tell(resource, Event("DELETED", last, previous))
+        return self._emit(resource, Event("DELETED", last, previous))
 
-    def _tell(self, resource: Resource, event: Event) -> Event:
+    def _emit(self, resource: Resource, event: Event) -> Event:
         self._history.record(resource, event)
         self._call_subscribers(resource, event)
         return event

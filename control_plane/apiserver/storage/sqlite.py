@@ -44,7 +44,7 @@ _HISTORY_PAGE = 1000
 _COMPACT_STEP = 2000
 #: The URL parameters, spelled as in kine's driver.
 _SYNCHRONOUS = {"": "FULL", "_synchronous=FULL": "FULL", "_synchronous=OFF": "OFF"}
-_ANSWERS = (KeyExists, RevisionMismatch, RevisionCompacted)
+_EXPECTED_ERRORS = (KeyExists, RevisionMismatch, RevisionCompacted)
 
 
 class DatastoreLocked(Exception):
@@ -193,7 +193,7 @@ class SQLiteBackend:
             for job in group:
                 try:
                     job.result = job.run(table)
-                except _ANSWERS as answer:
+                except _EXPECTED_ERRORS as answer:
                     job.error = answer
             return table.commit()
         except Exception as error:

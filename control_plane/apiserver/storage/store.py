@@ -157,11 +157,11 @@ class CachedStore:
         await self.wait_for(revision)
         entries = resource.scan_at(namespace, start_key, revision)
         if entries is not None:
-            await self._check_kept(revision)
+            await self._check_not_compacted(revision)
             return paginate(entries, revision, matches, limit)
         return await self._list_from_backend(resource, namespace, matches, limit, start_key, revision)
 
-    async def _check_kept(self, revision: int) -> None:
+    async def _check_not_compacted(self, revision: int) -> None:
         """Rejects a compacted revision even if it is cached, so that all servers expire lists alike.
 
         Raises: StatusError 410.

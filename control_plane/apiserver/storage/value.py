@@ -24,7 +24,7 @@ from control_plane.api.structured import fieldset
 _HEAD = re.compile(
     rb'\{"(?:kind|apiVersion)":"[^"\\]*","(?:kind|apiVersion)":"[^"\\]*","metadata":\{(?:"resourceVersion":"(\d*)",?)?'
 )
-_REFUSED = ((b"k8s:enc:", "is encrypted at rest; no encryption provider is configured"),)
+_UNSUPPORTED_PREFIXES = ((b"k8s:enc:", "is encrypted at rest; no encryption provider is configured"),)
 #: Metadata fields that are never stored.
 _NOT_STORED = ("resourceVersion", "selfLink")
 
@@ -71,7 +71,7 @@ def decode(key: str, value: bytes) -> Object:
     except errors.StatusError as error:
         raise UnreadableValue(key, f"cannot be read as protobuf ({error.message})") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        for prefix, reason in _REFUSED:
+        for prefix, reason in _UNSUPPORTED_PREFIXES:
             if value.startswith(prefix):
                 raise UnreadableValue(key, reason) from error
         raise UnreadableValue(key, f"is not a JSON object ({error})") from error

@@ -85,16 +85,16 @@ class Pool:
         Raises: OSError, including ssl.SSLError.
         """
         while True:
-            connection = self._take((host, port)) or await self._connect(host, port)
+            connection = self._pop_idle((host, port)) or await self._connect(host, port)
             try:
                 answer = await connection.exchange(head, body, limit)
             except Stale:
                 continue
             if connection.finished:
-                self._give_back((host, port), connection)
+                self._release((host, port), connection)
             return answer
 
-    def _take(self, place: tuple[str, int]) -> Connection | None:
+    def _pop_idle(self, place: tuple[str, int]) -> Connection | None:
         now = asyncio.get_running_loop().time()
         while self._idle:
             where, connection = self._idle.pop()
@@ -104,7 +104,7 @@ class Pool:
             connection.abort()
         return None
 
-    def _give_back(self, place: tuple[str, int], connection: Connection) -> None:
+    def _release(self, place: tuple[str, int], connection: Connection) -> None:
         connection.idle_since = asyncio.get_running_loop().time()
         self._idle.append((place, connection))
         if len(self._idle) > MAX_IDLE:

@@ -80,14 +80,14 @@ def of_dial(host: str, port: int, error: OSError) -> OSError:
 
 
 #: OpenSSL's verification codes.
-_AUTHORITY_CODES = frozenset((2, 18, 19, 20, 21, 24, 26, 27))
+_UNKNOWN_CA_CODES = frozenset((2, 18, 19, 20, 21, 24, 26, 27))
 _TIME_CODES = frozenset((9, 10))
 _NAME_CODES = frozenset((62, 63, 64))
 
 
 def _certificate_problem(error: ssl.SSLCertVerificationError) -> str:
     code = error.verify_code
-    if code in _AUTHORITY_CODES:
+    if code in _UNKNOWN_CA_CODES:
         return "certificate signed by unknown authority"
     if code in _TIME_CODES:
         return "certificate has expired or is not yet valid"

@@ -43,14 +43,14 @@ class NodeLifecycleController:
         """Checks every Node once."""
         for node in self._nodes.lister.list():
             try:
-                await self._look_at(node)
+                await self._check_node(node)
             except CloudError as error:
                 log.warning("node %s: %s", meta.name_of(node), error)
             except (StatusError, Unavailable) as error:
                 if not (is_conflict(error) or is_not_found(error)):
                     log.warning("node %s: %s", meta.name_of(node), error)
 
-    async def _look_at(self, node: Object) -> None:
+    async def _check_node(self, node: Object) -> None:
         if is_foreign(node, self._cloud):
             return
         ready = meta.get_condition(node, "Ready")

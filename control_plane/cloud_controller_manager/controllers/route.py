@@ -82,7 +82,7 @@ class RouteController:
                     if (name, network) not in kept
                 ]
             )
-            await self._tell(node, made and bool(pod_networks(node)))
+            await self._update_network_condition(node, made and bool(pod_networks(node)))
 
     async def _create(self, node: Object, network: str) -> bool:
         name = meta.name_of(node)
@@ -101,7 +101,7 @@ class RouteController:
         log.info("created route %s to %s", network, name)
         return True
 
-    async def _tell(self, node: Object, reachable: bool) -> None:
+    async def _update_network_condition(self, node: Object, reachable: bool) -> None:
         present = meta.get_condition(node, "NetworkUnavailable")
         status = "False" if reachable else "True"
         if present is not None and present.get("status") == status:

@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
-_LEAVING = "ToBeDeletedByClusterAutoscaler"
+_TO_BE_DELETED = "ToBeDeletedByClusterAutoscaler"
 _UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 #: Node changes come in bursts, so load balancer updates are batched.
 _SETTLE_SECONDS = 1.0
@@ -51,7 +51,7 @@ def eligible(nodes: Sequence[Object], *, machines: bool = True) -> list[Object]:
         if not meta.is_deleting(node)
         and EXCLUDED not in meta.labels_of(node)
         and (not machines or (node.get("spec") or {}).get("providerID"))
-        and not any(taint.get("key") in (_LEAVING, _UNINITIALIZED) for taint in taints_of(node))
+        and not any(taint.get("key") in (_TO_BE_DELETED, _UNINITIALIZED) for taint in taints_of(node))
     ]
 
 
@@ -78,7 +78,7 @@ def status_of(ingress: Sequence[Ingress]) -> Object:
 
 
 #: The fields whose changes are recorded as Events, with their reasons, in upstream's order.
-_TOLD = (
+_EVENT_FIELDS = (
     ("loadBalancerSourceRanges", "LoadBalancerSourceRanges"),
     ("loadBalancerIP", "LoadbalancerIP"),
     ("externalIPs", "ExternalIP"),
@@ -93,7 +93,7 @@ def change_of(old: Object, new: Object, classes: Sequence[str]) -> tuple[str, st
     had, has = wants_load_balancer(old, classes), wants_load_balancer(new, classes)
     if had is not has:
         return "Type", f"{before.get('type')} -> {after.get('type')}"
-    for field, reason in _TOLD if has else ():
+    for field, reason in _EVENT_FIELDS if has else ():
         # An empty list is as good as none.
         was, now = before.get(field) or None, after.get(field) or None
         if was == now:
@@ -142,7 +142,7 @@ class ServiceController:
             clock=context.clock,
         )
         self._services.on_change(lambda service: self._controller.enqueue(meta.key_of(service)))
-        self._services.add_handler(on_update=self._tell_change)
+        self._services.add_handler(on_update=self._record_change)
         self._nodes.add_handler(
             on_add=lambda _: self._nodes_changed(),
             on_update=self._node_changed,
@@ -153,7 +153,7 @@ class ServiceController:
         if list(map(_identity, self._eligible([old]))) != list(map(_identity, self._eligible([new]))):
             self._nodes_changed()
 
-    def _tell_change(self, old: Object, new: Object) -> None:
+    def _record_change(self, old: Object, new: Object) -> None:
         if change := change_of(old, new, self._balancers.classes):
             self._recorder.event(new, "Normal", *change)
 
@@ -200,7 +200,7 @@ class ServiceController:
     async def _ensure(self, service: Object) -> None:
         nodes = self._eligible(self._nodes.lister.list())
         known = self._known.get(meta.uid_of(service))
-        now = _LastSynced(self._essence(service), tuple(sorted(map(_identity, nodes), key=repr)))
+        now = _LastSynced(self._fingerprint(service), tuple(sorted(map(_identity, nodes), key=repr)))
         if known == now:
             return
         if not nodes:
@@ -223,7 +223,7 @@ class ServiceController:
             self._recorder.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer")
         self._known[meta.uid_of(service)] = now
 
-    def _essence(self, service: Object) -> bytes:
+    def _fingerprint(self, service: Object) -> bytes:
         return self._encode([service.get("spec"), meta.annotations_of(service)])
 
     # -- removing

@@ -16,7 +16,7 @@ COMMAND: Final = "kube-apiserver"
 _PEERS: Final = "all API servers of a cluster serve the same resources"
 
 #: Features that upstream enables by default and our API server lacks.
-_LACKS: Final = frozenset(
+_UNSUPPORTED_FEATURES: Final = frozenset(
     (
         "ConcurrentWatchObjectDecode",
         "UnauthenticatedHTTP2DOSMitigation",
@@ -470,5 +470,5 @@ FLAG_SET: Final = FlagSet(
         *_KUBEFORGE,
         *common.METRICS,
     ),
-    Gates(switches=SWITCHES, lacks=_LACKS),
+    Gates(switches=SWITCHES, lacks=_UNSUPPORTED_FEATURES),
 )

@@ -13,7 +13,7 @@ NFTABLES: Final = "nftables"
 IPTABLES: Final = "iptables"
 IPVS: Final = "ipvs"
 MODES: Final = (NFTABLES, IPTABLES, IPVS)
-_WHY: Final = " or ".join(MODES)
+_MODE_CHOICES: Final = " or ".join(MODES)
 
 FLAG_SET: Final = FlagSet(
     COMMAND,
@@ -32,7 +32,7 @@ FLAG_SET: Final = FlagSet(
         *common.CLIENT,
         *no_effect("changes are handled immediately", Flag("config-sync-period", "duration", 900.0)),
         Flag("hostname-override", help="name of this node (default: the host name)"),
-        Flag("proxy-mode", "string", NFTABLES, "the proxy mode", only=("", *MODES), why=_WHY),
+        Flag("proxy-mode", "string", NFTABLES, "the proxy mode", only=("", *MODES), why=_MODE_CHOICES),
         Flag("feature-gates", "map", {}, "gate=true|false"),
         # Addresses
         Flag("bind-address", "string", "0.0.0.0", "default address of the health server"),

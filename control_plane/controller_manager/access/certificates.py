@@ -55,7 +55,7 @@ _SERVING_USAGES = (
 )
 _SIGNED_NAMES = (x509.DNSName, x509.IPAddress, x509.RFC822Name, x509.UniformResourceIdentifier)
 _BACKDATE = dt.timedelta(minutes=5)
-_KEPT = {"Approved": 3600.0, "Denied": 3600.0, "": 24 * 3600.0}
+_RETENTION_SECONDS = {"Approved": 3600.0, "Denied": 3600.0, "": 24 * 3600.0}
 
 _EXTENDED = {
     "client auth": ExtendedKeyUsageOID.CLIENT_AUTH,
@@ -402,7 +402,7 @@ def is_stale(csr: Object, now: dt.datetime) -> bool:
     since = str(
         (found.get(state) or {}).get("lastUpdateTime") or metadata(csr).get("creationTimestamp") or ""
     )
-    return bool(since) and (now - parse_time(since)).total_seconds() > _KEPT[state]
+    return bool(since) and (now - parse_time(since)).total_seconds() > _RETENTION_SECONDS[state]
 
 
 def load_ca(

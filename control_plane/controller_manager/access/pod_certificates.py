@@ -19,7 +19,7 @@ from control_plane.controller_manager.context import ControllerContext
 log = logging.getLogger(__name__)
 
 SERVING: Final = "kubernetes.io/kube-apiserver-serving"
-_KEPT_SECONDS: Final = 15 * 60.0
+_RETENTION_SECONDS: Final = 15 * 60.0
 _EVERY_SECONDS: Final = 5 * 60.0
 
 
@@ -40,7 +40,7 @@ class PodCertificateRequestCleaner:
     async def clean(self) -> None:
         for request in self._requests.lister.list():
             age = self._clock.now() - parse_time(metadata(request)["creationTimestamp"])
-            if age.total_seconds() < _KEPT_SECONDS:
+            if age.total_seconds() < _RETENTION_SECONDS:
                 continue
             name, namespace = name_of(request), namespace_of(request)
             try:

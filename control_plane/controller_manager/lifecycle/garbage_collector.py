@@ -43,8 +43,8 @@ _DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
 #: custom resources.
 _DISCOVERY_INTERVAL = 30.0
 _DISCOVERY_DELAY = 0.5
-_SYNC_PATIENCE = 30.0
-_MOST_REMEMBERED = 5000
+_SYNC_TIMEOUT = 30.0
+_MAX_REMEMBERED = 5000
 
 
 def _newer(on_object: Callable[[Object], None], _: Object, new: Object) -> None:
@@ -105,7 +105,7 @@ class GarbageCollector:
         async with asyncio.TaskGroup() as group:
             started = await self._discover(group)
             try:
-                async with asyncio.timeout(_SYNC_PATIENCE):
+                async with asyncio.timeout(_SYNC_TIMEOUT):
                     for informer in started:
                         await informer.wait_for_sync()
             except TimeoutError:
@@ -220,7 +220,7 @@ class GarbageCollector:
                     self._enqueue(parent.uid)
 
     def _note_absent(self, namespace: str, uid: str) -> None:
-        if len(self._absent) >= _MOST_REMEMBERED:
+        if len(self._absent) >= _MAX_REMEMBERED:
             self._absent.clear()
         self._absent.add((namespace, uid))
 
@@ -270,7 +270,7 @@ class GarbageCollector:
         for owner in node.owners:
             known = self._graph.get(owner["uid"])
             if known is not None and known.key.namespace not in ("", node.key.namespace):
-                self._tell_of_namespace(node, owner)
+                self._report_invalid_namespace(node, owner)
                 known = None
             if known is None:
                 (dangling if await self._is_absent(owner, node) else solid).append(owner)
@@ -280,11 +280,11 @@ class GarbageCollector:
                 solid.append(owner)
         return solid, dangling, waiting
 
-    def _tell_of_namespace(self, node: Node, owner: v1.OwnerReference) -> None:
+    def _report_invalid_namespace(self, node: Node, owner: v1.OwnerReference) -> None:
         """Records one Event for an owner in another namespace, which is treated as absent."""
         if (node.uid, owner["uid"]) in self._told:
             return
-        if len(self._told) >= _MOST_REMEMBERED:
+        if len(self._told) >= _MAX_REMEMBERED:
             self._told.clear()
         self._told.add((node.uid, owner["uid"]))
         namespace = node.key.namespace

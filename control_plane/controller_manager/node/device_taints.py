@@ -257,7 +257,7 @@ class DeviceTaintEvictionController:
     async def reconcile(self, work: Work) -> float | None:
         if not work.is_pod:
             rule = self._rules.lister.by_key(work.key)
-            return await self._tell(rule) if rule is not None else None
+            return await self._update_status(rule) if rule is not None else None
         pod = self._pods.lister.by_key(work.key)
         if pod is None or is_deleting(pod):
             return None
@@ -266,7 +266,7 @@ class DeviceTaintEvictionController:
             if self._marked.pop(work.key, None) is not None:
                 self._recorder.event(pod, "Normal", "DeviceTaintManagerEviction", "Cancelling deletion")
             return None
-        self._tell_later(found)
+        self._schedule_status_updates(found)
         self._marked[work.key] = uid_of(pod)
         left = (found.at - self._clock.now()).total_seconds()
         if left > 0:
@@ -276,7 +276,7 @@ class DeviceTaintEvictionController:
             self._evicted.update(found.rules)
         return None
 
-    def _tell_later(self, found: Eviction) -> None:
+    def _schedule_status_updates(self, found: Eviction) -> None:
         for rule in self._rules.lister.list():
             if uid_of(rule) in found.rules:
                 self._controller.queue.add_after(Work(False, key_of(rule)), _STATUS_SECONDS)
@@ -358,7 +358,7 @@ class DeviceTaintEvictionController:
         ]
         return Progress(len(pending), len(set(pending)), evicted, len(published), len(allocated))
 
-    async def _tell(self, rule: Object) -> float | None:
+    async def _update_status(self, rule: Object) -> float | None:
         present = get_condition(rule, _IN_PROGRESS)
         now = self._clock.now()
         if present is not None and present.get("observedGeneration") == metadata(rule).get("generation"):

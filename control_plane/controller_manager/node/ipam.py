@@ -143,7 +143,7 @@ class NodeIpamController:
         present = {cidr.version for cidr in _cidrs(node)}
         return [ranges for ranges in self._ranges if ranges.version not in present]
 
-    def _take(self, missing: Iterable[CidrSet]) -> tuple[Network, ...] | None:
+    def _allocate_subnets(self, missing: Iterable[CidrSet]) -> tuple[Network, ...] | None:
         """Allocates a subnet from every allocator, or from none if one is exhausted."""
         taken: list[Network] = []
         for ranges in missing:
@@ -159,7 +159,7 @@ class NodeIpamController:
         missing = self._missing(node) if node is not None else []
         if node is None or not missing:
             return None
-        given = self._unsure.get(name) or self._take(missing)
+        given = self._unsure.get(name) or self._allocate_subnets(missing)
         if given is None:
             self._recorder.event(
                 node, "Normal", "CIDRNotAvailable", f"Node {name} status is now: CIDRNotAvailable"

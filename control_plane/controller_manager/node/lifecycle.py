@@ -154,7 +154,7 @@ class NodeLifecycleController:
     async def _monitor(self, _: str) -> float | None:
         """Checks the heartbeats of all nodes."""
         nodes = self._nodes.lister.list()
-        self._tell_who_came_and_went(nodes)
+        self._record_membership_changes(nodes)
         disrupted = self._is_fully_disrupted()
         if disrupted != self._disrupted:
             self._disrupted = disrupted
@@ -168,7 +168,7 @@ class NodeLifecycleController:
                 log.warning("node %s: %s", name_of(node), error)
         return self._options.node_monitor_period
 
-    def _tell_who_came_and_went(self, nodes: list[v1.Node]) -> None:
+    def _record_membership_changes(self, nodes: list[v1.Node]) -> None:
         present = {name_of(node): node for node in nodes}
         for name in sorted(present.keys() - self._known):
             text = f"Node {name} event: Registered Node {name} in Controller"

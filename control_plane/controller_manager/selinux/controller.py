@@ -42,18 +42,18 @@ class SELinuxWarnings:
         self._drivers = context.informers.informer(CSI_DRIVERS)
         self._pods.add_index(CLAIM_INDEX, index_by_claim)
         self._pods.on_change(lambda pod: self._controller.enqueue(key_of(pod)))
-        self._claims.on_change(lambda claim: self._look_at_users(key_of(claim)))
+        self._claims.on_change(lambda claim: self._enqueue_pods_using(key_of(claim)))
         self._volumes.on_change(self._on_volume)
         self._drivers.on_change(self._on_driver)
 
-    def _look_at_users(self, claim: ObjectKey) -> None:
+    def _enqueue_pods_using(self, claim: ObjectKey) -> None:
         for pod in self._pods.lister.by_index(CLAIM_INDEX, str(claim)):
             self._controller.enqueue(key_of(pod))
 
     def _on_volume(self, volume: Object) -> None:
         claim = volume["spec"].get("claimRef") or {}
         if claim.get("uid"):
-            self._look_at_users(ObjectKey(str(claim["namespace"]), str(claim["name"])))
+            self._enqueue_pods_using(ObjectKey(str(claim["namespace"]), str(claim["name"])))
 
     def _on_driver(self, driver: Object) -> None:
         for volume in self._volumes.lister.list():

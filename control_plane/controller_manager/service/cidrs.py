@@ -87,7 +87,7 @@ class ServiceCidrController:
         self._cidrs = context.informers.informer(SERVICE_CIDRS)
         self._addresses = context.informers.informer(IP_ADDRESSES)
         self._cidrs.on_change(self._on_cidr)
-        self._addresses.add_handler(on_delete=lambda _: self._look_at_held())
+        self._addresses.add_handler(on_delete=lambda _: self._enqueue_terminating())
 
     async def run(self) -> None:
         for informer in (self._cidrs, self._addresses):
@@ -96,9 +96,9 @@ class ServiceCidrController:
 
     def _on_cidr(self, cidr: Object) -> None:
         self._controller.enqueue(name_of(cidr))
-        self._look_at_held()
+        self._enqueue_terminating()
 
-    def _look_at_held(self) -> None:
+    def _enqueue_terminating(self) -> None:
         for cidr in self._cidrs.lister.list():
             if is_deleting(cidr):
                 self._controller.enqueue(name_of(cidr))
@@ -111,13 +111,13 @@ class ServiceCidrController:
         if not is_deleting(cidr):
             if FINALIZER not in finalizers:
                 cidr = await self._write(cidr, [*finalizers, FINALIZER])
-            await self._tell(cidr, _READY)
+            await self._set_ready_condition(cidr, _READY)
             return None
         if FINALIZER not in finalizers:
             return None
         others = [item for item in self._cidrs.lister.list() if name_of(item) != name]
         if is_needed(cidr, others, self._addresses.lister.list()):
-            await self._tell(cidr, _HELD)
+            await self._set_ready_condition(cidr, _HELD)
             return None
         since = self._clock.now() - parse_time(str(metadata(cidr)["deletionTimestamp"]))
         if since.total_seconds() < _GRACE:
@@ -129,7 +129,7 @@ class ServiceCidrController:
         body = {**cidr, "metadata": {**metadata(cidr), "finalizers": finalizers}}
         return await self._client.update(SERVICE_CIDRS, body)
 
-    async def _tell(self, cidr: Object, condition: Object) -> None:
+    async def _set_ready_condition(self, cidr: Object, condition: Object) -> None:
         current = get_condition(cidr, "Ready") or {}
         if current.get("status") == condition["status"]:
             return

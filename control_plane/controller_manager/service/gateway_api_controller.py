@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 
 ROLE = "system:gateway-api"
 _SYNC = "sync"
-_SOON, _LATER = 0.2, 5.0
+_STALE_CACHE_RETRY, _ERROR_RETRY = 0.2, 5.0
 """Retry delays in seconds, after a stale cache and after other errors."""
 
 
@@ -136,7 +136,7 @@ class GatewayApiController:
         objects = self._kinds.objects()
         if kinds.CLASSES not in objects:
             return None
-        await self._tell_classes(objects[kinds.CLASSES])
+        await self._reconcile_classes(objects[kinds.CLASSES])
         self._again = 0.0
         secrets = self._named = gateway_api.secrets_of(objects)
         config_maps = gateway_api.config_maps_of(objects)
@@ -157,30 +157,30 @@ class GatewayApiController:
         )
         nodes = gateway_nodes.select_nodes(self._nodes.lister.list())
         for verdict in found.gateways:
-            with self._alone("/".join(key_of(verdict.gateway))):
-                await self._see_to(verdict, nodes, is_balanced=is_balanced)
+            with self._isolate_errors("/".join(key_of(verdict.gateway))):
+                await self._reconcile_gateway(verdict, nodes, is_balanced=is_balanced)
         self._report_refused(found.routes)
-        await self._tell_routes(objects, found.routes)
+        await self._update_route_statuses(objects, found.routes)
         for policy in found.policies:
-            with self._alone("/".join(key_of(policy.policy))):
+            with self._isolate_errors("/".join(key_of(policy.policy))):
                 status = gateway_objects.policy_status(policy, self._clock.now())
-                await self._tell(kinds.BACKEND_TLS, policy.policy, status)
+                await self._update_status(kinds.BACKEND_TLS, policy.policy, status)
         return self._again or None
 
     @contextlib.contextmanager
-    def _alone(self, what: str) -> Iterator[None]:
+    def _isolate_errors(self, what: str) -> Iterator[None]:
         """Turns an API error for one object into a retry, so that it does not block the others."""
         try:
             yield
         except StatusError as error:
             if is_conflict(error) or is_already_exists(error) or is_not_found(error):
                 log.debug("%s: retrying: %s", what, error)
-                self._again = _SOON
+                self._again = _STALE_CACHE_RETRY
             else:
                 log.warning("%s: %s; trying again", what, error)
-                self._again = self._again or _LATER
+                self._again = self._again or _ERROR_RETRY
 
-    async def _see_to(
+    async def _reconcile_gateway(
         self,
         verdict: gateway_api.GatewayVerdict,
         nodes: list[gateway_nodes.GatewayNode],
@@ -188,30 +188,32 @@ class GatewayApiController:
         is_balanced: bool,
     ) -> None:
         if is_balanced and not is_deleting(verdict.gateway):
-            balancer = await self._lead(verdict, nodes)
+            balancer = await self._reconcile_service(verdict, nodes)
         else:
             balancer = gateway_nodes.addresses(nodes)
         addresses = gateway_objects.addresses(balancer)
         status = gateway_objects.gateway_status(verdict, addresses, self._clock.now())
-        await self._tell(kinds.GATEWAYS, verdict.gateway, status)
+        await self._update_status(kinds.GATEWAYS, verdict.gateway, status)
         for one in verdict.sets:
-            with self._alone("/".join(key_of(one.listener_set))):
+            with self._isolate_errors("/".join(key_of(one.listener_set))):
                 status = gateway_objects.listener_set_status(one, addresses, self._clock.now())
-                await self._tell(kinds.LISTENER_SETS, one.listener_set, status)
+                await self._update_status(kinds.LISTENER_SETS, one.listener_set, status)
 
-    async def _tell(self, resource: GroupVersionResource, item: Object, status: Object) -> None:
+    async def _update_status(self, resource: GroupVersionResource, item: Object, status: Object) -> None:
         if not equivalent(item.get("status"), status):
             sent = {**item, "apiVersion": resource.api_version, "kind": resource.kind, "status": status}
             self._kinds.learn(resource, await self._client.update_status(resource, sent))
 
-    async def _tell_classes(self, classes: list[Object]) -> None:
+    async def _reconcile_classes(self, classes: list[Object]) -> None:
         if gateway_api.CLASS not in {name_of(one) for one in classes}:
             made = await self._client.create(kinds.CLASSES, gateway_objects.gateway_class())
             self._kinds.learn(kinds.CLASSES, made)
             classes = [*classes, made]
         for one in classes:
             if one["spec"]["controllerName"] == gateway_api.CONTROLLER:
-                await self._tell(kinds.CLASSES, one, gateway_objects.class_status(one, self._clock.now()))
+                await self._update_status(
+                    kinds.CLASSES, one, gateway_objects.class_status(one, self._clock.now())
+                )
 
     def _report_refused(self, verdicts: Iterable[gateway_api.RouteVerdict]) -> None:
         """Records one Event for each route with rules that are not served."""
@@ -227,7 +229,7 @@ class GatewayApiController:
                 self._recorder.event(route, "Warning", "Refused", message)
         self._reported = set(refused)
 
-    async def _tell_routes(
+    async def _update_route_statuses(
         self,
         objects: Mapping[GroupVersionResource, list[Object]],
         verdicts: Iterable[gateway_api.RouteVerdict],
@@ -242,10 +244,10 @@ class GatewayApiController:
                     for one in (route.get("status") or {}).get("parents") or ()
                 ):
                     status = gateway_objects.route_status(route, parents, self._clock.now())
-                    with self._alone("/".join(key_of(route))):
-                        await self._tell(resource, route, status)
+                    with self._isolate_errors("/".join(key_of(route))):
+                        await self._update_status(resource, route, status)
 
-    async def _lead(
+    async def _reconcile_service(
         self, verdict: gateway_api.GatewayVerdict, nodes: list[gateway_nodes.GatewayNode]
     ) -> list[v1.LoadBalancerIngress]:
         """Reconciles the Gateway's Service and EndpointSlices, and returns its addresses."""
@@ -277,7 +279,7 @@ class GatewayApiController:
             await self._put_slice(key.namespace, name, item, present)
         for old in self._slices.lister.by_index(OWNER_INDEX, uid_of(present)):
             if gateway_nodes.is_slice_of(old, key) and name_of(old) not in slices:
-                with self._alone("/".join(key_of(old))):
+                with self._isolate_errors("/".join(key_of(old))):
                     await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace)
         return list(((present.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
@@ -302,5 +304,5 @@ class GatewayApiController:
             named = (
                 {key.name for key in keys if key.namespace == namespace} for keys in (secrets, config_maps)
             )
-            with self._alone(f"certificates of {namespace}"):
+            with self._isolate_errors(f"certificates of {namespace}"):
                 await self._rights.allow(namespace, *named)

@@ -50,7 +50,7 @@ ROLE = "system:gateway"
 _DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 _SHARED = ObjectKey(NAMESPACE, SERVICE)
 _PORTS = {"http": 80, "https": 443}
-_TOLD = 16
+_MAX_STATUS_ADDRESSES = 16
 """The maximum number of node addresses in an Ingress status."""
 
 
@@ -158,11 +158,11 @@ class IngressController:
         if not self._mode:
             await self._clean_up()
         elif key == OFFER:
-            await self._offer()
+            await self._reconcile_shared_objects()
         elif key == FAULTS:
-            self._tell_faults()
+            self._report_problems()
         elif slash:
-            await self._tell_addresses(ObjectKey(namespace, name))
+            await self._update_status(ObjectKey(namespace, name))
         else:
             await self._allow(namespace)
         return None
@@ -181,7 +181,7 @@ class IngressController:
             if not is_not_found(error):
                 raise
 
-    async def _offer(self) -> None:
+    async def _reconcile_shared_objects(self) -> None:
         """Reconciles the IngressClass, the Service and its EndpointSlices."""
         classes = self._classes.lister
         if classes.get(ingress.CLASS) is None:
@@ -199,9 +199,9 @@ class IngressController:
         elif balanced and present is not None and not gateway_nodes.has_families(present, families):
             changed: v1.Service = {**present, "spec": {**present["spec"], **families}}
             self._services.learn(await self._client.update(SERVICES, changed))
-        await self._lead(gateway_nodes.slices(nodes, _SHARED, _PORTS) if balanced else {})
+        await self._reconcile_slices(gateway_nodes.slices(nodes, _SHARED, _PORTS) if balanced else {})
 
-    async def _lead(self, wanted: dict[str, v1.EndpointSlice]) -> None:
+    async def _reconcile_slices(self, wanted: dict[str, v1.EndpointSlice]) -> None:
         for name, item in wanted.items():
             old = self._slices.lister.get(name, NAMESPACE)
             if old is None:
@@ -213,15 +213,15 @@ class IngressController:
             if gateway_nodes.is_slice_of(old, _SHARED) and name_of(old) not in wanted:
                 await self._delete(ENDPOINT_SLICES, key_of(old))
 
-    def _ours(self, namespace: str = "") -> list[Object]:
+    def _managed_ingresses(self, namespace: str = "") -> list[Object]:
         return ingress.managed_ingresses(self._ingresses.lister.list(namespace), self._classes.lister.list())
 
     async def _allow(self, namespace: str) -> None:
         """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""
-        names = {key.name for one in self._ours(namespace) for key in ingress.secrets_of(one)}
+        names = {key.name for one in self._managed_ingresses(namespace) for key in ingress.secrets_of(one)}
         await self._rights.allow(namespace, names)
 
-    async def _tell_addresses(self, key: ObjectKey) -> None:
+    async def _update_status(self, key: ObjectKey) -> None:
         item = self._ingresses.lister.by_key(key)
         if item is None or not ingress.managed_ingresses([item], self._classes.lister.list()):
             return
@@ -233,14 +233,16 @@ class IngressController:
 
     def _addresses(self) -> Sequence[Mapping[str, Any]]:
         if self._mode == "nodes":
-            return gateway_nodes.addresses(gateway_nodes.select_nodes(self._nodes.lister.list()))[:_TOLD]
+            return gateway_nodes.addresses(gateway_nodes.select_nodes(self._nodes.lister.list()))[
+                :_MAX_STATUS_ADDRESSES
+            ]
         status = (self._services.lister.get(SERVICE, NAMESPACE) or {}).get("status") or {}
         return [
             {name: one[name] for name in ("ip", "hostname") if one.get(name)}
             for one in (status.get("loadBalancer") or {}).get("ingress") or ()
         ]
 
-    def _tell_faults(self) -> None:
+    def _report_problems(self) -> None:
         """Records an Event for each Ingress problem that has not been reported yet."""
         found = ingress.plan(
             ingress.Cluster(
@@ -257,7 +259,7 @@ class IngressController:
         self._told = frozenset((uid_of(one.about), one.reason, one.message) for one in found)
 
     def _named(self) -> set[ObjectKey]:
-        return {key for one in self._ours() for key in ingress.secrets_of(one)}
+        return {key for one in self._managed_ingresses() for key in ingress.secrets_of(one)}
 
 
 def _is_ours(item: Mapping[str, Any]) -> bool:

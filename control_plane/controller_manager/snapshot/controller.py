@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 _BY_IMAGE: Final = "image"
 _IMAGE: Final = re.compile(r"(^|[/-])snapshot-controller([:@]|$)")
-_LOOK_SECONDS: Final = 10.0
+_POLL_SECONDS: Final = 10.0
 
 
 def index_by_image(pod: v1.Pod) -> tuple[str, ...]:
@@ -63,11 +63,11 @@ class SnapshotController:
         async with asyncio.TaskGroup() as group:
             while True:
                 try:
-                    reason = await self._why_not()
+                    reason = await self._inactive_reason()
                     has_groups = not reason and await self._has_groups(had_groups)
                 except (StatusError, Unavailable) as error:
                     log.info("snapshots: %s; retrying", error)
-                    await self._context.clock.sleep(_LOOK_SECONDS)
+                    await self._context.clock.sleep(_POLL_SECONDS)
                     continue
                 if reason != told:
                     log.info("snapshots: %s", reason or "this controller manages them")
@@ -81,7 +81,7 @@ class SnapshotController:
                 if not reason and task is None:
                     self._work = Snapshots(self._context, with_groups=has_groups)
                     task = group.create_task(self._work.run(), name="snapshots")
-                await self._context.clock.sleep(_LOOK_SECONDS)
+                await self._context.clock.sleep(_POLL_SECONDS)
 
     async def _has_groups(self, before: bool) -> bool:
         """Returns whether group snapshots are in use. They are not watched until the first one exists.
@@ -94,7 +94,7 @@ class SnapshotController:
             return False
         return before or bool((await self._client.list(GROUP_SNAPSHOTS, limit=1)).items)
 
-    async def _why_not(self) -> str:
+    async def _inactive_reason(self) -> str:
         """Returns why this controller must not manage snapshots, or an empty string.
 
         Raises: StatusError, Unavailable.

@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 
 _BY_VOLUME = "volume"
 _BY_NODE = "node"
-_LOOK_AGAIN = 15.0
+_RECHECK_SECONDS = 15.0
 FORCED = Counter(
     "attachdetach_controller_forced_detaches",
     "Number of times the A/D Controller performed a forced detach",
@@ -179,7 +179,7 @@ class AttachDetachController:
             for stale in self._nodes.lister.by_index(_BY_VOLUME, attachments.unique_name(volume)):
                 if name_of(stale) not in here:
                     await self._report(name_of(stale))
-        return _LOOK_AGAIN if again else None
+        return _RECHECK_SECONDS if again else None
 
     def _needs_attaching(self, volume: Object) -> bool:
         driver = (volume["spec"].get("csi") or {}).get("driver") or ""
@@ -203,9 +203,9 @@ class AttachDetachController:
         if present and not attachments.allows_multi_attach(volume):
             others = {one["spec"]["nodeName"] for one in present}
             holders = [pod for pod in self._pods_of(volume) if pod["spec"].get("nodeName") in others]
-            for pod in self._not_told(volume, pods):
+            for pod in self._unnotified_pods(volume, pods):
                 message = attachments.multi_attach_message(name_of(volume), pod, holders)
-                self._tell((pod,), "Warning", "FailedAttachVolume", message)
+                self._record_events((pod,), "Warning", "FailedAttachVolume", message)
             return
         body = attachments.new_attachment(volume, node)
         present.append(body)
@@ -218,7 +218,7 @@ class AttachDetachController:
             self._attachments.learn(made)
             log.info("attaching volume %s to node %s", name_of(volume), node)
 
-    def _not_told(self, volume: Object, pods: Iterable[v1.Pod]) -> list[v1.Pod]:
+    def _unnotified_pods(self, volume: Object, pods: Iterable[v1.Pod]) -> list[v1.Pod]:
         """Returns the waiting pods that have had no Event for this volume, and remembers them."""
         told = self._told[name_of(volume)]
         fresh = [pod for pod in pods if uid_of(pod) not in told]
@@ -239,13 +239,13 @@ class AttachDetachController:
             if uid_of(attachment) not in self._announced:
                 self._announced.add(uid_of(attachment))
                 message = f'AttachVolume.Attach succeeded for volume "{name_of(volume)}" '
-                self._tell(pods, "Normal", "SuccessfulAttachVolume", message)
+                self._record_events(pods, "Normal", "SuccessfulAttachVolume", message)
         elif status.get("attachError"):
             problem = status["attachError"].get("message") or ""
             message = f'AttachVolume.Attach failed for volume "{name_of(volume)}" : {problem}'
-            self._tell(pods, "Warning", "FailedAttachVolume", message)
+            self._record_events(pods, "Warning", "FailedAttachVolume", message)
 
-    def _tell(self, pods: Iterable[v1.Pod], kind: str, reason: str, message: str) -> None:
+    def _record_events(self, pods: Iterable[v1.Pod], kind: str, reason: str, message: str) -> None:
         for pod in pods:
             self._recorder.event({"apiVersion": "v1", "kind": "Pod", **pod}, kind, reason, message)
 

@@ -35,7 +35,7 @@ from control_plane.controller_manager.context import ControllerContext
 NAME = "node-storage-placement-controller"
 CLONING = "provisioner.storage.kubernetes.io/cloning-protection"
 _BY_SOURCE = "source-claim"
-_AGAIN = 5.0
+_RETRY_SECONDS = 5.0
 """The retry delay in seconds while a data source does not exist."""
 
 
@@ -104,7 +104,7 @@ class PlacementController:
             return None
         if node and annotations_of(claim).get(pvc_matching.SELECTED_NODE) != node:
             await self._patch(claim, {"annotations": {pvc_matching.SELECTED_NODE: node}})
-        return None if node else _AGAIN
+        return None if node else _RETRY_SECONDS
 
     async def _hold(self, claim: Object, key: ObjectKey) -> str:
         """Protects the source PVC from deletion and returns the node of its volume."""

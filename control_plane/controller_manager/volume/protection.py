@@ -170,7 +170,7 @@ class ClaimProtectionController:
         if claim is None:
             return None
         if _is_bound(claim) and not is_deleting(claim):
-            claim = await self._tell_unused(key, claim)
+            claim = await self._update_unused_condition(key, claim)
         held = CLAIM_FINALIZER in (metadata(claim).get("finalizers") or ())
         if not is_deleting(claim):
             if not held:
@@ -183,7 +183,7 @@ class ClaimProtectionController:
             )
         return None
 
-    async def _tell_unused(self, key: ObjectKey, claim: Object) -> Object:
+    async def _update_unused_condition(self, key: ObjectKey, claim: Object) -> Object:
         """Updates the Unused condition and returns the current PVC."""
         used = await self._has_pod(key, claim, refers)
         if _unused_status(claim) is (not used):

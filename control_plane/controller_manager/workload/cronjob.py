@@ -223,7 +223,7 @@ class CronJobController:
         try:
             await self._follow(cron_job, jobs, status)
             if not is_deleting(cron_job):
-                await self._tidy(cron_job, jobs, status)
+                await self._prune_history(cron_job, jobs, status)
                 wait = await self._start(cron_job, status)
         except StatusError as error:
             failure = error
@@ -268,13 +268,13 @@ class CronJobController:
             if end == "Complete" and finished and str(finished) > str(status.get("lastSuccessfulTime") or ""):
                 status["lastSuccessfulTime"] = finished
         for item in list(status.get("active") or ()):
-            if item.get("uid") not in present and not await self._is_there(item):
+            if item.get("uid") not in present and not await self._job_exists(item):
                 self._recorder.event(
                     cron_job, "Normal", "MissingJob", f"Active job went missing: {item.get('name')}"
                 )
                 _forget(status, str(item.get("uid")))
 
-    async def _is_there(self, reference: v1.ObjectReference) -> bool:
+    async def _job_exists(self, reference: v1.ObjectReference) -> bool:
         """Checks the API server for a Job, so that a stale cache cannot cause concurrent runs."""
         try:
             job = await self._client.get(JOBS, str(reference["name"]), str(reference["namespace"]))
@@ -284,7 +284,7 @@ class CronJobController:
             raise
         return uid_of(job) == reference.get("uid")
 
-    async def _tidy(self, cron_job: Object, jobs: list[Object], status: Object) -> None:
+    async def _prune_history(self, cron_job: Object, jobs: list[Object], status: Object) -> None:
         """Deletes Jobs beyond the history limits. A failed deletion does not delay the next Job."""
         spec = cron_job["spec"]
         for field, end in (("failedJobsHistoryLimit", "Failed"), ("successfulJobsHistoryLimit", "Complete")):

@@ -19,7 +19,7 @@ from control_plane.api.meta import (
 from control_plane.controller_manager.workload import rolling_update as rolling
 
 KIND = GroupVersionKind("apps", "v1", "Deployment")
-_LONGEST_HISTORY = 2000
+_MAX_HISTORY_LENGTH = 2000
 
 
 class Rollout(msgspec.Struct):
@@ -65,7 +65,7 @@ def annotations_for(deployment: Object, item: Object | None, revision: int) -> d
                 *filter(None, annotations.get(rolling.REVISION_HISTORY, "").split(",")),
                 old_revision,
             ]
-            while len(",".join(history)) > _LONGEST_HISTORY:
+            while len(",".join(history)) > _MAX_HISTORY_LENGTH:
                 del history[0]
             annotations[rolling.REVISION_HISTORY] = ",".join(history)
     if item is None:

@@ -257,7 +257,7 @@ class JobController:
                     return
                 raise
             self._jobs.learn(updated)
-            self._tell(original, before, status)
+            self._record_events(original, before, status)
         await self._release(job, counted.release)
 
     def _status(
@@ -316,7 +316,7 @@ class JobController:
                 status.pop(name, None)
         return status
 
-    def _tell(self, job: Object, before: Object, after: Object) -> None:
+    def _record_events(self, job: Object, before: Object, after: Object) -> None:
         """Records Events for the conditions that have changed."""
         known = {(item["type"], item.get("status")) for item in before.get("conditions") or ()}
         for item in after.get("conditions") or ():

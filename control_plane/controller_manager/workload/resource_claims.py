@@ -40,7 +40,7 @@ from control_plane.controller_manager.pods import is_pod_terminated
 _POD = GroupVersionKind("", "v1", "Pod")
 _BY_CLAIM, _BY_TEMPLATE, _BY_OWNER = "resource-claims", "resource-claim-templates", "owning-pod"
 #: The maximum length of a generated name before its random suffix.
-_LONGEST_BASE = 57
+_MAX_BASE_LENGTH = 57
 
 
 class Work(NamedTuple):
@@ -73,9 +73,9 @@ def is_pod_done(pod: v1.Pod) -> bool:
 def generated_base(pod: str, entry: str) -> str:
     """Returns a claim's name prefix, shortening the pod and entry names proportionally if needed."""
     base = f"{pod}-{entry}-"
-    if len(base) <= _LONGEST_BASE:
+    if len(base) <= _MAX_BASE_LENGTH:
         return base
-    parts = (part[: len(part) * _LONGEST_BASE // len(base)] for part in (pod, entry))
+    parts = (part[: len(part) * _MAX_BASE_LENGTH // len(base)] for part in (pod, entry))
     return "-".join(parts)
 
 
@@ -246,7 +246,7 @@ class ResourceClaimController:
         if unwanted and FINALIZER in finalizers:
             kept = [item for item in finalizers if item != FINALIZER]
             claim = await self._client.update(RESOURCE_CLAIMS, with_metadata(claim, finalizers=kept))
-        if not left and not is_deleting(claim) and self._has_lost_its_pod(claim):
+        if not left and not is_deleting(claim) and self._has_finished_owner(claim):
             await self._client.delete(RESOURCE_CLAIMS, name_of(claim), namespace_of(claim), uid=uid_of(claim))
 
     async def _is_used(self, claim: Object, user: Object) -> bool:
@@ -265,7 +265,7 @@ class ResourceClaimController:
             pod = live
         return uid_of(pod) == user["uid"] and not is_pod_done(pod)
 
-    def _has_lost_its_pod(self, claim: Object) -> bool:
+    def _has_finished_owner(self, claim: Object) -> bool:
         """Returns whether the owning pod has finished. The garbage collector handles deleted pods."""
         owner = controller_of(claim)
         if owner is None or (owner["apiVersion"], owner["kind"]) != ("v1", "Pod"):

@@ -140,7 +140,7 @@ class StatefulSetController:
         sick = self._first_unhealthy(owner, members, condemned)
         wanted = statefulset_plan.ordinals(owner)
         if not await self._each(
-            owner, len(wanted), lambda at: self._bring_member(sync, wanted[at], members.get(wanted[at]))
+            owner, len(wanted), lambda at: self._reconcile_replica(sync, wanted[at], members.get(wanted[at]))
         ):
             return
         for pod in condemned:
@@ -181,7 +181,7 @@ class StatefulSetController:
             (name_of(pod) for pod in condemned[::-1] if not statefulset_plan.is_healthy(pod, wait, now)), None
         )
 
-    async def _bring_member(self, sync: _Sync, ordinal: int, pod: v1.Pod | None) -> bool:
+    async def _reconcile_replica(self, sync: _Sync, ordinal: int, pod: v1.Pod | None) -> bool:
         """Creates or repairs one replica, and returns whether the next may be processed."""
         owner = sync.owner
         monotonic = statefulset_plan.is_monotonic(owner)

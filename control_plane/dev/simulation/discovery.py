@@ -14,7 +14,7 @@ from control_plane.client import rest
 
 log = logging.getLogger(__name__)
 
-_LOOK_SECONDS: Final = 1.0
+_POLL_SECONDS: Final = 1.0
 
 
 async def wait_for_resource(client: rest.Client, api_version: str, kind: str) -> GroupVersionResource:
@@ -34,4 +34,4 @@ async def wait_for_resource(client: rest.Client, api_version: str, kind: str) ->
         if not waited:
             log.info("waiting for %s %s to be served", api_version, kind)
         waited = True
-        await asyncio.sleep(_LOOK_SECONDS)
+        await asyncio.sleep(_POLL_SECONDS)

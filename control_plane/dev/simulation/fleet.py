@@ -30,7 +30,7 @@ _REGISTRATIONS: Final = 16
 _LEASE_SECONDS: Final = 40
 #: Above this many nodes, Leases are renewed less often to limit the load on the API server.
 _MANY_NODES: Final = 100
-_LONGEST_LEASE: Final = 160
+_MAX_LEASE: Final = 160
 _PRESSURE: Final = {"MemoryPressure": False, "DiskPressure": False, "PIDPressure": False}
 
 
@@ -137,7 +137,7 @@ class Fleet:
             known.task = self._group.create_task(self._keep(known), name=f"node-{name}")
         if was_lost:
             for one in list(known.pods.values()):
-                self._bring_on(one)
+                self._advance_pod(one)
 
     def _node_gone(self, node: v1.Node) -> None:
         self._others.discard(meta.name_of(node))
@@ -152,26 +152,26 @@ class Fleet:
     async def _keep(self, node: members.Node) -> None:
         """Reports the node as ready if necessary, then keeps renewing its Lease."""
         name = meta.name_of(node.object)
-        while self._is_silent(node.object):
+        while self._needs_status(node.object):
             try:
-                await self._tell(node)
+                await self._report_status(node)
                 break
             except (errors.StatusError, rest.Unavailable) as error:
                 log.warning("the status of node %s cannot be written: %s", name, error)
                 await self._clock.sleep(1.0)
-        usual = min(_LONGEST_LEASE, max(_LEASE_SECONDS, _LEASE_SECONDS * len(self._nodes) // _MANY_NODES))
+        usual = min(_MAX_LEASE, max(_LEASE_SECONDS, _LEASE_SECONDS * len(self._nodes) // _MANY_NODES))
         seconds = self._lease_seconds or usual
         node.keeper = lease.LeaseKeeper(
             self._client_of(name), self._clock, name, seconds, lambda: meta.uid_of(node.object)
         )
         await node.keeper.run()
 
-    def _is_silent(self, node: v1.Node) -> bool:
+    def _needs_status(self, node: v1.Node) -> bool:
         """Whether the Node is not ready yet, or still has the kubelet port of another process."""
         endpoint = ((node.get("status") or {}).get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
         return not meta.is_condition_true(node, "Ready") or endpoint.get("Port", 0) != self._port
 
-    async def _tell(self, node: members.Node) -> None:
+    async def _report_status(self, node: members.Node) -> None:
         told = node.object.get("status") or {}
         address = node.address or nodes.address_of(-len(self._nodes))
         given = nodes.facts(
@@ -259,7 +259,7 @@ class Fleet:
             known.object = shown
             self._status.observe(shown)
             return
-        self._bring_on(known)
+        self._advance_pod(known)
 
     def _reject(self, shown: v1.Pod, node: members.Node) -> bool:
         """Fails the pod if it does not pass kubelet admission. Returns whether it was rejected."""
@@ -286,7 +286,7 @@ class Fleet:
         if self._pods.pop(uid, None) is not None:
             self._status.forget(uid)
 
-    def _bring_on(self, known: members.Pod) -> None:
+    def _advance_pod(self, known: members.Pod) -> None:
         if known.node.lost:
             return
         shown, machine = known.object, known.machine
@@ -345,7 +345,7 @@ class Fleet:
                 known = self._pods.get(uid)
                 if known is not None and known.wake == moment:
                     known.wake = 0.0
-                    self._bring_on(known)
+                    self._advance_pod(known)
             self._sooner.clear()
             await self._until_due(self._due[0][0] - now if self._due else None)
 

@@ -23,8 +23,13 @@ STATE: Final = "simulation.kubeforge.io/state"
 LOST: Final = "lost"
 RUNTIME_VERSION: Final = "simulated://1.0"
 _ADDRESSES = ipaddress.ip_network("10.112.0.0/16")
-_USUAL: Final[Mapping[str, str]] = {"cpu": "8", "memory": "32Gi", "pods": "110", "ephemeral-storage": "100Gi"}
-_OWN: Final = frozenset(_USUAL)
+_DEFAULT_CAPACITY: Final[Mapping[str, str]] = {
+    "cpu": "8",
+    "memory": "32Gi",
+    "pods": "110",
+    "ephemeral-storage": "100Gi",
+}
+_STANDARD_RESOURCES: Final = frozenset(_DEFAULT_CAPACITY)
 _EFFECTS: Final = ("NoSchedule", "PreferNoSchedule", "NoExecute")
 
 
@@ -85,7 +90,7 @@ def machines_of(pools: Sequence[Pool]) -> Iterator[Machine]:
             yield Machine(
                 name=f"{pool.name}-{index + 1}",
                 number=number,
-                capacity={**_USUAL, **pool.capacity},
+                capacity={**_DEFAULT_CAPACITY, **pool.capacity},
                 labels={**zone, **pool.labels},
                 taints=taints,
             )
@@ -100,7 +105,7 @@ def facts(
     old_conditions: Sequence[v1.NodeCondition] = (),
 ) -> node_status.Input:
     """Builds the input from which the kubelet's code computes the node status."""
-    full = {**_USUAL, **capacity}
+    full = {**_DEFAULT_CAPACITY, **capacity}
     identity = uuid.uuid5(uuid.NAMESPACE_DNS, name)
     return node_status.Input(
         name=name,
@@ -128,7 +133,7 @@ def facts(
         ready_problems=(),
         now=now,
         old_conditions=old_conditions,
-        extended={key: amount for key, amount in full.items() if key not in _OWN},
+        extended={key: amount for key, amount in full.items() if key not in _STANDARD_RESOURCES},
     )
 
 

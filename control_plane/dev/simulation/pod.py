@@ -70,7 +70,7 @@ class SimulatedPod:
                 continue
             if plan.kill_pod and not plan.create_sandbox:
                 self._over(now)
-            elif not self._carry_out(pod, plan, behaviour, now):
+            elif not self._execute(pod, plan, behaviour, now):
                 break
         self._probe(behaviour, now)
         return self._wake
@@ -82,12 +82,12 @@ class SimulatedPod:
             return False
         end = meta.parse_time(started).timestamp() + deadline
         if now < end:
-            self._ask_at(end)
+            self._wake_at(end)
             return False
         self.failure = _DEADLINE
         return True
 
-    def _carry_out(self, pod: v1.Pod, plan: pod_actions.PodActions, behaviour: Behaviour, now: float) -> bool:
+    def _execute(self, pod: v1.Pod, plan: pod_actions.PodActions, behaviour: Behaviour, now: float) -> bool:
         """Executes the planned actions and returns whether anything changed."""
         changed = plan.create_sandbox
         if plan.create_sandbox:
@@ -99,7 +99,7 @@ class SimulatedPod:
     def _replace(self, **changes: object) -> None:
         self.runtime = msgspec.structs.replace(self.runtime, **changes)
 
-    def _ask_at(self, moment: float) -> None:
+    def _wake_at(self, moment: float) -> None:
         self._wake = min(self._wake or moment, moment)
 
     def _begin_sandbox(self, pod: v1.Pod, attempt: int, now: float) -> None:
@@ -130,7 +130,7 @@ class SimulatedPod:
             if wait > 0:
                 text = pod_util.back_off_text(pod, name, self._backoff.delay(name))
                 self.waiting[name] = ("CrashLoopBackOff", text)
-                self._ask_at(now + wait)
+                self._wake_at(now + wait)
                 return False
             self._backoff.advance(name, finished, now)
         elif not self._pulled(pod, container, behaviour, now):
@@ -171,7 +171,7 @@ class SimulatedPod:
         if now < asked + behaviour.pull:
             if first:
                 self.events.append(Event("Normal", "Pulling", f'Pulling image "{image}"', field))
-            self._ask_at(asked + behaviour.pull)
+            self._wake_at(asked + behaviour.pull)
             return False
         text = f'Container image "{image}" already present on machine'
         if behaviour.pull:
@@ -189,7 +189,7 @@ class SimulatedPod:
                 continue
             end = status.started_at / _NANO + lasts
             if now + 1e-6 < end:
-                self._ask_at(end)
+                self._wake_at(end)
             else:
                 self._end(status, end, behaviour.exit if status.name in mains else 0)
 
@@ -206,7 +206,7 @@ class SimulatedPod:
             moment = status.started_at / _NANO + behaviour.ready
             self.ready[status.id] = now + 1e-6 >= moment
             if not self.ready[status.id]:
-                self._ask_at(moment)
+                self._wake_at(moment)
 
     def _stop(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> None:
         """Gracefully stops the containers of a pod that was deleted or exceeded its deadline."""
@@ -220,7 +220,7 @@ class SimulatedPod:
                 self.events.append(Event("Normal", "Killing", f"Stopping container {status.name}", field))
         end = self._asked.setdefault("", now) + lasts
         if self.runtime.running and now + 1e-6 < end:
-            self._ask_at(end)
+            self._wake_at(end)
             return
         for status in self.runtime.running:
             self._end(status, now, _KILLED)

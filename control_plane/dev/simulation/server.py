@@ -32,7 +32,7 @@ API_SERVER: Final = "kube-apiserver-kubelet-client"
 #: This pod annotation sets the log lines of the pod's containers.
 LOGS: Final = "simulation.kubeforge.io/logs"
 _CLOCK: Final = "/clock"
-_LOOK_SECONDS: Final = 0.2
+_POLL_SECONDS: Final = 0.2
 _NANO: Final = 1_000_000_000
 
 Handler = Callable[[http.Request], Awaitable[http.Response]]
@@ -47,7 +47,7 @@ class KubeletServer:
     def __init__(self, clock: MovableClock) -> None:
         self._clock = clock
         self.others: Mapping[str, Handler] = {}
-        self._plain = http.Server(self._answer)
+        self._plain = http.Server(self._handle)
         self._server: asyncio.Server | None = None
         self._tunnels: set[asyncio.Task[None]] = set()
         self.fleet: Fleet
@@ -74,7 +74,7 @@ class KubeletServer:
 
     # -- plain requests
 
-    async def _answer(self, request: http.Request) -> http.Response:
+    async def _handle(self, request: http.Request) -> http.Response:
         for prefix, handler in self.others.items():
             if request.path.startswith(prefix):
                 return await handler(request)
@@ -141,7 +141,7 @@ class KubeletServer:
             now = found[1].runtime.find(status.name) if found is not None else None
             if now is None or now.id != status.id or now.state is not State.RUNNING:
                 return
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
     # -- upgraded connections
 

@@ -75,14 +75,14 @@ class StageRunner:
         # From here on, an update of the object (possibly our own) does not cancel this task.
         self._waiting.pop(meta.uid_of(obj), None)
         try:
-            await self._carry_out(stage, obj)
+            await self._execute(stage, obj)
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 log.warning("stage %s of %s was rejected: %s", stage.name, meta.name_of(obj), error)
         except (rest.Unavailable, ValueError) as error:
             log.warning("stage %s of %s: %s", stage.name, meta.name_of(obj), " ".join(str(error).split()))
 
-    async def _carry_out(self, stage: stages.Stage, obj: meta.Object) -> None:
+    async def _execute(self, stage: stages.Stage, obj: meta.Object) -> None:
         name, namespace = meta.name_of(obj), meta.namespace_of(obj)
         for step, nodes in stage.steps:
             if step.event is not None:

@@ -11,7 +11,7 @@ from control_plane.node.kubelet import pod_util, resources
 from control_plane.services.metrics_server.storage import Usage
 
 _WINDOW: Final = 15.0
-_LEAST_CPU, _LEAST_MEMORY = 0.01, 32 * 2**20
+_MIN_CPU, _MIN_MEMORY = 0.01, 32 * 2**20
 
 
 class Measurements:
@@ -46,9 +46,9 @@ class Measurements:
             asked = resources.container_requests(container)
             cpu, memory = does.cpu, does.memory
             if cpu is None:
-                cpu = float(asked.get("cpu", 0)) / 2 or _LEAST_CPU
+                cpu = float(asked.get("cpu", 0)) / 2 or _MIN_CPU
             if memory is None:
-                memory = float(asked.get("memory", 0)) / 2 or _LEAST_MEMORY
+                memory = float(asked.get("memory", 0)) / 2 or _MIN_MEMORY
             found[container["name"]] = self._usage(cpu, int(memory))
         return found
 

@@ -17,7 +17,7 @@ from control_plane.lib.clock import Clock
 
 PROVISIONER: Final = "simulation.kubeforge.io/volumes"
 _PROVISIONED_BY: Final = "pv.kubernetes.io/provisioned-by"
-_WANTED: Final = "volume.kubernetes.io/storage-provisioner"
+_PROVISIONER_ANNOTATION: Final = "volume.kubernetes.io/storage-provisioner"
 _CLASS: Final[meta.Object] = {
     "apiVersion": "storage.k8s.io/v1",
     "kind": "StorageClass",
@@ -65,7 +65,7 @@ class Provisioner:
         claim = self._claims.lister.by_key(key)
         if claim is None or meta.is_deleting(claim) or (claim.get("spec") or {}).get("volumeName"):
             return
-        if meta.annotations_of(claim).get(_WANTED) != PROVISIONER:
+        if meta.annotations_of(claim).get(_PROVISIONER_ANNOTATION) != PROVISIONER:
             return
         try:
             await self._client.create(PERSISTENT_VOLUMES, volume_for(claim))

@@ -196,7 +196,7 @@ class Channel:
             call.max_size = max_size
         future.add_done_callback(self._over)
         if deadline < self._next_look:
-            self._look_at(deadline)
+            self._set_deadline_timer(deadline)
         self._begin(method, message, (), True, call, hpack.encode(metadata) if metadata else b"")
         return future
 
@@ -209,14 +209,14 @@ class Channel:
         if future.cancelled():
             self.forget(call)
 
-    def _look_at(self, moment: float) -> None:
+    def _set_deadline_timer(self, moment: float) -> None:
         """Sets the shared deadline timer. Few calls time out, and a timer each would double their cost."""
         if self._timer is not None:
             self._timer.cancel()
         self._next_look = moment
-        self._timer = self._loop.call_at(moment, self._end_late) if moment < math.inf else None
+        self._timer = self._loop.call_at(moment, self._expire_calls) if moment < math.inf else None
 
-    def _end_late(self) -> None:
+    def _expire_calls(self) -> None:
         now, first = max(self._loop.time(), self._next_look), math.inf
         for call in self._unanswered.values():
             if call.deadline > now:
@@ -224,7 +224,7 @@ class Channel:
             elif not call.future.done():
                 self.forget(call)
                 call.ended(RpcError(Code.DEADLINE_EXCEEDED, f"no response within {call.timeout:g} s"))
-        self._look_at(first)
+        self._set_deadline_timer(first)
 
     def stream(self, method: str, message: bytes, metadata: Metadata = (), *, end: bool = False) -> Stream:
         """Starts a streaming call with its first message. ``end`` closes the sending side."""
@@ -328,7 +328,7 @@ class Channel:
     async def close(self) -> None:
         self._closed = True
         if not self._unanswered:
-            self._look_at(math.inf)
+            self._set_deadline_timer(math.inf)
         connecting = self._connecting
         if connecting is not None:
             connecting.cancel()

@@ -20,7 +20,7 @@ from control_plane.lib.grpc import frames, hpack
 from control_plane.lib.grpc.status import Code, MessageTooLarge, RpcError, of_http, of_number, of_reset
 
 #: The maximum number of retries after REFUSED_STREAM.
-_REFUSALS = 10
+_MAX_REFUSED_RETRIES = 10
 #: Seconds before the first retry. The delay doubles each time.
 _PAUSE = 0.001
 #: Seconds until a ping is answered.
@@ -387,7 +387,12 @@ class Connection(asyncio.Protocol):
         if stream is None:
             return
         call = stream.call
-        if error == frames.REFUSED_STREAM and stream.request and self.usable and call.refusals < _REFUSALS:
+        if (
+            error == frames.REFUSED_STREAM
+            and stream.request
+            and self.usable
+            and call.refusals < _MAX_REFUSED_RETRIES
+        ):
             del self._streams[number]
             self._blocked.pop(number, None)
             call.number = 0

@@ -139,7 +139,7 @@ class Pool:
 
     async def _begin(self, method: str, head: bytes, body: bytes | None) -> Connection:
         while True:
-            connection = self._take()
+            connection = self._pop_idle()
             if connection is None and self._connecting >= _HANDSHAKES:
                 connection = await self._wait_for_idle()
             fresh = connection is None
@@ -171,7 +171,7 @@ class Pool:
             fields.append(("Content-Length", str(len(body or b""))))
         return protocol.request_head(method, target, fields).encode("latin-1")
 
-    def _take(self) -> Connection | None:
+    def _pop_idle(self) -> Connection | None:
         now = asyncio.get_running_loop().time()
         # After a burst, the oldest connections would never be used again, and each holds large buffers.
         while self._idle and now - self._idle[0].idle_since >= KEEP_ALIVE:
@@ -197,7 +197,7 @@ class Pool:
                         self._waiting.pop(released, None)
         if self._closed:
             raise ConnectionBroken("the client was closed")
-        return self._take()
+        return self._pop_idle()
 
     async def _connect(self) -> Connection:
         if self._dial is not None:
@@ -218,7 +218,7 @@ class Pool:
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     await loop.sock_connect(raw, address)
                 async with self._handshakes:
-                    connection = await self._shake_hands(make, raw, tls)
+                    connection = await self._handshake(make, raw, tls)
             except OSError as error:
                 raw.close()
                 problem = error
@@ -229,7 +229,7 @@ class Pool:
             return connection
         raise problem
 
-    async def _shake_hands(
+    async def _handshake(
         self, make: Callable[[], Made], raw: socket.socket, tls: ssl.SSLContext | None
     ) -> Made:
         name, patience = self._server_name if tls is not None else None, self._patience

@@ -173,13 +173,13 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if len(self._server.connections) >= CONNECTIONS and not self._make_room():
+        if len(self._server.connections) >= CONNECTIONS and not self._evict_idle():
             self._transport.abort()
             return
         self._server.connections.add(self)
         self._expect()
 
-    def _make_room(self) -> bool:
+    def _evict_idle(self) -> bool:
         """Closes the longest idle connection, so that silent clients cannot lock others out."""
         idle = [other for other in self._server.connections if other._task is None]
         if idle:
@@ -276,11 +276,11 @@ class Connection(asyncio.Protocol):
         self._relax()
         self._waiting.append((request, self._parser.should_keep_alive()))
         if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._answer())
+            self._task = asyncio.get_running_loop().create_task(self._serve_requests())
         else:
             sockets.pause_reading(self._transport)
 
-    async def _answer(self) -> None:
+    async def _serve_requests(self) -> None:
         while self._waiting:
             request, keep_alive = self._waiting.pop(0)
             try:

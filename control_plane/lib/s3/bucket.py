@@ -114,14 +114,14 @@ class Bucket:
         with file.open("rb") as source:
             part = source.read(self._part)
             if len(part) < self._part:
-                self._ask("PUT", key, body=part)
+                self._request_with_retries("PUT", key, body=part)
                 return
             upload = {"uploadId": self._xml("POST", key, {"uploads": ""}).findtext("{*}UploadId") or ""}
             try:
                 tags: list[str] = []
                 while part:
                     place = {"partNumber": str(len(tags) + 1), **upload}
-                    tags.append(self._ask("PUT", key, place, part)[0]["etag"])
+                    tags.append(self._request_with_retries("PUT", key, place, part)[0]["etag"])
                     part = source.read(self._part)
                 # This call can return 200 with an error in the body.
                 done = self._xml("POST", key, upload, _complete(tags))
@@ -129,7 +129,7 @@ class Bucket:
                     raise StoreError(f"{self.url(name)}: {_error_message(done)}")
             except BaseException:
                 with suppress(StoreError):  # Report the original error.
-                    self._ask("DELETE", key, upload)
+                    self._request_with_retries("DELETE", key, upload)
                 raise
 
     def get(self, name: str, target: Path) -> None:
@@ -140,13 +140,13 @@ class Bucket:
                 if answer.length:
                     raise http.client.IncompleteRead(b"", answer.length)
 
-        self._trying(download)
+        self._retry(download)
 
     def delete(self, name: str) -> None:
-        self._ask("DELETE", self._prefix + name)
+        self._request_with_retries("DELETE", self._prefix + name)
 
     def _xml(self, method: str, key: str, query: Mapping[str, str], body: bytes = b"") -> ElementTree.Element:
-        content = self._ask(method, key, query, body)[1]
+        content = self._request_with_retries(method, key, query, body)[1]
         try:
             return ElementTree.fromstring(content)
         except ElementTree.ParseError as error:
@@ -154,16 +154,16 @@ class Bucket:
                 f"{self._place.url}: the response of {self._host} is not an S3 response"
             ) from error
 
-    def _ask(
+    def _request_with_retries(
         self, method: str, key: str, query: Mapping[str, str] | None = None, body: bytes = b""
     ) -> tuple[dict[str, str], bytes]:
         def once() -> tuple[dict[str, str], bytes]:
             with self._request(method, key, query, body) as answer:
                 return {name.lower(): value for name, value in answer.getheaders()}, answer.read()
 
-        return self._trying(once)
+        return self._retry(once)
 
-    def _trying(self, work: Callable[[], _Answer]) -> _Answer:
+    def _retry(self, work: Callable[[], _Answer]) -> _Answer:
         for pause in (*_PAUSES, None):
             try:
                 return work()
@@ -191,7 +191,7 @@ class Bucket:
                 connection.request(method, f"{path}?{asked}" if asked else path, body, headers)
             answer = connection.getresponse()
             if answer.status >= http.HTTPStatus.MULTIPLE_CHOICES:
-                raise self._refused(answer)
+                raise self._response_error(answer)
             yield answer
 
     def _connection(self) -> http.client.HTTPConnection:
@@ -200,7 +200,7 @@ class Bucket:
         context = tls_trust.context(cadata=self._place.ca or None)
         return http.client.HTTPSConnection(self._host, timeout=_TIMEOUT, context=context)
 
-    def _refused(self, answer: http.client.HTTPResponse) -> StoreError:
+    def _response_error(self, answer: http.client.HTTPResponse) -> StoreError:
         content = answer.read()
         try:
             reason = _error_message(ElementTree.fromstring(content))

@@ -24,7 +24,7 @@ from control_plane.node.kubelet.certificates import requests
 
 log = logging.getLogger("control_plane.node.certificate_renewal")
 
-_ANSWER = 120.0
+_SIGNING_TIMEOUT = 120.0
 """Seconds to wait for a CSR to be signed. The next timer run retries."""
 _LEASE = LeaderElectionConfig(
     name="kubeforge-renewal",
@@ -33,9 +33,9 @@ _LEASE = LeaderElectionConfig(
     lease_duration=300.0,
     renew_deadline=240.0,
 )
-_TURN = 900.0
+_RESTART_LOCK_TIMEOUT = 900.0
 """Seconds to wait for other machines to finish restarting. After that, renewal proceeds anyway."""
-_SILENCE = 30.0
+_API_TIMEOUT = 30.0
 """Seconds after which an unresponsive API is considered down, so that a restart does no harm."""
 
 
@@ -44,7 +44,10 @@ async def _request_certificate(
 ) -> bytes:
     config = load_kubeconfig(str(tree / "kubelet.conf"))
     document = certificates.signing_request(subject, key).decode()
-    async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
+    async with (
+        Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client,
+        asyncio.timeout(_SIGNING_TIMEOUT),
+    ):
         return (await requests.obtain(client, requests.API_CLIENT_SIGNER, document)).encode()
 
 
@@ -64,9 +67,9 @@ async def _restart_outdated(tree: Path) -> None:
         load_kubeconfig(str(tree / "admin.conf")), f"kubeforge-renewal/{GIT_VERSION}"
     ) as client:
         try:
-            async with asyncio.timeout(_SILENCE):
+            async with asyncio.timeout(_API_TIMEOUT):
                 await _answers(client)
-            async with asyncio.timeout(_TURN):
+            async with asyncio.timeout(_RESTART_LOCK_TIMEOUT):
                 await LeaderElector(client, _LEASE).run(restart)
         except (TimeoutError, LostLeadership) as error:
             log.warning("restarting without the lease: %s", error or "timed out waiting for it")

@@ -20,7 +20,7 @@ from control_plane.lib.tls import certificates
 from control_plane.node.kubelet.certificates import manager, requests, store
 
 KUBECONFIG = "/etc/kubernetes/kubelet.conf"
-_ANSWER = 60.0
+_SIGNING_TIMEOUT = 60.0
 """Seconds to wait for the CSRs to be signed."""
 
 
@@ -31,7 +31,10 @@ async def renew(kubeconfig: str) -> None:
     """
     config = load_kubeconfig(kubeconfig)
     folder = str(Path(config.certificate_file).parent)
-    async with Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client, asyncio.timeout(_ANSWER):
+    async with (
+        Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client,
+        asyncio.timeout(_SIGNING_TIMEOUT),
+    ):
         await _renew(client, manager.client_store(folder), requests.CLIENT_SIGNER)
         await _renew(client, manager.server_store(folder), requests.SERVING_SIGNER)
 

@@ -21,7 +21,7 @@ from control_plane.node.gateway import binding, haproxy_config, limits
 from control_plane.node.gateway.agent import Agent
 from control_plane.node.gateway.haproxy_process import Process
 
-_AUTHORITIES = Path("/etc/ssl/certs/ca-certificates.crt")
+_SYSTEM_CA_BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
 """The system CA bundle."""
 FLAG_SET = FlagSet(
     "gateway",
@@ -84,7 +84,7 @@ def settings_of(values: Values) -> haproxy_config.Settings:
         timeout=int(values.seconds("timeout")),
         access_log=values.boolean("access-log"),
         ipv6=binding.has_ipv6(),
-        authorities=str(_AUTHORITIES) if _AUTHORITIES.exists() else "",
+        authorities=str(_SYSTEM_CA_BUNDLE) if _SYSTEM_CA_BUNDLE.exists() else "",
     )
 
 

@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 
 SERVICE_NAME = "kubernetes.io/service-name"
 _RESYNC = 30.0
-_AGAIN = 1.0
+_RETRY_SECONDS = 1.0
 _BETWEEN_RELOADS = 1.0
 _FIRST_CERTIFICATES = 5.0
 
@@ -212,7 +212,7 @@ class Agent:
         )
         return merged(ingresses, gateways.plan)
 
-    def _wanted(self, items: Iterable[_Item]) -> haproxy_config.Files:
+    def _render(self, items: Iterable[_Item]) -> haproxy_config.Files:
         """Renders the desired HAProxy files.
 
         Raises: ConfigRejected, for any error that an object may have caused; OSError.
@@ -235,20 +235,20 @@ class Agent:
             try:
                 return await self._sync(items)
             except ConfigRejected:
-                passed = await self._leave_out(items)
+                passed = await self._exclude_invalid(items)
                 if len(passed) == len(items):
                     raise
                 # Requeue soon for the objects that were postponed.
-                return min(await self._sync(passed), _AGAIN)
+                return min(await self._sync(passed), _RETRY_SECONDS)
         except (HAProxyError, subprocesses.CommandError, OSError) as error:
             self._told = None
             if self.problem != str(error):
                 log.warning("%s; trying again", error)
             self.problem = str(error)
-            return _AGAIN
+            return _RETRY_SECONDS
 
     async def _sync(self, items: Sequence[_Item]) -> float:
-        delay = await self._apply(self._wanted(items))
+        delay = await self._apply(self._render(items))
         if delay == _RESYNC:
             self._accepted = {_version(one) for _, one in items}
         return delay
@@ -265,7 +265,7 @@ class Agent:
         ]
         return [(kind, one) for kind, one in items if self._is_in(one)]
 
-    async def _leave_out(self, items: Sequence[_Item]) -> list[_Item]:
+    async def _exclude_invalid(self, items: Sequence[_Item]) -> list[_Item]:
         """Finds the objects that make the configuration invalid, leaves them out and records Events.
 
         Returns the objects that passed. Raises: CommandError, OSError.

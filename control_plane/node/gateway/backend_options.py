@@ -16,7 +16,7 @@ from control_plane.node.gateway.model import digest
 from control_plane.node.gateway.references import Problem
 
 _UNIT = {"h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
-_ENDLESS = 86_400_000
+_MAX_TIMEOUT_MS = 86_400_000
 _CODES = {404, 408, 425, 500, 501, 502, 503, 504}
 """The status codes on which HAProxy can retry."""
 
@@ -39,8 +39,8 @@ def lines(route: Object, number: int) -> list[str]:
 
 def _timeouts(timeouts: Object) -> Iterator[str]:
     """Yields the server timeout, which in HAProxy measures inactivity. 0 (disabled) is the maximum."""
-    if given := [_milliseconds(value) or _ENDLESS for value in timeouts.values() if value]:
-        yield f"timeout server {min(*given, _ENDLESS)}ms"
+    if given := [_milliseconds(value) or _MAX_TIMEOUT_MS for value in timeouts.values() if value]:
+        yield f"timeout server {min(*given, _MAX_TIMEOUT_MS)}ms"
 
 
 def _milliseconds(duration: str) -> int:

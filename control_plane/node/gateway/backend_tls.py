@@ -92,9 +92,9 @@ class Policies:
             self._gateways.setdefault(one, set()).add(gateway)
 
     def verdicts(self) -> list[PolicyVerdict]:
-        return [PolicyVerdict(one, tuple(self._told(one))) for one in self._policies]
+        return [PolicyVerdict(one, tuple(self._ancestor_states(one))) for one in self._policies]
 
-    def _told(self, policy: Object) -> Iterable[tuple[ObjectKey, States]]:
+    def _ancestor_states(self, policy: Object) -> Iterable[tuple[ObjectKey, States]]:
         targets = _targets(policy)
         found = {gateway for service, _ in targets for gateway in self._gateways.get(service, ())}
         for gateway in sorted(found):

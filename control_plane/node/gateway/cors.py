@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from control_plane.api.meta import Object
 from control_plane.node.gateway.escaping import text
 
-_ASKED = "{ method OPTIONS } { req.hdr(access-control-request-method) -m found }"
+_IS_PREFLIGHT = "{ method OPTIONS } { req.hdr(access-control-request-method) -m found }"
 _ALLOWED = "{ var(txn.origin) -m found }"
 
 
@@ -34,8 +34,8 @@ def lines(cors: Object) -> Iterator[str]:
         if values := cors.get(field):
             preflight.append((f"Access-Control-Allow-{name}", _list(values, asked)))
     told = " ".join(f"hdr {name} {value}" for name, value in preflight)
-    yield f"http-request return status 204 {told} hdr Vary Origin if {_ASKED} {_ALLOWED}"
-    yield f"http-request return status 204 hdr Vary Origin if {_ASKED}"
+    yield f"http-request return status 204 {told} hdr Vary Origin if {_IS_PREFLIGHT} {_ALLOWED}"
+    yield f"http-request return status 204 hdr Vary Origin if {_IS_PREFLIGHT}"
     for name, value in headers:
         yield f"http-response set-header {name} {value} if {_ALLOWED}"
     yield "http-response add-header Vary Origin"

@@ -16,7 +16,7 @@ from control_plane.node.gateway.references import Problem
 _NAME = re.compile(r"[A-Za-z0-9_.-]+")
 _HOST = re.compile(r"[a-z0-9.-]+")
 _PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
-_WELL_KNOWN = {"http": 80, "https": 443}
+_DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 def name_of(name: str) -> str:
@@ -106,7 +106,7 @@ def _redirect(redirect: Object) -> Iterator[str]:
     scheme, port = redirect.get("scheme"), redirect.get("port")
     host = _host(redirect["hostname"]) if redirect.get("hostname") else "%[var(txn.host)]"
     code = int(redirect.get("statusCode") or 302)
-    for one, known in _WELL_KNOWN.items():
+    for one, known in _DEFAULT_PORTS.items():
         if scheme in (None, one):
             if port is None:
                 told = "" if scheme else "%[var(txn.port)]"

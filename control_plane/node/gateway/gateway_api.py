@@ -281,7 +281,7 @@ class _Planner:
 
     def _add(self, route: Object, parents: list[attachment.Parent]) -> Iterable[tuple[Object, States]]:
         by_policy = route["kind"] not in _OPAQUE
-        made = self._made(route, by_policy=by_policy)
+        made = self._build_rules(route, by_policy=by_policy)
         further = {(by_policy, ""): made}
         is_served = not made.refused or len(made.refused) < made.count
         for parent in parents:
@@ -303,7 +303,7 @@ class _Planner:
                 self._attached[listener.owner, listener.name] += 1
                 # Traffic that a listener decrypts may be re-encrypted for the backend.
                 how = by_policy or listener.protocol == "terminate", self._shown.get(listener.gateway, "")
-                here = further.get(how) or self._made(route, by_policy=how[0], certificate=how[1])
+                here = further.get(how) or self._build_rules(route, by_policy=how[0], certificate=how[1])
                 further[how] = here
                 self._policies.use(listener.gateway, here.services)
                 self._backends |= here.backends
@@ -311,7 +311,7 @@ class _Planner:
                 for host in names:
                     self._matches.setdefault((listener.port, listener.host, host), []).extend(here.matches)
 
-    def _made(self, route: Object, *, by_policy: bool, certificate: str = "") -> rules.Rules:
+    def _build_rules(self, route: Object, *, by_policy: bool, certificate: str = "") -> rules.Rules:
         references = msgspec.structs.replace(self._references, certificate=certificate)
         try:
             if route["kind"] in ("HTTPRoute", "GRPCRoute"):

@@ -18,7 +18,7 @@ from control_plane.node.gateway.nginx import paths, subrequests
 
 CONFIG = "haproxy.cfg"
 DEFAULT_CERTIFICATE = "default.pem"
-_FEWEST = 4
+_MIN_SLOTS = 4
 _REWRITE_BYTES = 5120
 _HOSTS_PER_LINE = 50
 Slots = Mapping[str, tuple[Endpoint | None, ...]]
@@ -61,7 +61,7 @@ def assign_slots(before: Slots, backends: Sequence[Backend]) -> Slots:
 def _assign_slots(
     before: Sequence[Endpoint | None], wanted: Sequence[Endpoint]
 ) -> tuple[Endpoint | None, ...]:
-    size = max(_FEWEST, 1 << (len(wanted) - 1).bit_length()) if wanted else _FEWEST
+    size = max(_MIN_SLOTS, 1 << (len(wanted) - 1).bit_length()) if wanted else _MIN_SLOTS
     # Shrink late, because spare slots cost less than a reload.
     size = len(before) if size <= len(before) <= 4 * size else size
     staying = set(wanted).intersection(before[:size])

@@ -20,10 +20,10 @@ from control_plane.node.gateway.haproxy_config import CONFIG, Files
 
 log = logging.getLogger(__name__)
 
-_FAULTY = (1, -signal.SIGSEGV, -signal.SIGABRT)
+_INVALID_CONFIG_CODES = (1, -signal.SIGSEGV, -signal.SIGABRT)
 """HAProxy's exit code for a configuration that it rejects, or crashes on."""
-_ANSWER = 10.0
-_TAKEN_UP = 20.0
+_RESPONSE_TIMEOUT = 10.0
+_RELOAD_TIMEOUT = 20.0
 """Seconds for a new process to read its files and take over the ports."""
 _BATCH = 50
 """Commands in one message, which has to fit into HAProxy's buffer."""
@@ -97,7 +97,7 @@ class Process:
             # HAProxy resolves backend certificate paths against its working directory.
             await subprocesses.run("haproxy", "-C", str(target), "-c", "-f", str(target / CONFIG))
         except subprocesses.CommandError as error:
-            if error.code not in _FAULTY:
+            if error.code not in _INVALID_CONFIG_CODES:
                 raise
             alerts = [line for line in error.stderr.splitlines() if line.startswith("[ALERT]")]
             first = (alerts or [error.stderr])[0]
@@ -122,7 +122,7 @@ class Process:
         Raises: HAProxyError.
         """
         await _send_command(self._master, "reload")
-        deadline = self._clock.monotonic() + _TAKEN_UP
+        deadline = self._clock.monotonic() + _RELOAD_TIMEOUT
         while self._clock.monotonic() < deadline:
             try:
                 if await self.generation() == generation:
@@ -157,7 +157,7 @@ async def _send_command(socket: Path, text: str) -> str:
     Raises: HAProxyError.
     """
     try:
-        async with asyncio.timeout(_ANSWER):
+        async with asyncio.timeout(_RESPONSE_TIMEOUT):
             reader, writer = await asyncio.open_unix_connection(str(socket))
             try:
                 writer.write(f"{text}\n".encode())

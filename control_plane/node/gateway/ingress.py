@@ -137,7 +137,7 @@ class _Planner:
         for ingress in managed_ingresses(self._cluster.ingresses, self._cluster.classes):
             with self._isolated(ingress):
                 if excess := _excess(ingress):
-                    self._fault(ingress, "Refused", f"not served: it has more than {excess}")
+                    self._add_problem(ingress, "Refused", f"not served: it has more than {excess}")
                 elif not (chosen := self._prepare(ingress)).canary:
                     admitted.append((ingress, chosen))
         for step in (self._add, self._add_host_options):
@@ -146,7 +146,7 @@ class _Planner:
                     step(ingress, chosen)
         for (_, host, path, _), (ingress, _, _) in self._canaries.items():
             message = f"the canary is not used: no other Ingress in its namespace serves {host}{path[:60]}"
-            self._fault(ingress, "Conflict", f"{message} with the same pathType")
+            self._add_problem(ingress, "Conflict", f"{message} with the same pathType")
         return Plan(
             tuple(self._sites()),
             tuple(sorted(self._output.backends.values(), key=lambda one: one.name)),
@@ -163,9 +163,9 @@ class _Planner:
             yield
         except Exception as error:  # One Ingress must not stop those of other namespaces.
             log.debug("Ingress %s cannot be compiled", key_of(ingress), exc_info=True)
-            self._fault(ingress, "Refused", f"the Ingress cannot be compiled: {error!r}")
+            self._add_problem(ingress, "Refused", f"the Ingress cannot be compiled: {error!r}")
 
-    def _fault(self, ingress: Object, reason: str, message: str) -> None:
+    def _add_problem(self, ingress: Object, reason: str, message: str) -> None:
         self._faults.append(Fault(ingress, reason, message))
 
     def _sites(self) -> Iterator[Site]:
@@ -195,11 +195,11 @@ class _Planner:
             if chosen.canary:
                 canary = (ingress, chosen, path)
                 if self._canaries.setdefault(_path_key(ingress, host, path), canary) is not canary:
-                    self._fault(ingress, "Conflict", f"a path of host {host} already has a canary")
+                    self._add_problem(ingress, "Conflict", f"a path of host {host} already has a canary")
             elif _asks_for_regex(chosen, path):
                 self._regex_hosts.add((namespace_of(ingress), host))
         if chosen.canary and (ingress.get("spec") or {}).get("defaultBackend"):
-            self._fault(ingress, "Unsupported", "the defaultBackend of a canary is ignored")
+            self._add_problem(ingress, "Unsupported", "the defaultBackend of a canary is ignored")
         return chosen
 
     def _add(self, ingress: Object, chosen: options.Options) -> None:
@@ -211,7 +211,7 @@ class _Planner:
             other = self._backends.denied_hosts.get((namespace_of(ingress), host))
             if other is not None and key_of(ingress) not in self._backends.denied:
                 message = f"requests for host {host} get 403: Ingress {name_of(other)} restricts the host"
-                self._fault(ingress, RESTRICTED, message)
+                self._add_problem(ingress, RESTRICTED, message)
         for host, path in _paths(ingress):
             if host in self._routes:
                 self._add_path(
@@ -231,7 +231,7 @@ class _Planner:
         for host in _hosts(ingress):
             if self._owners.get(host) != namespace_of(ingress):
                 message = f"annotations for the whole host {host} are ignored: another namespace had it first"
-                self._fault(ingress, "Conflict", message)
+                self._add_problem(ingress, "Conflict", message)
                 continue
             if chosen.app_root:
                 target = directives.redirecting(302, f"$scheme://$http_host{chosen.app_root}")
@@ -246,7 +246,9 @@ class _Planner:
 
     def _claim(self, ingress: Object, host: str, alias: str) -> bool:
         if alias == ANY or alias in self._routes or alias in self._aliases:
-            self._fault(ingress, "Conflict", f"host {alias} is already served, so it does not lead to {host}")
+            self._add_problem(
+                ingress, "Conflict", f"host {alias} is already served, so it does not lead to {host}"
+            )
             return False
         self._certificates.share(host, alias)
         return True
@@ -258,7 +260,7 @@ class _Planner:
         routes = self._routes[location.host]
         if (route.path, route.is_prefix) in routes:
             message = f"host {location.host} already has path {path.get('path')}"
-            self._fault(ingress, "Conflict", f"{message}, and the existing rule takes precedence")
+            self._add_problem(ingress, "Conflict", f"{message}, and the existing rule takes precedence")
             return
         target = route.backend or self._target(
             ingress, path, msgspec.structs.replace(location, pattern=route.pattern)
@@ -272,7 +274,7 @@ class _Planner:
         is_too_long = len(text) > limits.PATH_BYTES or len(paths.literal(text)) > limits.MAP_LINE_BYTES - 1024
         if is_too_long or not text.startswith("/"):
             rule = f"start with / and have at most {limits.PATH_BYTES} bytes when percent-encoded"
-            self._fault(ingress, "InvalidPath", f"path {text[:60]} is not served: it must {rule}")
+            self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: it must {rule}")
             return None
         is_specific = path.get("pathType") == "ImplementationSpecific"
         is_denied = self._backends.is_denied(ingress, location.host)
@@ -302,10 +304,10 @@ class _Planner:
                 self._backtracking[location.host] = combined
         except ValueError as error:
             if not is_guarded:
-                self._fault(ingress, "InvalidPath", f"path {text[:60]} is not served: {error}")
+                self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: {error}")
                 return None
             prefix = paths.literal_prefix(text)
-            self._fault(ingress, "InvalidPath", f"requests below {prefix[:60]} get 403: {error}")
+            self._add_problem(ingress, "InvalidPath", f"requests below {prefix[:60]} get 403: {error}")
             return Route(text, True, self._output.backend(FORBIDDEN), prefix)
         return Route(text, True, "", pattern)
 
@@ -323,7 +325,7 @@ class _Planner:
             message = (
                 f"the canary is not used: it needs the same access restrictions as Ingress {name_of(ingress)}"
             )
-            self._fault(other, RESTRICTED, message)
+            self._add_problem(other, RESTRICTED, message)
             return self._backends.of(ingress, wanted, location)
         main = self._backends.of(ingress, wanted, location, "never")
         if main != FORBIDDEN.name:

@@ -38,12 +38,12 @@ class Backends:
         self.denied_hosts: dict[tuple[str, str], Object] = {}
         """By namespace and host, the Ingress that restricts access to the whole host."""
 
-    def _fault(self, ingress: Object, reason: str, message: str) -> None:
+    def _add_problem(self, ingress: Object, reason: str, message: str) -> None:
         self._faults.append(Fault(ingress, reason, message))
 
     def _deny(self, ingress: Object, reason: str, cause: str) -> None:
         self.denied.add(key_of(ingress))
-        self._fault(ingress, reason, f"all requests get 403, because {cause}")
+        self._add_problem(ingress, reason, f"all requests get 403, because {cause}")
 
     def read_annotations(self, ingress: Object, hosts: Iterable[str], paths: int) -> options.Options:
         """Return the options of an Ingress, and record what cannot be honored."""
@@ -61,7 +61,7 @@ class Backends:
             for host in hosts:
                 self.denied_hosts.setdefault((namespace_of(ingress), host), ingress)
         if ignored := [shown[key] for key, effect in effects.items() if effect is Effect.IGNORE]:
-            self._fault(ingress, IGNORED, f"these annotations are ignored: {', '.join(ignored)}")
+            self._add_problem(ingress, IGNORED, f"these annotations are ignored: {', '.join(ignored)}")
         if found != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
             cause = f"it has ingress-nginx annotations and more than {limits.ANNOTATED_PATHS} paths; split it"
             self._deny(ingress, "Refused", cause)
@@ -87,7 +87,9 @@ class Backends:
             self.output.passwords[key] = users
         if count := self._unusable_users[key]:
             message = f"Secret {basic.secret}: {count} of its users cannot log in, because the hash is"
-            self._fault(ingress, "InvalidPasswords", f"{message} unsupported or too slow; use htpasswd -B")
+            self._add_problem(
+                ingress, "InvalidPasswords", f"{message} unsupported or too slow; use htpasswd -B"
+            )
 
     def is_denied(self, ingress: Object, host: str) -> bool:
         return key_of(ingress) in self.denied or (namespace_of(ingress), host) in self.denied_hosts
@@ -101,28 +103,28 @@ class Backends:
             try:
                 found = directives.backend(found, location, self.output, side)
             except ValueError as error:
-                self._fault(ingress, RESTRICTED, f"requests for host {location.host} get 403: {error}")
+                self._add_problem(ingress, RESTRICTED, f"requests for host {location.host} get 403: {error}")
                 found = FORBIDDEN
         return self.output.backend(found)
 
     def _service(self, ingress: Object, wanted: Object) -> Backend:
         nowhere = self.output.backends.setdefault(NOWHERE, Backend(NOWHERE))
         if not wanted.get("service"):
-            self._fault(ingress, "Unsupported", "a backend must be a Service, not a resource")
+            self._add_problem(ingress, "Unsupported", "a backend must be a Service, not a resource")
             return nowhere
         key = ObjectKey(namespace_of(ingress), wanted["service"]["name"])
         service = self._services.get(key)
         if service is None:
-            self._fault(ingress, "ServiceNotFound", f"Service {key.name} does not exist")
+            self._add_problem(ingress, "ServiceNotFound", f"Service {key.name} does not exist")
             return nowhere
         if (service.get("spec") or {}).get("type") == "ExternalName":
-            self._fault(ingress, "Unsupported", f"Service {key.name} is of type ExternalName")
+            self._add_problem(ingress, "Unsupported", f"Service {key.name} is of type ExternalName")
             return nowhere
         asked = wanted["service"].get("port") or {}
         port = port_of(service, asked)
         if port is None:
             name = asked.get("name") or asked.get("number")
-            self._fault(ingress, "PortNotFound", f"Service {key.name} has no TCP port {name}")
+            self._add_problem(ingress, "PortNotFound", f"Service {key.name} has no TCP port {name}")
             return nowhere
         if (key, port["port"]) not in self._resolved:
             self._resolved[key, port["port"]] = backend(service, port, self._slices_of(*key))

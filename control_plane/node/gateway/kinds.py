@@ -58,13 +58,13 @@ class Kinds:
         """Polls discovery until all kinds are served."""
         pause = _FIRST
         while len(self._found) < len(ALL):
-            if await self._look():
+            if await self._discover():
                 self._synced.set()
                 pause = min(2 * pause, _LAST)
             await self._clock.sleep(pause)
         await asyncio.Event().wait()
 
-    async def _look(self) -> bool:
+    async def _discover(self) -> bool:
         """Starts watching newly served kinds, and returns whether that succeeded."""
         try:
             served = {

@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 _WAITING: Final = 1 << 20
 """Characters of messages that are read ahead."""
-_LONGEST: Final = 4 << 20
+_MAX_ENTRY_BYTES: Final = 4 << 20
 _PAUSE: Final = 5.0
 
 
@@ -88,7 +88,7 @@ class Journal:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.DEVNULL,
-            limit=_LONGEST,
+            limit=_MAX_ENTRY_BYTES,
         )
         assert process.stdout is not None
         try:
@@ -96,7 +96,7 @@ class Journal:
                 try:
                     line = await process.stdout.readline()
                 except ValueError:  # The rest of the entry is not valid JSON, so it is skipped too.
-                    log.warning("skipped a journal entry of more than %d bytes", _LONGEST)
+                    log.warning("skipped a journal entry of more than %d bytes", _MAX_ENTRY_BYTES)
                     continue
                 if found := entry(line):
                     self._put(*found)

@@ -25,7 +25,7 @@ INTERVAL: Final = 1.0
 _SAVED: Final = 5.0
 """The minimum seconds between checkpoints. Lines since the last one are resent after a crash."""
 _FIRST_PAUSE: Final = 0.5
-_LONGEST_PAUSE: Final = 30.0
+_MAX_PAUSE: Final = 30.0
 
 _sent = Counter("kubeforge_logs_sent_lines", "Number of lines that the log backend accepted.")
 _refused = Counter(
@@ -150,7 +150,7 @@ class Shipper:
                     )
                 self.problem = str(error)
                 await self._clock.sleep(max(error.after, pause * random.uniform(0.75, 1.25)))
-                pause = min(pause * 2, _LONGEST_PAUSE)
+                pause = min(pause * 2, _MAX_PAUSE)
                 continue
             except interface.TooLarge:
                 if len(part) > 1:

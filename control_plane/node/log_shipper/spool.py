@@ -103,13 +103,13 @@ class Spool:
 
     def scan(self) -> None:
         """Links new files, and drops the oldest if the spool is over its size limit."""
-        found = {name: path for name, path in self._folders()}
+        found = {name: path for name, path in self._log_directories()}
         now = time.time()
         for name, path in found.items():
             with contextlib.suppress(FileNotFoundError):
                 changed = os.stat(path).st_mtime_ns
                 if self._seen.get(name) != changed:
-                    self._look(name, path)
+                    self._link_new_files(name, path)
                     self._seen[name] = changed if abs(now - changed / 1e9) > _FRESH else 0
         for name in [one for one in self._seen if one not in found]:
             del self._seen[name]
@@ -118,9 +118,9 @@ class Spool:
             for folder in (name, os.path.dirname(name)):
                 with contextlib.suppress(OSError):
                     os.rmdir(os.path.join(self._folder, folder))
-        self._spare_the_disk()
+        self._enforce_disk_limit()
 
-    def _folders(self) -> Iterator[tuple[str, str]]:
+    def _log_directories(self) -> Iterator[tuple[str, str]]:
         with contextlib.suppress(FileNotFoundError), os.scandir(self._logs) as pods:
             for pod in (one for one in pods if not one.name.startswith(".")):  # The spool may be hidden here.
                 with (
@@ -131,7 +131,7 @@ class Spool:
         if self._audit and os.path.isdir(self._audit):
             yield _AUDIT, self._audit
 
-    def _look(self, name: str, path: str) -> None:
+    def _link_new_files(self, name: str, path: str) -> None:
         """Links a directory's new log files, recognizing known ones even after a rename."""
         stream = self._stream(name)
         held = stream.inodes()
@@ -163,7 +163,7 @@ class Spool:
                 self._streams[name] = streams.Stream(name, source, lines.CriLines(), done)
         return self._streams[name]
 
-    def _spare_the_disk(self) -> None:
+    def _enforce_disk_limit(self) -> None:
         """Drops the oldest files until those that only the spool retains fit in ``keep`` bytes."""
         only_ours = [
             (file.first, status.st_size, stream)

@@ -19,7 +19,7 @@ from control_plane.node.log_shipper import lines, records
 log = logging.getLogger(__name__)
 
 CHUNK: Final = 128 << 10
-_LONGEST_RAW: Final = 4 << 20
+_MAX_RAW_LINE_BYTES: Final = 4 << 20
 """Bytes after which an unterminated line is cut. Audit events are at most half as long."""
 _REMEMBERED: Final = 100
 _HEAD: Final = 64 << 10
@@ -167,14 +167,14 @@ class Stream:
                 # Data written after the stat call is picked up by the next poll.
                 data = b"" if not file.packed and status.st_size <= offset else file.read(offset, CHUNK)
                 if data and b"\n" not in data:
-                    data = file.read(offset, _LONGEST_RAW)
+                    data = file.read(offset, _MAX_RAW_LINE_BYTES)
             except (OSError, EOFError) as error:
                 log.warning("%s: %s cannot be read further: %s", self.name, file.path, error)
                 self._end(file, found)
                 continue
             end = data.rfind(b"\n") + 1
             over = self._is_over(file, status, now)
-            if not end and data and (over or len(data) >= _LONGEST_RAW):
+            if not end and data and (over or len(data) >= _MAX_RAW_LINE_BYTES):
                 end = len(data)
             if not end:
                 if not over:

@@ -32,7 +32,7 @@ CONFIG_NAME = "bird.conf"
 _RESYNC = 30.0
 _SETTLE_SECONDS = 0.1
 #: Seconds for which kube-proxy may be unresponsive. Moving traffic at each restart would break connections.
-_PROXY_PATIENCE = 15
+_PROXY_GRACE_SECONDS = 15
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,7 +65,7 @@ class Speaker:
         if "load_balancers" in settings.bgp.announce:
             self._balanced = load_balancer_services.Services(informers, self._trigger)
         self._proxy = load_balancer_services.ProxyHealth(
-            settings.proxy_health, clock, self._trigger, patience=_PROXY_PATIENCE
+            settings.proxy_health, clock, self._trigger, patience=_PROXY_GRACE_SECONDS
         )
         self.problem = "nothing is announced over BGP yet"
 

@@ -16,7 +16,7 @@ from control_plane.client.controller import Controller
 from control_plane.lib.clock import Clock
 
 NAMESPACE: Final = "kube-system"
-_LOOK_SECONDS: Final = 60.0
+_POLL_SECONDS: Final = 60.0
 _FORGET_AFTER: Final = 10
 """Syncs after which the objects are reread, because they are deleted if the Node is recreated."""
 _CLASS: Final = "storageClassName"
@@ -83,13 +83,13 @@ class Capacities:
             self._told = None
         exact, self._exact = self._exact, False
         try:
-            await self._tell(exact=exact)
+            await self._publish(exact=exact)
         except (errors.StatusError, rest.Unavailable):
             self._told, self._exact = None, True
             raise
-        return _LOOK_SECONDS
+        return _POLL_SECONDS
 
-    async def _tell(self, *, exact: bool) -> None:
+    async def _publish(self, *, exact: bool) -> None:
         if self._told is None:
             selector = f"{node_storage.NODE_LABEL}={self._node}"
             found = await self._client.list(CSI_STORAGE_CAPACITIES, NAMESPACE, label_selector=selector)

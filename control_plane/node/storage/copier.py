@@ -23,8 +23,8 @@ _SHARE: Final = 0x40049409
 _CANNOT_SHARE: Final = frozenset({errno.EOPNOTSUPP, errno.EXDEV, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
 _VANISHED: Final = frozenset({errno.ENOENT, errno.ELOOP, errno.ENOTDIR, errno.ENXIO})
 _READ: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
-_FOLDER: Final = _READ | os.O_DIRECTORY
-_PIECE: Final = 1 << 26
+_DIRECTORY_FLAGS: Final = _READ | os.O_DIRECTORY
+_CHUNK_SIZE: Final = 1 << 26
 _BLOCK: Final = 512
 
 
@@ -50,8 +50,8 @@ class Copier:
 
         Raises: OSError.
         """
-        top = os.open(target, _FOLDER)
-        levels = [self._level(os.open(source, _FOLDER), os.dup(top), "")]
+        top = os.open(target, _DIRECTORY_FLAGS)
+        levels = [self._level(os.open(source, _DIRECTORY_FLAGS), os.dup(top), "")]
         while levels:
             level = levels[-1]
             if level.names:
@@ -75,9 +75,9 @@ class Copier:
         try:
             found = os.stat(name, dir_fd=level.source, follow_symlinks=False)
             if stat.S_ISDIR(found.st_mode):
-                source = os.open(name, _FOLDER, dir_fd=level.source)
+                source = os.open(name, _DIRECTORY_FLAGS, dir_fd=level.source)
                 os.mkdir(name, 0o700, dir_fd=level.target)
-                return self._level(source, os.open(name, _FOLDER, dir_fd=level.target), path)
+                return self._level(source, os.open(name, _DIRECTORY_FLAGS, dir_fd=level.target), path)
             if stat.S_ISREG(found.st_mode):
                 self._file(level, name, path, top)
             elif stat.S_ISLNK(found.st_mode):
@@ -149,7 +149,7 @@ def _copy_data(source: int, target: int, size: int) -> None:
         os.lseek(source, position, os.SEEK_SET)
         os.lseek(target, position, os.SEEK_SET)
         while position < end:
-            copied = os.sendfile(target, source, None, min(end - position, _PIECE))
+            copied = os.sendfile(target, source, None, min(end - position, _CHUNK_SIZE))
             if not copied:
                 return  # The file was truncated meanwhile.
             position += copied
@@ -182,7 +182,7 @@ def main() -> None:
     copier = Copier(int(room))
     try:
         copier.copy(source, target)
-        folder = os.open(target, _FOLDER)
+        folder = os.open(target, _DIRECTORY_FLAGS)
         if ctypes.CDLL(None, use_errno=True).syncfs(folder) != 0:
             number = ctypes.get_errno()
             raise OSError(number, os.strerror(number), target)

@@ -87,7 +87,7 @@ class Copies:
         Raises: OSError.
         """
         self._whole.discard(name)
-        if os.path.isdir(self._path_of_begun(name)):
+        if os.path.isdir(self._staging_path(name)):
             self._finish(name)
 
     async def drop_volume(self, name: str) -> None:
@@ -96,7 +96,7 @@ class Copies:
         Raises: CommandError.
         """
         self._whole.discard(name)
-        await directories.remove_tree(self._path_of_begun(name))
+        await directories.remove_tree(self._staging_path(name))
 
     async def take(self, name: str, volume: str, size: int, now: int, room: int) -> Snapshot:
         """Snapshots a volume, or returns the existing snapshot of that name.
@@ -120,18 +120,18 @@ class Copies:
 
         Raises: InUse, OSError, CommandError.
         """
-        begun = self._path_of_begun(name)
+        begun = self._staging_path(name)
         if name in self.snapshots:
             self._disk.check_unread(name)
             os.rename(os.path.join(self._disk.path, name), begun)
             del self.snapshots[name]
         await directories.remove_tree(begun)
 
-    def _path_of_begun(self, name: str) -> str:
+    def _staging_path(self, name: str) -> str:
         return os.path.join(self._disk.path, f"{directories.BEGUN}{name}")
 
     def _finish(self, name: str) -> None:
-        os.rename(self._path_of_begun(name), os.path.join(self._disk.path, name))
+        os.rename(self._staging_path(name), os.path.join(self._disk.path, name))
         directories.flush(self._disk.path)
 
     def _data_of(self, name: str) -> str:
@@ -146,7 +146,7 @@ class Copies:
     @contextlib.asynccontextmanager
     async def _begun(self, name: str, origin: str) -> AsyncIterator[str]:
         """Yields a temporary directory to copy into, and protects ``origin`` from removal meanwhile."""
-        path = self._path_of_begun(name)
+        path = self._staging_path(name)
         with self._disk.reading(origin):
             await directories.remove_tree(path)
             os.mkdir(path, 0o700)

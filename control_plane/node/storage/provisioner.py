@@ -24,13 +24,13 @@ from control_plane.node.storage import copies, directories, origins, volumes
 log = logging.getLogger(__name__)
 
 _BY_VOLUME: Final = "volume"
-_LATER: Final = 60.0
+_NO_SPACE_RETRY: Final = 60.0
 """Seconds before retrying a PVC for which there was not enough space."""
 _SOURCE_SECONDS: Final = 5.0
 """Seconds before retrying a PVC whose data source is not ready or is on another node."""
-_SOON: Final = 1.0
+_MOUNTED_RETRY: Final = 1.0
 """Seconds before retrying the deletion of a volume that is still mounted."""
-_PATIENCE: Final = 60.0
+_MAX_WAIT_SECONDS: Final = 60.0
 
 
 class Provisioner:
@@ -70,19 +70,21 @@ class Provisioner:
             _BY_VOLUME, lambda claim: [volumes.name_for(claim)] if volumes.selected_node(claim) else ()
         )
         self._claims.add_handler(
-            on_add=self._look, on_update=lambda old, new: self._look(old, new), on_delete=self._look
+            on_add=self._enqueue_claim,
+            on_update=lambda old, new: self._enqueue_claim(old, new),
+            on_delete=self._enqueue_claim,
         )
         self._volumes.on_change(lambda volume: self._controller.enqueue(meta.name_of(volume)))
         self._classes.on_change(lambda _: on_change())
         self._steps: Mapping[str, Callable[[str, meta.Object, meta.Object], Awaitable[float | None]]] = {
             "remove": self._remove,
             "hold": self._hold,
-            "let go": self._let_go,
+            "let go": self._remove_finalizer,
             "grow": self._grow,
-            "tell": self._tell,
+            "tell": self._report_capacity,
         }
 
-    def _look(self, *states: meta.Object) -> None:
+    def _enqueue_claim(self, *states: meta.Object) -> None:
         if any(volumes.selected_node(claim) for claim in states):
             self._controller.enqueue(volumes.name_for(states[-1]))
 
@@ -107,7 +109,7 @@ class Provisioner:
         return found | self._promised
 
     @contextlib.contextmanager
-    def _promise(self, name: str, size: int) -> Iterator[None]:
+    def _reserve(self, name: str, size: int) -> Iterator[None]:
         """Reserves capacity until the size is recorded in the API."""
         self._promised[name] = size
         try:
@@ -187,10 +189,10 @@ class Provisioner:
             text = f"the requested {size} bytes exceed the {room} that {self._node} has left for volumes"
             self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
             if origin:
-                return _LATER
-            await self._give_back(claim)
+                return _NO_SPACE_RETRY
+            await self._reschedule(claim)
             return None
-        with self._promise(name, size):
+        with self._reserve(name, size):
             try:
                 if origin:
                     await self._copied.begin_volume(name, size, origin, room)
@@ -199,7 +201,7 @@ class Provisioner:
             except (OSError, subprocesses.CommandError) as error:
                 self._recorder.event(claim, "Warning", "ProvisioningFailed", f"{self._node}: {error}")
                 if origin:
-                    return _LATER
+                    return _NO_SPACE_RETRY
                 raise TimeoutError(f"{name} cannot be created: {error}") from error
             try:
                 made = await self._client.create(
@@ -218,7 +220,7 @@ class Provisioner:
         self._on_change()
         return None
 
-    async def _give_back(self, claim: meta.Object) -> None:
+    async def _reschedule(self, claim: meta.Object) -> None:
         """Clears the PVC's selected node so that the scheduler picks another."""
         self._on_change()
         patch = {
@@ -253,16 +255,16 @@ class Provisioner:
         if (room := self._disk.available(self.sizes())) < more:
             text = f"the additional {more} bytes exceed the {room} that {self._node} has left for volumes"
             self._recorder.event(claim, "Warning", "VolumeResizeFailed", text)
-            return _LATER
+            return _NO_SPACE_RETRY
         text = f"External resizer is resizing volume {name}"
         self._recorder.event(claim, "Normal", "Resizing", text)
-        with self._promise(name, size):
+        with self._reserve(name, size):
             self._disk.resize(name, size)
             await self._patch(volume, {"spec": {"capacity": {"storage": wanted}}})
         self._on_change()
         return None
 
-    async def _tell(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
+    async def _report_capacity(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
         status = {"capacity": {"storage": pvc_matching.capacity(volume)}}
         await self._client.patch(
             PERSISTENT_VOLUME_CLAIMS,
@@ -278,7 +280,7 @@ class Provisioner:
             volume, {"metadata": {"finalizers": [*_finalizers(volume), node_storage.FINALIZER]}}
         )
 
-    async def _let_go(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
+    async def _remove_finalizer(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
         kept = [one for one in _finalizers(volume) if one != node_storage.FINALIZER]
         await self._patch(volume, {"metadata": {"finalizers": kept}})
 
@@ -301,7 +303,7 @@ class Provisioner:
             await self._disk.remove(name)
         except directories.InUse as error:
             self._wait(name, volume, error)
-            return _SOON
+            return _MOUNTED_RETRY
         except (OSError, subprocesses.CommandError) as error:
             self._recorder.event(volume, "Warning", "VolumeFailedDelete", f"{self._node}: {error}")
             raise TimeoutError(f"{name} cannot be removed: {error}") from error
@@ -310,7 +312,7 @@ class Provisioner:
         if not meta.is_deleting(volume):
             volume = await self._client.delete(PERSISTENT_VOLUMES, name, uid=meta.uid_of(volume))
         if node_storage.FINALIZER in _finalizers(volume):
-            await self._let_go(name, volume, claim)
+            await self._remove_finalizer(name, volume, claim)
         self._on_change()
         return None
 
@@ -319,7 +321,7 @@ class Provisioner:
         now = self._clock.monotonic()
         if name not in self._waits:
             log.info("%s", error)
-        if now - self._waits.setdefault(name, now) > _PATIENCE:
+        if now - self._waits.setdefault(name, now) > _MAX_WAIT_SECONDS:
             self._recorder.event(volume, "Warning", "VolumeFailedDelete", f"{self._node}: {error}")
             self._waits[name] = now
 

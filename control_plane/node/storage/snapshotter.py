@@ -26,9 +26,9 @@ log = logging.getLogger(__name__)
 
 BEING_CREATED: Final = "snapshot.storage.kubernetes.io/volumesnapshot-being-created"
 BEING_DELETED: Final = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted"
-_LOOK_SECONDS: Final = 60.0
-_AGAIN: Final = 30.0
-_TOLD: Final = ("snapshotHandle", "readyToUse", "creationTime", "restoreSize")
+_POLL_SECONDS: Final = 60.0
+_RETRY_SECONDS: Final = 30.0
+_STATUS_FIELDS: Final = ("snapshotHandle", "readyToUse", "creationTime", "restoreSize")
 
 Step = Literal["", "take", "look", "delete", "let go"]
 """The next action. ``look`` checks that a pre-provisioned snapshot exists."""
@@ -96,7 +96,7 @@ class Snapshotter:
     async def run(self) -> None:
         """Waits for the CRD, then reconciles until cancelled."""
         while not await self._is_served():
-            await self._clock.sleep(_LOOK_SECONDS)
+            await self._clock.sleep(_POLL_SECONDS)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._contents.run(), name="contents")
             group.create_task(self._controller.run(), name="snapshots")
@@ -119,7 +119,7 @@ class Snapshotter:
             return None
         try:
             if step == "take":
-                await self._take(content)
+                await self._take_snapshot(content)
             elif step == "look":
                 handle = str(content["spec"]["source"]["snapshotHandle"])
                 if handle not in self._copied.snapshots:
@@ -131,11 +131,11 @@ class Snapshotter:
                 held = meta.metadata(content).get("finalizers") or ()
                 await self._patch(content, {"finalizers": [one for one in held if one != CONTENT_BOUND]})
         except (OSError, subprocesses.CommandError, directories.InUse) as error:
-            await self._tell(content, step, str(error))
-            return _AGAIN
+            await self._report_failure(content, step, str(error))
+            return _RETRY_SECONDS
         return None
 
-    async def _take(self, content: meta.Object) -> None:
+    async def _take_snapshot(self, content: meta.Object) -> None:
         """Takes the snapshot and records it in the status.
 
         Raises: OSError, CommandError.
@@ -162,10 +162,10 @@ class Snapshotter:
         handle = str(content["status"]["snapshotHandle"])
         await self._copied.remove(handle)
         log.info("removed %s", handle)
-        await self._write(content, dict.fromkeys(_TOLD))
+        await self._write(content, dict.fromkeys(_STATUS_FIELDS))
         self._on_change()
 
-    async def _tell(self, content: meta.Object, step: Step, why: str) -> None:
+    async def _report_failure(self, content: meta.Object, step: Step, why: str) -> None:
         if step == "delete":
             text = f"Failed to delete snapshot: {why}"
             self._recorder.event(content, "Warning", "SnapshotDeleteError", text)

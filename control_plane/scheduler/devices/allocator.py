@@ -94,7 +94,7 @@ class Search:
         self._deadline.check()
         claim = self._order.requests[number].claim
         for place in range(start, len(candidates) - count + 1):
-            if self._take(claim, wish, candidates[place]):
+            if self._try_allocate(claim, wish, candidates[place]):
                 if self._devices(number, wish, candidates, place + 1, count - 1):
                     return True
                 self._put_back(claim)
@@ -127,7 +127,7 @@ class Search:
             self._candidates[id(wish)] = found
         return found
 
-    def _take(self, claim: int, wish: SubRequest, device: Device) -> bool:
+    def _try_allocate(self, claim: int, wish: SubRequest, device: Device) -> bool:
         """Allocates a device unless its use, taints, capacity, constraints or counters prevent it."""
         users = self._users.get(device.id, ())
         if claim in users if wish.admin else (users or device.id in self._ledger.taken):
@@ -137,10 +137,10 @@ class Search:
         amounts: capacity.Amounts = {}
         if device.shared or wish.capacity:
             possible = capacity.consumed(device, wish.capacity)
-            if possible is None or (device.shared and not self._has_left(device, possible)):
+            if possible is None or (device.shared and not self._has_capacity(device, possible)):
                 return False
             amounts = possible if device.shared else {}
-        if not self._agrees(claim, wish, device):
+        if not self._meets_constraints(claim, wish, device):
             return False
         # A shared device that is already in use consumes no further counters.
         counted = bool(device.counters) and not (
@@ -172,7 +172,7 @@ class Search:
             for name, amount in device.counters.items():
                 left[name] += amount
 
-    def _has_left(self, device: Device, amounts: capacity.Amounts) -> bool:
+    def _has_capacity(self, device: Device, amounts: capacity.Amounts) -> bool:
         here: Counter[str] = Counter()
         for share in self._shares.get(device.id, ()):
             here.update(share)
@@ -186,14 +186,14 @@ class Search:
         pool = self._pools[device.id]
         left = self._counters.get(pool.name)
         if left is None:
-            left = self._counters[pool.name] = self._left_in(pool)
+            left = self._counters[pool.name] = self._remaining_counters(pool)
         if any(left[name] < amount for name, amount in device.counters.items()):
             return False
         for name, amount in device.counters.items():
             left[name] -= amount
         return True
 
-    def _left_in(self, pool: Pool) -> dict[tuple[str, str], Fraction]:
+    def _remaining_counters(self, pool: Pool) -> dict[tuple[str, str], Fraction]:
         left = dict(pool.counters)
         for device in pool.consumers:
             if self._ledger.is_used(device.id):
@@ -211,7 +211,7 @@ class Search:
             if constraint.is_about(wish)
         ]
 
-    def _agrees(self, claim: int, wish: SubRequest, device: Device) -> bool:
+    def _meets_constraints(self, claim: int, wish: SubRequest, device: Device) -> bool:
         for key, value in self._attributes(claim, wish, device):
             others = self._values.get(key) or ()
             distinct = self._order.constraints[claim][key[1]].distinct

@@ -95,7 +95,7 @@ class DeviceBinder:
         rules.on_change(lambda _: self._on_slice(rules=True))
         classes.on_change(lambda _: self._on_class())
 
-    def _tell(self) -> None:
+    def _requeue_pods(self) -> None:
         self._move(frozenset({PLUGIN}))
 
     def _on_class(self) -> None:
@@ -112,11 +112,11 @@ class DeviceBinder:
         if allocation is not None or gone or uid_of(claim) not in self.known.promised:
             self.known.ledger.put(uid_of(claim), allocation)
         self.wake()
-        self._tell()
+        self._requeue_pods()
 
     def _on_slice(self, *, rules: bool = False) -> None:
         self.known.slices.changed(rules=rules)
-        self._tell()
+        self._requeue_pods()
 
     def wake(self) -> None:
         """Wakes pending bindings so that they notice a deleted pod or a changed claim."""

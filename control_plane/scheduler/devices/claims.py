@@ -44,7 +44,7 @@ NOT_HERE = "resourceclaim not available on the node"
 #: The previous attempt left a ResourceClaim behind, which must be deleted before the next one.
 LEFT_OVER = "cannot schedule extended resource claim"
 #: The maximum number of pods that a ResourceClaim can be reserved for.
-_MOST_USERS = 256
+_MAX_USERS = 256
 
 
 class FatalReason(str):
@@ -137,7 +137,7 @@ class Devices:
             if uid_of(claim) in self.promised:
                 return f"resource claim {key_of(claim)} is in the process of being allocated"
             users = resource_claims.users_of(claim)
-            if len(users) >= _MOST_USERS and not resource_claims.is_reserved_for(info.pod, claim):
+            if len(users) >= _MAX_USERS and not resource_claims.is_reserved_for(info.pod, claim):
                 return "resourceclaim in use"
         wanted = device_requests.read(self._without_devices(info), self._class)
         return wanted if isinstance(wanted, str) else ""

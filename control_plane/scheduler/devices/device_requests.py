@@ -18,7 +18,7 @@ from control_plane.scheduler.devices.slices import Device
 #: The maximum number of devices in a ResourceClaim.
 MOST: Final = 32
 #: The maximum number of alternatives in a request.
-_MOST_ALTERNATIVES: Final = 8
+_MAX_ALTERNATIVES: Final = 8
 
 
 class SubRequest(msgspec.Struct, eq=False):
@@ -206,7 +206,7 @@ def has_alternatives(claim: Object) -> bool:
 def preference(claim: Object, chosen: Container[str]) -> int:
     """Scores the chosen alternatives. The first alternative of a request scores highest."""
     return sum(
-        _MOST_ALTERNATIVES - place
+        _MAX_ALTERNATIVES - place
         for request in (claim["spec"].get("devices") or {}).get("requests") or ()
         for place, one in enumerate(request.get("firstAvailable") or ())
         if f"{request['name']}/{one['name']}" in chosen

@@ -25,7 +25,7 @@ from control_plane.services.cluster_autoscaler.messages import Reasons
 from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
 
 _SYNC_SECONDS = 20.0
-_MOST = 200
+_MAX_PODS = 200
 """The maximum number of pods to explain. A longer list would not be read."""
 
 
@@ -38,7 +38,7 @@ def waiting(pods: Sequence[v1.Pod]) -> list[v1.Pod]:
         and (pod.get("status") or {}).get("phase", "Pending") == "Pending"
         and "deletionTimestamp" not in pod["metadata"]
     ]
-    return sorted(found, key=lambda pod: str(pod["metadata"].get("creationTimestamp")))[:_MOST]
+    return sorted(found, key=lambda pod: str(pod["metadata"].get("creationTimestamp")))[:_MAX_PODS]
 
 
 def explain(cluster: Cluster) -> Reasons:

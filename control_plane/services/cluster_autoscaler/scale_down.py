@@ -19,7 +19,7 @@ from control_plane.services.cluster_autoscaler.messages import Options, Pool, Re
 from control_plane.services.cluster_autoscaler.simulation import Cluster, Simulation
 
 DISABLED = "cluster-autoscaler.kubernetes.io/scale-down-disabled"
-_EMPTY_AT_ONCE = 10
+_MAX_EMPTY_BULK_DELETE = 10
 
 
 class Unneeded(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ def chosen(found: ScaleDownPlan, request: Request, now: float) -> tuple[Unneeded
         return ()
     due = [one for one in found.unneeded if now - one.since >= options.scale_down_unneeded_time]
     empty = [one for one in due if not one.pods]
-    return tuple(empty[:_EMPTY_AT_ONCE] or due[:1])
+    return tuple(empty[:_MAX_EMPTY_BULK_DELETE] or due[:1])
 
 
 def _utilization(simulation: Simulation, name: str) -> float:

@@ -27,7 +27,7 @@ from control_plane.services.cluster_dns.server import AccessList, DnsServer, Net
 from control_plane.services.cluster_dns.zone import SERVICE_NAME, Sources, Zone
 
 #: Seconds to allow for the nodes' Service rules to stop sending clients to this instance.
-_LEAVING = 0.5
+_DRAIN_SECONDS = 0.5
 
 FLAG_SET = FlagSet(
     "cluster-dns",
@@ -202,7 +202,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             if values.boolean("register"):
                 await registration.withdraw()
                 # Keep serving until clients are routed to other instances.
-                await clock.sleep(_LEAVING)
+                await clock.sleep(_DRAIN_SECONDS)
         finally:
             await server.stop()
             await health.stop()

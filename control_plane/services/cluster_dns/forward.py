@@ -158,7 +158,7 @@ class Forwarder:
         cached = self._cache.get(key)
         if cached is not None and cached[0] > self._clock.monotonic():
             return cached
-        reply = self._overrides.answer(question) or await self._ask(question)
+        reply = self._overrides.answer(question) or await self._query_upstreams(question)
         ttl = _FAILURE_TTL
         if reply.rcode in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
             ttl = min(_MAX_TTL, reply.ttl) if reply.answers else _DENIAL_TTL
@@ -171,7 +171,7 @@ class Forwarder:
             self._cache_bytes -= len(key) + oldest.size
         return entry
 
-    async def _ask(self, question: bytes) -> upstream.Reply:
+    async def _query_upstreams(self, question: bytes) -> upstream.Reply:
         for server in self.servers(question):
             try:
                 reply = await self._exchange(question, server)

@@ -155,7 +155,7 @@ class DnsServer:
             if not peer or not self.access.allows(peer[0]) or not self._connections.acquire(peer[0]):
                 return
             try:
-                await self._converse(reader, writer)
+                await self._serve_tcp_queries(reader, writer)
             finally:
                 self._connections.release(peer[0])
         finally:
@@ -163,7 +163,7 @@ class DnsServer:
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_tcp_queries(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(TimeoutError, asyncio.IncompleteReadError, OSError):
             while True:
                 async with asyncio.timeout(limits.TCP_IDLE_SECONDS):

@@ -111,11 +111,11 @@ class MetricsApi:
 
     async def handle(self, request: http.Request) -> http.Response:
         try:
-            return await self._answer(request)
+            return await self._handle(request)
         except StatusError as error:
             return http.json_response(error.status, error.code)
 
-    async def _answer(self, request: http.Request) -> http.Response:
+    async def _handle(self, request: http.Request) -> http.Response:
         path = request.path.rstrip("/")
         caller = await self._auth.authenticate(request.peer, request.headers)
         if path in DOCUMENTS:

@@ -24,7 +24,7 @@ from control_plane.services.metrics_server.storage import Batch, Point
 log = logging.getLogger(__name__)
 
 #: The maximum number of concurrent scrapes.
-_AT_ONCE = 64
+_CONCURRENCY = 64
 _CPU, _MEMORY, _STARTED = (
     "container_cpu_usage_seconds_total",
     "container_memory_working_set_bytes",
@@ -102,7 +102,7 @@ class Scraper:
         self._clock = clock
         self._timeout = timeout
         self._clients: dict[str, Client] = {}
-        self._slots = asyncio.Semaphore(_AT_ONCE)
+        self._slots = asyncio.Semaphore(_CONCURRENCY)
 
     async def scrape(self, nodes: Iterable[Object]) -> dict[str, Batch]:
         """Returns the metrics by node. Failed scrapes are logged and omitted."""
@@ -110,7 +110,7 @@ class Scraper:
         await self._forget(set(servers.values()))
         async with asyncio.TaskGroup() as group:
             tasks = {
-                name: group.create_task(self._ask(name, server), name=f"scrape {name}")
+                name: group.create_task(self._scrape_node(name, server), name=f"scrape {name}")
                 for name, server in servers.items()
             }
         return {name: batch for name, task in tasks.items() if (batch := task.result()) is not None}
@@ -132,7 +132,7 @@ class Scraper:
         host = f"[{address}]" if ":" in address else address
         return f"https://{host}:{port}" if address else ""
 
-    async def _ask(self, node: str, server: str) -> Batch | None:
+    async def _scrape_node(self, node: str, server: str) -> Batch | None:
         if not server:
             log.warning('Failed to scrape node "%s": it has no address of a preferred type', node)
             return None

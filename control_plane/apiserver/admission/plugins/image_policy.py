@@ -152,7 +152,7 @@ class ImagePolicyWebhook(plugin.Plugin):
         try:
             answer = await self._webhook.post(review, TIMEOUT_SECONDS)
         except failure.CallFailed as error:
-            self._unanswered(attributes, error)
+            self._handle_failure(attributes, error)
             return None
         found: Any = answer.get("status")
         status: Object = found if isinstance(found, dict) else {}
@@ -163,7 +163,7 @@ class ImagePolicyWebhook(plugin.Plugin):
             self._answers.popitem(last=False)
         return status
 
-    def _unanswered(self, attributes: AdmissionAttributes, error: Exception) -> None:
+    def _handle_failure(self, attributes: AdmissionAttributes, error: Exception) -> None:
         if not self._policy.default_allow:
             raise plugin.forbidden(attributes, str(error)) from error
         attributes.context.audit_annotations[AUDIT_PREFIX + "failed-open"] = "true"

@@ -80,7 +80,7 @@ class PodNodeSelector(plugin.Plugin):
         self._objects = cache
         self._selectors = read_configuration(configuration)
 
-    async def _wanted(self, attributes: AdmissionAttributes) -> dict[str, str]:
+    async def _namespace_selector(self, attributes: AdmissionAttributes) -> dict[str, str]:
         namespace = await self._objects.get("namespaces", "", attributes.namespace)
         if namespace is None:
             raise errors.not_found("namespaces", attributes.namespace)
@@ -94,7 +94,7 @@ class PodNodeSelector(plugin.Plugin):
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
-        wanted = await self._wanted(attributes)
+        wanted = await self._namespace_selector(attributes)
         spec = attributes.object["spec"]
         stated = spec.get("nodeSelector") or {}
         if _conflict(wanted, stated):
@@ -106,7 +106,7 @@ class PodNodeSelector(plugin.Plugin):
     async def validate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
         stated = attributes.object["spec"].get("nodeSelector") or {}
-        if _conflict(await self._wanted(attributes), stated):
+        if _conflict(await self._namespace_selector(attributes), stated):
             raise plugin.forbidden(attributes, _CONFLICT)
         self._check_whitelist(attributes)
 

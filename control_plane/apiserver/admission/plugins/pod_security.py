@@ -85,7 +85,7 @@ class PodSecurity(plugin.Plugin):
             attributes.context.audit_annotations[policy.PREFIX + "error"] = (
                 f"Failed to parse policy: {plugin.joined(map(str, problems))}"
             )
-        await budget.run(self._judge, attributes, template, found, enforce=is_pod)
+        await budget.run(self._evaluate_pod, attributes, template, found, enforce=is_pod)
 
     def _exempt(self, attributes: AdmissionAttributes) -> str:
         """Returns the reason why the request is exempt, or an empty string."""
@@ -94,7 +94,7 @@ class PodSecurity(plugin.Plugin):
             return "namespace"
         return "user" if attributes.context.user.name in exemptions.usernames else ""
 
-    def _judge(
+    def _evaluate_pod(
         self, attributes: AdmissionAttributes, pod: Object, found: policy.Policy, *, enforce: bool
     ) -> None:
         """Evaluates a pod. Violations are always audited, but only admitted pods cause warnings."""
@@ -121,13 +121,13 @@ class PodSecurity(plugin.Plugin):
         if attributes.operation == "CREATE":
             if problems:
                 raise errors.invalid("Namespace", name, problems)
-            self._tell_of_exemption(attributes, name, new)
+            self._warn_about_exemption(attributes, name, new)
             return
         old, old_problems = policy.of_labels(meta.labels_of(attributes.old_object or {}), defaults)
         if problems and problems != old_problems:
             raise errors.invalid("Namespace", name, problems)
         if new != old:
-            self._tell_of_exemption(attributes, name, new)
+            self._warn_about_exemption(attributes, name, new)
         if new.enforce == old.enforce or new.enforce.level == "privileged":
             return
         levels = policy.LEVELS
@@ -139,7 +139,7 @@ class PodSecurity(plugin.Plugin):
     def _is_exempt_namespace(self, name: str) -> bool:
         return name in self._configuration.exemptions.namespaces
 
-    def _tell_of_exemption(self, attributes: AdmissionAttributes, name: str, new: policy.Policy) -> None:
+    def _warn_about_exemption(self, attributes: AdmissionAttributes, name: str, new: policy.Policy) -> None:
         if self._is_exempt_namespace(name) and new != self._configuration.defaults:
             shown = ", ".join(
                 f"{mode}={getattr(new, mode)}"

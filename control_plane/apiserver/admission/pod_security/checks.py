@@ -81,7 +81,7 @@ _SELINUX_TYPES: Final = {
     "container_engine_t": 31,
 }
 #: The minor versions that exempt Windows pods from Linux-only checks and relax checks for user namespaces.
-_WINDOWS_SPARED: Final = 25
+_WINDOWS_EXEMPT_SINCE: Final = 25
 _USER_NAMESPACES: Final = 35
 _VOLUMES: Final = frozenset(
     [
@@ -114,7 +114,9 @@ def _pod_context(pod: Object) -> Object:
 
 
 def _is_windows(pod: Object, minor: int) -> bool:
-    return minor >= _WINDOWS_SPARED and ((pod.get("spec") or {}).get("os") or {}).get("name") == "windows"
+    return (
+        minor >= _WINDOWS_EXEMPT_SINCE and ((pod.get("spec") or {}).get("os") or {}).get("name") == "windows"
+    )
 
 
 def _in_user_namespace(pod: Object, minor: int) -> bool:

@@ -135,7 +135,7 @@ class QuotaStatusController:
     def _on_object(self, prefix: str, event: Event) -> None:
         namespace = event.entry.namespace
         if prefix == "pods":
-            self._note_ending(event)
+            self._track_terminating(event)
         if namespace not in self._quotas or namespace in self._dirty:
             return
         if event.type == "ADDED":
@@ -143,7 +143,7 @@ class QuotaStatusController:
         elif event.type == "DELETED" or _may_release(prefix, event):
             self._dirty[namespace] = self._clock.monotonic()
 
-    def _note_ending(self, event: Event) -> None:
+    def _track_terminating(self, event: Event) -> None:
         namespace, name = event.entry.namespace, event.entry.name
         if event.type != "DELETED":
             if b'"deletionTimestamp"' in event.entry.data:
@@ -157,12 +157,12 @@ class QuotaStatusController:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._count_at_once(), name="new-quotas")
+            group.create_task(self._count_new_quotas(), name="new-quotas")
             while True:
                 await self._clock.sleep(INTERVAL)
                 await self.recount()
 
-    async def _count_at_once(self) -> None:
+    async def _count_new_quotas(self) -> None:
         """Counts new quotas immediately, because clients usually read them right after creation."""
         while True:
             await self._has_new.wait()

@@ -18,8 +18,8 @@ _TAG: Final = re.compile(rb"<[a-zA-Z][^<>]*>")
 _LINK: Final = re.compile(
     rb"(\s(?:" + _ATTRIBUTES.encode() + rb")\s*=\s*[\"']?)(/(?!/)[^\"'\s>]*)", re.IGNORECASE
 )
-_LONGEST_TAG: Final = 1 << 16
-_PIECE: Final = 1 << 14
+_MAX_TAG_LENGTH: Final = 1 << 16
+_CHUNK_SIZE: Final = 1 << 14
 
 
 class Rewriter:
@@ -42,11 +42,11 @@ class Rewriter:
     def pieces(self, data: bytes, *, last: bool = False) -> Iterator[bytes]:
         """The next part of the page in small pieces: gzip data can expand a thousandfold."""
         if self._unpacked is None:
-            for start in range(0, len(data), _PIECE):
-                yield self._rewrite(data[start : start + _PIECE])
+            for start in range(0, len(data), _CHUNK_SIZE):
+                yield self._rewrite(data[start : start + _CHUNK_SIZE])
         else:
             # After the end of the stream, zlib would collect all further input.
-            while not self._unpacked.eof and (piece := self._unpacked.decompress(data, _PIECE)):
+            while not self._unpacked.eof and (piece := self._unpacked.decompress(data, _CHUNK_SIZE)):
                 data = self._unpacked.unconsumed_tail
                 yield self._rewrite(piece)
         if last:
@@ -56,7 +56,7 @@ class Rewriter:
         """The start of a tag is held back until its end has arrived."""
         text = self._rest + data
         start = text.rfind(b"<")
-        whole = last or start < 0 or b">" in text[start:] or len(text) - start > _LONGEST_TAG
+        whole = last or start < 0 or b">" in text[start:] or len(text) - start > _MAX_TAG_LENGTH
         cut = len(text) if whole else start
         self._rest = text[cut:]
         return _TAG.sub(lambda tag: _LINK.sub(self._link, tag[0]), text[:cut])

@@ -21,7 +21,7 @@ NORMAL, PROTOCOL_ERROR, TOO_BIG, INTERNAL_ERROR = 1000, 1002, 1009, 1011
 MESSAGE_LIMIT = limits.WEBSOCKET_MESSAGE_BYTES
 _CONTROL_BYTES = 125
 #: After so many frames, other connections get a turn. One read can hold 40,000 empty frames.
-_TURN_FRAMES = 256
+_FRAMES_PER_YIELD = 256
 
 
 def is_upgrade(request: http.Request) -> bool:
@@ -80,7 +80,7 @@ class WebSocket:
         begun = False
         while True:
             self._frames += 1
-            if not self._frames % _TURN_FRAMES:
+            if not self._frames % _FRAMES_PER_YIELD:
                 await asyncio.sleep(0)
             frame = await self._frame()
             if frame is None:

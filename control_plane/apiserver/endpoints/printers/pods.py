@@ -14,7 +14,7 @@ from control_plane.apiserver.endpoints.printers import common
 from control_plane.apiserver.endpoints.printers.common import Cells, Column, Printer, part, text
 
 _NODE_LOST: Final = "NodeLost"
-_ENDED: Final = {
+_COMPLETION_MESSAGES: Final = {
     "Succeeded": "The pod has completed successfully.",
     "Failed": "The pod failed.",
 }
@@ -69,7 +69,7 @@ def _pod_cells(pod: meta.Object, now: datetime) -> Cells:
     if meta.is_deleting(pod):
         if status.get("reason") == _NODE_LOST:
             reason = "Unknown"
-        elif status.get("phase") not in _ENDED:
+        elif status.get("phase") not in _COMPLETION_MESSAGES:
             reason = "Terminating"
     return [
         meta.name_of(pod), f"{ready}/{total}", reason, restarts.show(now), common.age(pod, now),
@@ -149,9 +149,9 @@ def _readiness_gates(pod: meta.Object) -> str:
 def _pod_conditions(pod: meta.Object) -> list[meta.Object]:
     """Returns the row condition that marks a completed pod."""
     phase = text(pod, "status", "phase")
-    if phase not in _ENDED:
+    if phase not in _COMPLETION_MESSAGES:
         return []
-    return [{"type": "Completed", "status": "True", "reason": phase, "message": _ENDED[phase]}]
+    return [{"type": "Completed", "status": "True", "reason": phase, "message": _COMPLETION_MESSAGES[phase]}]
 
 
 def _template_cells(obj: meta.Object, now: datetime) -> Cells:

@@ -91,7 +91,7 @@ class Auditor:
         if decision.level == policy.REQUEST_RESPONSE and not exchange.long_running:
             request.keep_answer = _KEEP_LIMIT
         if exchange.long_running:
-            request.call_on_start(lambda: self._answer_began(exchange, record))
+            request.call_on_start(lambda: self._on_response_started(exchange, record))
         if not await self._emit(exchange, record, policy.RECEIVED):
             self._counters.rejected += 1
             exchange.record = None
@@ -106,7 +106,7 @@ class Auditor:
 
     # -- stages
 
-    def _answer_began(self, exchange: Exchange, record: Record) -> None:
+    def _on_response_started(self, exchange: Exchange, record: Record) -> None:
         status = {"metadata": {}, "code": exchange.request.status}
         work = self._emit(exchange, record, policy.STARTED, status)
         record.began = asyncio.get_running_loop().create_task(work, name="audit/answer-began")

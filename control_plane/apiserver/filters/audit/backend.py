@@ -93,7 +93,7 @@ class Truncating:
         part: list[Object] = []
         size = 0
         for event in batch:
-            fitting, event_size = self._fitting(event)
+            fitting, event_size = self._truncate(event)
             if fitting is None:
                 self._counters.failed("truncate", 1, "event is too large even after truncating")
                 continue
@@ -106,7 +106,7 @@ class Truncating:
             done = await self._backend.process(part) and done
         return done
 
-    def _fitting(self, event: Object) -> tuple[Object | None, int]:
+    def _truncate(self, event: Object) -> tuple[Object | None, int]:
         size = len(events.encode(event))
         if size <= self._most_event:
             return event, size

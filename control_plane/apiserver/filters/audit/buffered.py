@@ -69,7 +69,7 @@ class Buffered:
             await self._wake.wait()
             if len(self._queue) < self._options.max_size and self._options.max_wait:
                 await self._gather()
-            batch = self._take()
+            batch = self._pop_batch()
             if not self._queue:
                 self._wake.clear()
             if batch:
@@ -89,7 +89,7 @@ class Buffered:
                 waiting.cancel()
                 pausing.cancel()
 
-    def _take(self) -> list[Object]:
+    def _pop_batch(self) -> list[Object]:
         queue = self._queue
         return [queue.popleft() for _ in range(min(len(queue), self._options.max_size))]
 
@@ -107,7 +107,7 @@ class Buffered:
     async def _drain(self) -> None:
         try:
             async with asyncio.timeout(_DRAIN):
-                while batch := self._take():
+                while batch := self._pop_batch():
                     await self._backend.process(batch)
         except TimeoutError:
             self._counters.failed(self.name, len(self._queue), "the server has stopped")

@@ -29,7 +29,7 @@ OWN_USERS = (
 OWN_AGENTS = ("kube-controller-manager/*", "kube-scheduler/*", "kubelet/*")
 _CONFLICTING = frozenset(("update", "patch", "delete"))
 #: Faults that take effect in the handler.
-_BEHIND = ("cutWatches", "endWatches", "expireVersions", "failWebhooks")
+_HANDLER_FAULTS = ("cutWatches", "endWatches", "expireVersions", "failWebhooks")
 _WRITING = frozenset(("create", "update", "patch", "delete", "deletecollection"))
 
 
@@ -78,7 +78,7 @@ class Rule(
             raise ValueError(f"a rule injects one fault, not {' and '.join(accidents)}; use two rules")
         if not accidents and not self.delay:
             raise ValueError("the rule injects no fault; add one, for example refuse: 429")
-        if self.delay and set(accidents) & set(_BEHIND):
+        if self.delay and set(accidents) & set(_HANDLER_FAULTS):
             raise ValueError(f"delay and {accidents[0]} cannot be combined; use two rules")
         if self.refuse is not None and self.refuse not in CODES:
             raise ValueError(f"refuse must be one of {', '.join(map(str, CODES))}, not {self.refuse}")

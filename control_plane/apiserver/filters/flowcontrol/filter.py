@@ -63,7 +63,7 @@ class PriorityAndFairness:
         try:
             ticket = level.queues.begin(flow.statistics, estimate, flow.hand, exchange, level.queues.clock())
         except queueset.Rejected as rejected:
-            raise self._refused(flow, rejected.reason, 0.0) from None
+            raise self._rejection(flow, rejected.reason, 0.0) from None
         if ticket.waiter is not None and not ticket.started:
             await self._wait(flow, ticket)
             exchange.waited = ticket.started - ticket.arrived
@@ -95,7 +95,7 @@ class PriorityAndFairness:
             queues.abandon(ticket)
             flow.statistics.refused(reason, queues.clock() - ticket.arrived)
             raise
-        raise self._refused(flow, reason, queues.clock() - ticket.arrived)
+        raise self._rejection(flow, reason, queues.clock() - ticket.arrived)
 
     def _watch(self, exchange: Exchange, ticket: queueset.Ticket) -> None:
         """Releases a watch's seats when its response starts or it fails."""
@@ -112,7 +112,7 @@ class PriorityAndFairness:
             self.watches.add(key)
             exchange.release.append(lambda: self.watches.remove(key))
 
-    def _refused(self, flow: Flow, reason: str, waited: float) -> EarlyResponse:
+    def _rejection(self, flow: Flow, reason: str, waited: float) -> EarlyResponse:
         flow.statistics.refused(reason, waited)
         level = flow.level
         seconds = level.dropped.record(level.queues.clock())

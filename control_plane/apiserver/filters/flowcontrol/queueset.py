@@ -288,23 +288,23 @@ class QueueSet:
         if ticket.latency and not self.exempt:
             released = seats - ticket.final_seats
             if released:
-                self._give_back(queue, released, now)
+                self._release_seats(queue, released, now)
             self._sequence += 1
             heapq.heappush(self._held, (now + ticket.latency, self._sequence, ticket.final_seats, ticket))
         else:
-            self._give_back(queue, seats, now)
+            self._release_seats(queue, seats, now)
             if queue is not None:
-                self._left(queue)
+                self._finish_executing(queue)
         if self.waiting:
             self._dispatch(now)
 
-    def _give_back(self, queue: Queue | None, seats: int, now: float) -> None:
+    def _release_seats(self, queue: Queue | None, seats: int, now: float) -> None:
         self.seats_in_use -= seats
         if queue is not None:
             queue.seats -= seats
         self.demand.add(-seats, now)
 
-    def _left(self, queue: Queue) -> None:
+    def _finish_executing(self, queue: Queue) -> None:
         queue.executing -= 1
         if queue.idle:
             self._active -= 1
@@ -313,9 +313,9 @@ class QueueSet:
         held = self._held
         while held and held[0][0] <= now:
             _, _, seats, ticket = heapq.heappop(held)
-            self._give_back(ticket.queue, seats, now)
+            self._release_seats(ticket.queue, seats, now)
             if ticket.queue is not None:
-                self._left(ticket.queue)
+                self._finish_executing(ticket.queue)
 
     # -- virtual time and dispatch
 

@@ -23,14 +23,14 @@ _REFERENCE = re.compile(
     r"(?::\w[\w.-]{0,127})?(?:@[A-Za-z][A-Za-z0-9]*(?:[-_+.][A-Za-z][A-Za-z0-9]*)*:[0-9a-fA-F]{32,})?",
     re.ASCII,
 )
-_LONGEST = 512
-_LONGEST_REPOSITORY = 255
+_MAX_IMAGE_LENGTH = 512
+_MAX_REPOSITORY_LENGTH = 255
 
 
 @memo.bounded_cache(4096)
 def pull_policy(image: str) -> str:
     """Returns Always for an explicit or implied ``latest`` tag. Digests and invalid names imply none."""
-    if len(image) > _LONGEST or not _REFERENCE.fullmatch(image):
+    if len(image) > _MAX_IMAGE_LENGTH or not _REFERENCE.fullmatch(image):
         return "IfNotPresent"
     name, at, _ = image.partition("@")
     before, slash, last = name.rpartition("/")
@@ -40,7 +40,7 @@ def pull_policy(image: str) -> str:
         path = f"{before}/{last}".removeprefix(f"{host}/")
     else:
         path = f"{before}/{last}" if slash else f"library/{last}"
-    if len(path) > _LONGEST_REPOSITORY:
+    if len(path) > _MAX_REPOSITORY_LENGTH:
         return "IfNotPresent"
     if not colon:
         return "IfNotPresent" if at else "Always"

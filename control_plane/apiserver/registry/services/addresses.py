@@ -100,7 +100,7 @@ class AddressAllocator:
             first, last = bounds(network)
             if first <= int(address) <= last:
                 if not dry_run:
-                    await self._take(address, namespace, name)
+                    await self._allocate(address, namespace, name)
                 return
         raise AllocationError("the provided network does not match the current range")
 
@@ -118,13 +118,13 @@ class AddressAllocator:
                 if dry_run:
                     return network.network_address
                 try:
-                    await self._take(address, namespace, name)
+                    await self._allocate(address, namespace, name)
                 except AllocationError:
                     continue
                 return address
         raise AllocationError("range is full")
 
-    async def _take(self, address: Address, namespace: str, name: str) -> None:
+    async def _allocate(self, address: Address, namespace: str, name: str) -> None:
         obj = self.object_for(address, namespace, name)
         try:
             await self._store.create(PREFIX, "", str(address), obj)

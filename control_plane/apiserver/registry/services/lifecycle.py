@@ -135,14 +135,14 @@ class ServiceLifecycle:
             await self.ports.release(taken.freed_ports if done else taken.ports)
 
         try:
-            await self._take_addresses(obj, spec, old_spec, taken, dry_run)
-            await self._take_ports(obj, spec, old_spec, taken, dry_run)
+            await self._allocate_addresses(obj, spec, old_spec, taken, dry_run)
+            await self._allocate_ports(obj, spec, old_spec, taken, dry_run)
         except BaseException:
             await finish(False)
             raise
         return finish
 
-    async def _take_addresses(
+    async def _allocate_addresses(
         self, obj: Object, spec: Object, old_spec: Object | None, taken: _Allocations, dry_run: bool
     ) -> None:
         namespace, name = meta.key_of(obj)
@@ -179,7 +179,7 @@ class ServiceLifecycle:
         after = held_addresses(spec)
         taken.freed_addresses = [text for text in before if text not in after]
 
-    async def _take_ports(
+    async def _allocate_ports(
         self, obj: Object, spec: Object, old_spec: Object | None, taken: _Allocations, dry_run: bool
     ) -> None:
         before = held_ports(old_spec) if old_spec is not None else set()

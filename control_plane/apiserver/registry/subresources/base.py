@@ -33,7 +33,7 @@ class BaseRegistry(body_decoding.BuiltinCoding):
         self._resource = resource
         self._group = group
 
-    def _refuse(self, action: str) -> StatusError:
+    def _not_supported(self, action: str) -> StatusError:
         return errors.method_not_supported(self._resource, action, self._group)
 
     def default(self, obj: Object) -> None:
@@ -42,18 +42,18 @@ class BaseRegistry(body_decoding.BuiltinCoding):
     async def get(
         self, context: RequestContext, namespace: str, name: str, resource_version: str = ""
     ) -> Reply:
-        raise self._refuse("get")
+        raise self._not_supported("get")
 
     async def list(self, context: RequestContext, namespace: str, options: ListOptions) -> ListResult:
-        raise self._refuse("list")
+        raise self._not_supported("list")
 
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
-        raise self._refuse("watch")
+        raise self._not_supported("watch")
 
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
-        raise self._refuse("create")
+        raise self._not_supported("create")
 
     async def update(
         self,
@@ -65,7 +65,7 @@ class BaseRegistry(body_decoding.BuiltinCoding):
         *,
         allow_create: bool = False,
     ) -> tuple[Reply, bool]:
-        raise self._refuse("update")
+        raise self._not_supported("update")
 
     async def delete(
         self,
@@ -75,7 +75,7 @@ class BaseRegistry(body_decoding.BuiltinCoding):
         options: DeleteOptions,
         validating: Validating,
     ) -> tuple[Reply, bool]:
-        raise self._refuse("delete")
+        raise self._not_supported("delete")
 
     async def delete_collection(
         self,
@@ -85,7 +85,7 @@ class BaseRegistry(body_decoding.BuiltinCoding):
         selection: ListOptions,
         validating: Callable[[Object], Validating],
     ) -> ListResult:
-        raise self._refuse("deletecollection")
+        raise self._not_supported("deletecollection")
 
 
 async def no_validation(new: Object | None, old: Object | None) -> None:

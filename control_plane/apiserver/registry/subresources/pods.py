@@ -264,7 +264,7 @@ class EvictionRegistry(BaseRegistry):
         if not meta.is_condition_true(pod, "Ready") and (enough or always):
             await self._delete_unready(context, entry, options, meta.name_of(budget))
             return
-        await self._take(context, budget, meta.name_of(pod))
+        await self._consume_disruption(context, budget, meta.name_of(pod))
         await self._delete(context, entry, options, "")
 
     async def _delete_unready(
@@ -329,7 +329,7 @@ class EvictionRegistry(BaseRegistry):
             )
         return found[0] if found else None
 
-    async def _take(self, context: RequestContext, budget: Object, pod_name: str) -> None:
+    async def _consume_disruption(self, context: RequestContext, budget: Object, pod_name: str) -> None:
         now = meta.format_time(self._pods.clock.now())
         if context.dry_run:
             take_disruption(budget, pod_name, now)

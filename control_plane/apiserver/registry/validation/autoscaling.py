@@ -12,8 +12,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, hpa_metrics
 from control_plane.apiserver.registry.validation.common import Found
 
-_LONGEST_WINDOW = 3600
-_LONGEST_PERIOD = 1800
+_MAX_WINDOW_SECONDS = 3600
+_MAX_PERIOD_SECONDS = 1800
 _SELECT_POLICIES = ("Disabled", "Max", "Min")
 _POLICY_TYPES = ("Percent", "Pods")
 
@@ -83,8 +83,10 @@ def _target(target: Object, old: Object | None, found: Found) -> None:
 
 def _scaling_rules(rules: Object, path: str, found: Found) -> None:
     window = rules.get("stabilizationWindowSeconds")
-    if window is not None and not 0 <= window <= _LONGEST_WINDOW:
-        bound = "greater than or equal to zero" if window < 0 else f"less than or equal to {_LONGEST_WINDOW}"
+    if window is not None and not 0 <= window <= _MAX_WINDOW_SECONDS:
+        bound = (
+            "greater than or equal to zero" if window < 0 else f"less than or equal to {_MAX_WINDOW_SECONDS}"
+        )
         found.append(errors.field_invalid(f"{path}.stabilizationWindowSeconds", window, f"must be {bound}"))
     common.optional_one_of(rules.get("selectPolicy"), _SELECT_POLICIES, f"{path}.selectPolicy", found)
     if not rules.get("policies"):
@@ -102,6 +104,6 @@ def _scaling_policy(policy: Object, path: str, found: Found) -> None:
         if number <= 0:
             found.append(errors.field_invalid(f"{path}.{field}", number, "must be greater than zero"))
     period = policy.get("periodSeconds") or 0
-    if period > _LONGEST_PERIOD:
-        text = f"must be less than or equal to {_LONGEST_PERIOD}"
+    if period > _MAX_PERIOD_SECONDS:
+        text = f"must be less than or equal to {_MAX_PERIOD_SECONDS}"
         found.append(errors.field_invalid(f"{path}.periodSeconds", period, text))

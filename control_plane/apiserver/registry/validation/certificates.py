@@ -52,9 +52,9 @@ USAGES = (
 
 _FINAL: Final = ("Approved", "Denied", "Failed")
 _STATUSES: Final = ("False", "True", "Unknown")
-_LONGEST_DOMAIN: Final = 253
+_MAX_DOMAIN_LENGTH: Final = 253
 #: The combined length of a domain, a namespace, a name and their separators.
-_LONGEST_SIGNER: Final = 571
+_MAX_SIGNER_LENGTH: Final = 571
 
 
 def _request_problem(text: str) -> str:
@@ -88,15 +88,15 @@ def signer_name(name: str, path: str, found: Found) -> None:
         found.append(errors.field_invalid(path, name, text))
         return
     host, _, rest = name.partition("/")
-    if len(host) > _LONGEST_DOMAIN:
-        found.append(errors.field_too_long(path, _LONGEST_DOMAIN))
+    if len(host) > _MAX_DOMAIN_LENGTH:
+        found.append(errors.field_too_long(path, _MAX_DOMAIN_LENGTH))
     _signer_part(host, validation_names.is_dns1123_label, path, found)
     if "." not in host:
         text = "should be a domain with at least two segments separated by dots"
         found.append(errors.field_invalid(path, host, text))
     _signer_part(rest, validation_names.is_dns1123_subdomain, path, found)
-    if len(name) > _LONGEST_SIGNER:
-        found.append(errors.field_too_long(path, _LONGEST_SIGNER))
+    if len(name) > _MAX_SIGNER_LENGTH:
+        found.append(errors.field_too_long(path, _MAX_SIGNER_LENGTH))
 
 
 def _signer_part(text: str, check: Callable[[str], list[str]], path: str, found: Found) -> None:
@@ -211,7 +211,7 @@ def _certificate_problem(encoded: str) -> str:
 # ---- trust bundles
 
 _MAX_BUNDLE: Final = 1 << 20
-_SHOWN: Final = "<value omitted>"
+_VALUE_OMITTED: Final = "<value omitted>"
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----\n([^-]*(?:-[^-]+){0,32})-----END \1-----")
 
 
@@ -255,7 +255,7 @@ def _bundle(text: str, path: str, found: Found) -> None:
     elif not problems:
         repeated = (" ".join(map(str, indices)) for indices in anchors.values() if len(indices) > 1)
         problems += [f"duplicate trust anchor (indices [{indices}])" for indices in repeated]
-    found += [errors.field_invalid(path, _SHOWN, problem) for problem in problems]
+    found += [errors.field_invalid(path, _VALUE_OMITTED, problem) for problem in problems]
 
 
 def _anchor(block: re.Match[str]) -> bytes | str:

@@ -19,7 +19,7 @@ NOT_NEGATIVE = "must be greater than or equal to 0"
 IMMUTABLE = "field is immutable"
 #: The field path for errors about a whole object.
 WHOLE_OBJECT = "[]"
-_LONGEST_DRIVER_NAME = 63
+_MAX_DRIVER_NAME_LENGTH = 63
 PROTOCOLS = ("SCTP", "TCP", "UDP")
 
 Found = list[FieldError]
@@ -167,8 +167,8 @@ def driver_name(name: str, path: str, found: Found) -> None:
     """Validates the name of a CSI or DRA driver."""
     if not name:
         found.append(errors.field_required(path))
-    if len(name.encode()) > _LONGEST_DRIVER_NAME:
-        found.append(errors.field_too_long(path, _LONGEST_DRIVER_NAME))
+    if len(name.encode()) > _MAX_DRIVER_NAME_LENGTH:
+        found.append(errors.field_too_long(path, _MAX_DRIVER_NAME_LENGTH))
     for message in validation_names.is_dns1123_subdomain(name.lower()) if name else ():
         found.append(errors.field_invalid(path, name, message))
 
@@ -180,8 +180,8 @@ def declared_driver_name(name: str, path: str, found: Found) -> None:
         return
     for message in validation_names.is_dns1123_subdomain_caseless(name):
         found.append(errors.field_invalid(path, name, message))
-    if len(name) > _LONGEST_DRIVER_NAME:
-        found.append(errors.field_too_long(path, _LONGEST_DRIVER_NAME, "characters"))
+    if len(name) > _MAX_DRIVER_NAME_LENGTH:
+        found.append(errors.field_too_long(path, _MAX_DRIVER_NAME_LENGTH, "characters"))
 
 
 def port_number_or_name(value: Any, path: str, found: Found) -> None:
@@ -206,12 +206,12 @@ def immutable_field(new: Object, old: Object, name: str, path: str, found: Found
 
 
 _PERCENT = "must be an integer or percentage (e.g '5%')"
-_MOST_DIGITS = 18
+_MAX_DIGITS = 18
 
 
 def whole_number(text: str) -> int | None:
     """Parses ASCII digits that fit into 64 bits, or returns None."""
-    plain = text.isascii() and text.isdigit() and len(text) <= _MOST_DIGITS
+    plain = text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS
     return int(text) if plain else None
 
 

@@ -14,8 +14,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
 
-_LONGEST_REASON: Final = 1024
-_LONGEST_MESSAGE: Final = 32 * 1024
+_MAX_REASON_LENGTH: Final = 1024
+_MAX_MESSAGE_LENGTH: Final = 32 * 1024
 _REASON: Final = re.compile(r"[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?")
 _REASON_TEXT: Final = validation_names.regex_error(
     "a condition reason must start with alphabetic character, optionally followed by a string of "
@@ -52,8 +52,8 @@ def _condition(condition: Object, kind: str, path: str, found: Found) -> None:
     if not condition.get("lastTransitionTime"):
         found.append(errors.field_required(f"{path}.lastTransitionTime"))
     _reason(condition.get("reason") or "", f"{path}.reason", found)
-    if len((condition.get("message") or "").encode()) > _LONGEST_MESSAGE:
-        found.append(errors.field_too_long(f"{path}.message", _LONGEST_MESSAGE))
+    if len((condition.get("message") or "").encode()) > _MAX_MESSAGE_LENGTH:
+        found.append(errors.field_too_long(f"{path}.message", _MAX_MESSAGE_LENGTH))
 
 
 def _reason(reason: str, path: str, found: Found) -> None:
@@ -62,5 +62,5 @@ def _reason(reason: str, path: str, found: Found) -> None:
         return
     if not _REASON.fullmatch(reason):
         found.append(errors.field_invalid(path, reason, _REASON_TEXT))
-    if len(reason.encode()) > _LONGEST_REASON:
-        found.append(errors.field_too_long(path, _LONGEST_REASON))
+    if len(reason.encode()) > _MAX_REASON_LENGTH:
+        found.append(errors.field_too_long(path, _MAX_REASON_LENGTH))

@@ -15,11 +15,11 @@ from control_plane.apiserver.registry.validation import common, endpoint_rules, 
 from control_plane.apiserver.registry.validation.common import Found
 
 _ADDRESS_TYPES: Final = ("FQDN", "IPv4", "IPv6")
-_MOST_ENDPOINTS: Final = 1000
-_MOST_ADDRESSES: Final = 100
-_MOST_PORTS: Final = 20_000
-_MOST_TOPOLOGY_LABELS: Final = 16
-_MOST_HINTS: Final = 8
+_MAX_ENDPOINTS: Final = 1000
+_MAX_ADDRESSES: Final = 100
+_MAX_PORTS: Final = 20_000
+_MAX_TOPOLOGY_LABELS: Final = 16
+_MAX_HINTS: Final = 8
 
 
 def endpoint_slice(obj: Object) -> list[FieldError]:
@@ -37,8 +37,8 @@ def endpoint_slice_update(new: Object, old: Object) -> list[FieldError]:
 
 
 def _ports(ports: Sequence[Object], found: Found) -> None:
-    if len(ports) > _MOST_PORTS:
-        found.append(errors.field_too_many("ports", len(ports), _MOST_PORTS))
+    if len(ports) > _MAX_PORTS:
+        found.append(errors.field_too_many("ports", len(ports), _MAX_PORTS))
         return
     names: set[str] = set()
     for index, port in enumerate(ports):
@@ -54,8 +54,8 @@ def _ports(ports: Sequence[Object], found: Found) -> None:
 
 
 def _endpoints(endpoints: Sequence[Object], kind: str, found: Found) -> None:
-    if len(endpoints) > _MOST_ENDPOINTS:
-        found.append(errors.field_too_many("endpoints", len(endpoints), _MOST_ENDPOINTS))
+    if len(endpoints) > _MAX_ENDPOINTS:
+        found.append(errors.field_too_many("endpoints", len(endpoints), _MAX_ENDPOINTS))
         return
     for index, endpoint in enumerate(endpoints):
         path = f"endpoints[{index}]"
@@ -63,9 +63,9 @@ def _endpoints(endpoints: Sequence[Object], kind: str, found: Found) -> None:
         if endpoint.get("nodeName") is not None:
             common.subdomain(endpoint["nodeName"], f"{path}.nodeName", found)
         topology = endpoint.get("deprecatedTopology") or {}
-        if len(topology) > _MOST_TOPOLOGY_LABELS:
+        if len(topology) > _MAX_TOPOLOGY_LABELS:
             where = f"{path}.deprecatedTopology"
-            found.append(errors.field_too_many(where, len(topology), _MOST_TOPOLOGY_LABELS))
+            found.append(errors.field_too_many(where, len(topology), _MAX_TOPOLOGY_LABELS))
         objectmeta.validate_labels(topology, f"{path}.deprecatedTopology", found)
         if endpoint.get("hostname") is not None:
             common.label(endpoint["hostname"], f"{path}.hostname", found)
@@ -76,8 +76,8 @@ def _endpoints(endpoints: Sequence[Object], kind: str, found: Found) -> None:
 def _addresses(addresses: Sequence[str], kind: str, path: str, found: Found) -> None:
     if not addresses:
         found.append(errors.field_required(path, "must contain at least 1 address"))
-    elif len(addresses) > _MOST_ADDRESSES:
-        found.append(errors.field_too_many(path, len(addresses), _MOST_ADDRESSES))
+    elif len(addresses) > _MAX_ADDRESSES:
+        found.append(errors.field_too_many(path, len(addresses), _MAX_ADDRESSES))
     for index, address in enumerate(addresses):
         where = f"{path}[{index}]"
         if kind == "FQDN":
@@ -105,8 +105,8 @@ def _hints(hints: Object, path: str, found: Found) -> None:
         ("forNodes", validation_names.is_dns1123_subdomain),
     ):
         items = hints.get(field) or ()
-        if len(items) > _MOST_HINTS:
-            found.append(errors.field_too_many(f"{path}.{field}", len(items), _MOST_HINTS))
+        if len(items) > _MAX_HINTS:
+            found.append(errors.field_too_many(f"{path}.{field}", len(items), _MAX_HINTS))
             return
         names: set[str] = set()
         for index, item in enumerate(items):

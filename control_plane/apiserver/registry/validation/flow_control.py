@@ -61,10 +61,10 @@ FIXED_LEVELS: dict[str, Object] = {
         },
     },
 }
-_MOST_QUEUES = 10_000_000
+_MAX_QUEUES = 10_000_000
 #: Bits that a deck and hand size may use of a 64-bit hash.
 _HASH_BITS = 60
-_MOST_PRECEDENCE = 10_000
+_MAX_PRECEDENCE = 10_000
 
 
 def flow_schema(obj: Object) -> list[FieldError]:
@@ -75,8 +75,8 @@ def flow_schema(obj: Object) -> list[FieldError]:
     path = "spec.matchingPrecedence"
     if precedence <= 0:
         found.append(errors.field_invalid(path, precedence, "must be a positive value"))
-    if precedence > _MOST_PRECEDENCE:
-        text = f"must not be greater than {_MOST_PRECEDENCE}"
+    if precedence > _MAX_PRECEDENCE:
+        text = f"must not be greater than {_MAX_PRECEDENCE}"
         found.append(errors.field_invalid(path, precedence, text))
     if precedence == 1 and name != _EXEMPT:
         text = "only the schema named 'exempt' may have matchingPrecedence 1"
@@ -330,8 +330,8 @@ def _queuing(queuing: Object, path: str, found: Found) -> None:
         found.append(errors.field_invalid(f"{path}.queueLengthLimit", limit, "must be positive"))
     if queues <= 0:
         found.append(errors.field_invalid(f"{path}.queues", queues, "must be positive"))
-    elif queues > _MOST_QUEUES:
-        text = f"must not be greater than {_MOST_QUEUES}"
+    elif queues > _MAX_QUEUES:
+        text = f"must not be greater than {_MAX_QUEUES}"
         found.append(errors.field_invalid(f"{path}.queues", queues, text))
     if hand <= 0:
         found.append(errors.field_invalid(f"{path}.handSize", hand, "must be positive"))

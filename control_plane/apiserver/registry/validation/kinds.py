@@ -33,7 +33,7 @@ _NAMES: Final[dict[Key, CheckName]] = {
     ("policy", "poddisruptionbudgets"): any_path_segment,
 }
 #: Upstream validates these kinds' names only on creation, and the others' on updates too.
-_NAMED_ONCE: Final = frozenset(
+_NAME_CHECKED_ON_CREATE: Final = frozenset(
     (
         ("", "events"),
         ("", "podtemplates"),
@@ -47,7 +47,7 @@ _NAMED_ONCE: Final = frozenset(
         ("storage.k8s.io", "csidrivers"),
     )
 )
-_GROUPS_NAMED_ONCE: Final = frozenset(
+_GROUPS_NAME_CHECKED_ON_CREATE: Final = frozenset(
     ("apiextensions.k8s.io", "apps", "autoscaling", "batch", "coordination.k8s.io", "policy")
 )
 _STATUS: Final[dict[Key, ValidateUpdate]] = {
@@ -94,7 +94,9 @@ def with_shared_checks(key: Key, strategy: Strategy) -> Strategy:
         return any_path_segment(name, prefix) + check_name(name, prefix)
 
     fields = declarative.FIELDS.get(key)
-    once = key in _NAMED_ONCE or (key[0] in _GROUPS_NAMED_ONCE and key[1] != "controllerrevisions")
+    once = key in _NAME_CHECKED_ON_CREATE or (
+        key[0] in _GROUPS_NAME_CHECKED_ON_CREATE and key[1] != "controllerrevisions"
+    )
     return msgspec.structs.replace(
         strategy,
         check_name=check_name,

@@ -15,7 +15,7 @@ from control_plane.apiserver.registry import managed_entries
 
 TOTAL_ANNOTATION_SIZE_LIMIT = 256 * 1024
 _EXCLUSIVE_FINALIZERS = ("orphan", "foregroundDeletion")
-_MOST_SHOWN_REFERENCES = 100
+_MAX_SHOWN_REFERENCES = 100
 
 
 @memo.bounded_cache(65_536)
@@ -84,7 +84,7 @@ def _validate_owner_references(references: list[Object], path: str, found: list[
         if reference.get("controller"):
             controllers.append(f"{reference.get('kind') or ''}/{reference.get('name') or ''}")
     # Each error repeats all references, so a long list gets only one error.
-    further = controllers[1:] if len(references) <= _MOST_SHOWN_REFERENCES else controllers[1:2]
+    further = controllers[1:] if len(references) <= _MAX_SHOWN_REFERENCES else controllers[1:2]
     for name in further:
         found.append(
             errors.field_invalid(

@@ -28,8 +28,8 @@ from control_plane.apiserver.registry.validation.common import Found
 _MAX_REQUEST: Final = 10 * 1024
 _MAX_CHAIN: Final = 100 * 1024
 SHORTEST: Final = 3_600
-_LONGEST: Final = 91 * 86_400
-_LONGEST_OF_KUBERNETES: Final = 86_400
+_MAX_LIFETIME: Final = 91 * 86_400
+_MAX_KUBERNETES_LIFETIME: Final = 86_400
 _FINAL: Final = ("Issued", "Denied", "Failed")
 _CURVES: Final = {"secp256r1", "secp384r1", "secp521r1"}
 _SKEW: Final = timedelta(minutes=5)
@@ -49,7 +49,7 @@ def longest(signer: str) -> int:
     """Returns the maximum lifetime of a signer's certificates in seconds."""
     host = signer.partition("/")[0]
     own = host == "kubernetes.io" or host.endswith(".kubernetes.io")
-    return _LONGEST_OF_KUBERNETES if own else _LONGEST
+    return _MAX_KUBERNETES_LIFETIME if own else _MAX_LIFETIME
 
 
 def user_annotations(annotations: Object | None, path: str, found: Found) -> None:

@@ -14,7 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
 
-_MOST_TEMPLATES: Final = 8
+_MAX_TEMPLATES: Final = 8
 _HIGHEST_PRIORITY: Final = 1_000_000_000
 
 
@@ -52,8 +52,8 @@ def workload(obj: Object) -> Found:
     where = "spec.podGroupTemplates"
     if not templates:
         found.append(errors.field_required(where))
-    if len(templates) > _MOST_TEMPLATES:
-        found.append(errors.field_too_many(where, len(templates), _MOST_TEMPLATES))
+    if len(templates) > _MAX_TEMPLATES:
+        found.append(errors.field_too_many(where, len(templates), _MAX_TEMPLATES))
     names = []
     for index, template in enumerate(templates):
         name = template.get("name") or ""

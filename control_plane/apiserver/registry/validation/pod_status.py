@@ -16,8 +16,8 @@ from control_plane.apiserver.registry.validation.common import Found
 
 _STATUSES: Final = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
 _HEALTH: Final = ("Healthy", "Unhealthy", "Unknown")
-_LONGEST_MESSAGE: Final = 1024
-_WHOLE: Final = "must be a non-negative integer"
+_MAX_MESSAGE_LENGTH: Final = 1024
+_NON_NEGATIVE_MESSAGE: Final = "must be a non-negative integer"
 
 
 def validate_status_update(new: Object, old: Object) -> list[FieldError]:
@@ -30,7 +30,7 @@ def validate_status_update(new: Object, old: Object) -> list[FieldError]:
     _nominated(status, old_status, spec, found)
     if (status.get("observedGeneration") or 0) < 0:
         where = "status.observedGeneration"
-        found.append(errors.field_invalid(where, status["observedGeneration"], _WHOLE))
+        found.append(errors.field_invalid(where, status["observedGeneration"], _NON_NEGATIVE_MESSAGE))
     if (status.get("qosClass") or "") != (old_status.get("qosClass") or ""):
         where = "status.qosClass"
         found.append(errors.field_invalid(where, status.get("qosClass") or "", common.IMMUTABLE))
@@ -53,7 +53,9 @@ def _conditions(conditions: list[Object] | tuple[Object, ...], found: Found) -> 
         where, kind = f"status.conditions[{index}]", condition.get("type") or ""
         generation = condition.get("observedGeneration") or 0
         if generation < 0:
-            found.append(errors.field_invalid(f"{where}.observedGeneration", generation, _WHOLE))
+            found.append(
+                errors.field_invalid(f"{where}.observedGeneration", generation, _NON_NEGATIVE_MESSAGE)
+            )
         if kind not in ("PodScheduled", "Ready", "Initialized"):
             common.qualified_name(kind, f"{where}.Type", found)
 
@@ -198,8 +200,8 @@ def _health(resources: Iterable[Object], path: str, found: Found) -> None:
         message = item.get("message")
         if message == "":
             found.append(errors.field_required(f"{where}.message", "must be non-empty if specified"))
-        elif message and len(message.encode()) > _LONGEST_MESSAGE:
-            found.append(errors.field_too_long(f"{where}.message", _LONGEST_MESSAGE))
+        elif message and len(message.encode()) > _MAX_MESSAGE_LENGTH:
+            found.append(errors.field_too_long(f"{where}.message", _MAX_MESSAGE_LENGTH))
         if name in seen:
             found.append(errors.field_duplicate(f"{where}.resourceID", name))
         seen.add(name)

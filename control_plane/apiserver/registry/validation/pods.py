@@ -30,7 +30,7 @@ from control_plane.apiserver.registry.validation.common import Found
 
 _RESTART: Final = ("Always", "OnFailure", "Never")
 _PREEMPTION: Final = ("PreemptLowerPriority", "Never")
-_SOUND: Final = pod_spec_cache.PassedSpecs()
+_VALID_SPECS: Final = pod_spec_cache.PassedSpecs()
 
 
 MIRROR: Final = "kubernetes.io/config.mirror"
@@ -106,14 +106,14 @@ def validate_pod_spec(spec: Object, path: str, found: Found, *, metadata: Object
                 name = metadata.get("name") or ""
                 break
     mark = pod_spec_cache.spec_hash(spec, name, metadata is None, mirror)
-    if mark in _SOUND:
+    if mark in _VALID_SPECS:
         return
     before = len(found)
     _check_pod_spec(spec, path, found, name, mirror=mirror, template=metadata is None)
     if metadata is not None:
         _only_pods(spec, path, found)
     if len(found) == before:
-        _SOUND.add(mark)
+        _VALID_SPECS.add(mark)
 
 
 def _check_pod_spec(

@@ -38,7 +38,7 @@ _EXISTS_TEXT: Final = (
     "ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or "
     "ResourceQuotaScopeCrossNamespacePodAffinity"
 )
-_MISFIT: Final = "unsupported scope applied to resource"
+_UNSUPPORTED_SCOPE: Final = "unsupported scope applied to resource"
 
 
 def _fits_scope(scope: str, name: str) -> bool:
@@ -67,7 +67,7 @@ def _scopes(spec: Object, found: Found) -> None:
             found.append(errors.field_invalid(path, scopes, "unsupported scope"))
         for name in sorted(spec.get("hard") or ()):
             if not _fits_scope(scope, name):
-                found.append(errors.field_invalid(path, scopes, _MISFIT))
+                found.append(errors.field_invalid(path, scopes, _UNSUPPORTED_SCOPE))
     _conflicts(set(scopes), scopes, found)
 
 
@@ -89,7 +89,7 @@ def _selector(spec: Object, found: Found) -> None:
             found.append(errors.field_invalid(f"{base}.scopeName", scope, "unsupported scope"))
         for name in sorted(spec.get("hard") or ()):
             if not _fits_scope(scope, name):
-                found.append(internal_types.invalid(base, "core.ScopeSelector", selector, _MISFIT))
+                found.append(internal_types.invalid(base, "core.ScopeSelector", selector, _UNSUPPORTED_SCOPE))
         if scope in _EXISTS_ONLY and operator != "Exists":
             found.append(errors.field_invalid(f"{base}.operator", operator, _EXISTS_TEXT))
         _operator(operator, list(values), base, found)

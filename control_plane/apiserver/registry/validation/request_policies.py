@@ -12,8 +12,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
 
-_MOST_VALUES: Final = 10
-_LARGEST: Final = 2**63 - 1
+_MAX_VALUES: Final = 10
+_MAX_INT64: Final = 2**63 - 1
 _ONE_POLICY: Final = (
     'exactly one policy can be specified, cannot specify "validValues" and "validRange" at the same time'
 )
@@ -46,8 +46,8 @@ def _values(values: list[str], default: str, whole: str, path: str, found: Found
         if quantity.compare(values[index - 1], values[index]) > 0:
             text = "values must be sorted in ascending order"
             found.append(errors.field_invalid(f"{path}[{index}]", values[index], text))
-    if len(values) > _MOST_VALUES:
-        found.append(errors.field_too_many(path, len(values), _MOST_VALUES))
+    if len(values) > _MAX_VALUES:
+        found.append(errors.field_too_many(path, len(values), _MAX_VALUES))
     else:
         for index, value in enumerate(values):
             if quantity.compare(value, whole) > 0:
@@ -56,7 +56,7 @@ def _values(values: list[str], default: str, whole: str, path: str, found: Found
         for index, value in enumerate(values):
             if any(quantity.compare(value, other) == 0 for other in values[:index]):
                 found.append(errors.field_duplicate(f"{path}[{index}]", value))
-    if len(values) > _MOST_VALUES or all(quantity.compare(default, value) for value in values):
+    if len(values) > _MAX_VALUES or all(quantity.compare(default, value) for value in values):
         text = "default value is not valid according to the requestPolicy"
         found.append(errors.field_invalid(path, default, text))
 
@@ -100,12 +100,12 @@ def _countable(bounds: Object, path: str, found: Found) -> bool:
     fractional = any(value.denominator != 1 for value in given.values())
     for name, value in given.items():
         where = f"{path}.{name}"
-        if fractional and ((value * 1000).denominator != 1 or abs(value * 1000) > _LARGEST):
+        if fractional and ((value * 1000).denominator != 1 or abs(value * 1000) > _MAX_INT64):
             text = "value cannot be represented as a milli value"
             found.append(errors.field_invalid(where, bounds[name], text))
         elif not fractional and "step" in given and value < 0:
             found.append(errors.field_invalid(where, bounds[name], common.NOT_NEGATIVE))
-        elif not fractional and "step" in given and value > _LARGEST:
-            text = f"must not be larger than {_LARGEST}"
+        elif not fractional and "step" in given and value > _MAX_INT64:
+            text = f"must not be larger than {_MAX_INT64}"
             found.append(errors.field_invalid(where, bounds[name], text))
     return len(found) == before

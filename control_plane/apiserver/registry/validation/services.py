@@ -21,7 +21,7 @@ from control_plane.apiserver.registry.validation.common import Found
 _TYPES: Final = ("ClusterIP", "ExternalName", "LoadBalancer", "NodePort")
 _POLICIES: Final = ("Cluster", "Local")
 _DISTRIBUTIONS: Final = ("PreferClose", "PreferSameZone", "PreferSameNode")
-_LONGEST_AFFINITY: Final = 86400
+_MAX_AFFINITY_SECONDS: Final = 86400
 _RANGES: Final = "service.beta.kubernetes.io/load-balancer-source-ranges"
 _HINTS: Final = "service.kubernetes.io/topology-aware-hints"
 _MODE: Final = "service.kubernetes.io/topology-mode"
@@ -134,8 +134,8 @@ def _affinity(spec: Object, found: Found) -> None:
         path, value = f"{path}.{field}", value.get(field)
     if value is None:
         found.append(errors.field_required(path, "when session affinity type is ClientIP"))
-    elif not 0 < value <= _LONGEST_AFFINITY:
-        text = f"must be greater than 0 and less than {_LONGEST_AFFINITY}"
+    elif not 0 < value <= _MAX_AFFINITY_SECONDS:
+        text = f"must be greater than 0 and less than {_MAX_AFFINITY_SECONDS}"
         found.append(errors.field_invalid(path, value, text))
 
 

@@ -15,8 +15,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common, persistent_volumes
 from control_plane.apiserver.registry.validation.common import Found
 
-_MOST_METADATA: Final = 256 * 1024
-_LONGEST_ERROR: Final = 1024
+_MAX_METADATA: Final = 256 * 1024
+_MAX_ERROR_LENGTH: Final = 1024
 _ONE_SOURCE: Final = "must specify exactly one of inlineVolumeSpec and persistentVolumeName"
 
 
@@ -28,8 +28,8 @@ def attachment(obj: Object, driver: Callable[[str, str, Found], None] = common.d
     _source(source, "spec.source", found)
     common.subdomain(spec.get("nodeName") or "", "spec.nodeName", found)
     metadata = status.get("attachmentMetadata") or {}
-    if sum(len(key.encode()) + len(value.encode()) for key, value in metadata.items()) > _MOST_METADATA:
-        found.append(errors.field_too_long("status.attachmentMetadata", _MOST_METADATA))
+    if sum(len(key.encode()) + len(value.encode()) for key, value in metadata.items()) > _MAX_METADATA:
+        found.append(errors.field_too_long("status.attachmentMetadata", _MAX_METADATA))
     for field in ("attachError", "detachError"):
         _error(status.get(field) or {}, f"status.{field}", found)
     if source.get("persistentVolumeName") is not None:
@@ -58,8 +58,8 @@ def _source(source: Object, path: str, found: Found) -> None:
 
 
 def _error(error: Object, path: str, found: Found) -> None:
-    if len((error.get("message") or "").encode()) > _LONGEST_ERROR:
-        found.append(errors.field_too_long(f"{path}.message", _LONGEST_ERROR))
+    if len((error.get("message") or "").encode()) > _MAX_ERROR_LENGTH:
+        found.append(errors.field_too_long(f"{path}.message", _MAX_ERROR_LENGTH))
     code = error.get("errorCode")
     if code is not None and code < 0:
         text = "must be between 0 and 2147483647, inclusive"

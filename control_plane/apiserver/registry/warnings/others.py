@@ -13,7 +13,7 @@ from control_plane.apiserver.registry.warnings import common, key_pairs, pods
 
 Warnings = Callable[[Object, Object | None], list[str]]
 #: Responses have room for 4096 characters of warnings.
-_MOST = 256
+_MAX_WARNINGS = 256
 _CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
 _CLASS_TEXT = 'deprecated since v1.8; use "storageClassName" attribute instead'
 
@@ -271,7 +271,7 @@ def resource_slice(obj: Object, old: Object | None) -> list[str]:
 
 
 def _bounded(check: Warnings) -> Warnings:
-    return lambda obj, old: check(obj, old)[:_MOST]
+    return lambda obj, old: check(obj, old)[:_MAX_WARNINGS]
 
 
 _CHECKS: dict[tuple[str, str], Warnings] = {

@@ -36,7 +36,7 @@ VOLUMES = {
     "cephfs": "deprecated in v1.28, non-functional in v1.31+",
     "rbd": "deprecated in v1.28, non-functional in v1.31+",
 }
-_SHOWN = {"storageos": "storageOS"}
+_DISPLAY_NAMES = {"storageos": "storageOS"}
 _BYTES = ("memory", "ephemeral-storage")
 _SECCOMP = 'non-functional in v1.27+; use the "seccompProfile" field instead'
 _NO_SELECTOR = "a null labelSelector results in matching no pod"
@@ -57,8 +57,8 @@ def template(holder: Object | None, path: str) -> Iterator[str]:
         yield from _of_spec(holder, f"{path}.")
 
 
-_SOUND = pod_spec_cache.PassedSpecs()
-_MOST_REPEATED = 32
+_WARNING_FREE_SPECS = pod_spec_cache.PassedSpecs()
+_MAX_REPEATED = 32
 
 
 def _of_spec(holder: Object, prefix: str) -> list[str]:
@@ -66,11 +66,11 @@ def _of_spec(holder: Object, prefix: str) -> list[str]:
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
     # Only annotation keys matter. Validation has just encoded this spec.
     mark = pod_spec_cache.reuse_spec_hash(spec, *annotations)
-    if mark in _SOUND:
+    if mark in _WARNING_FREE_SPECS:
         return []
     found = list(_spec_warnings(spec, annotations, prefix))
     if not found:
-        _SOUND.add(mark)
+        _WARNING_FREE_SPECS.add(mark)
     return found
 
 
@@ -154,7 +154,7 @@ def _volumes(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[
             if source is None:
                 continue
             if kind in VOLUMES:
-                yield f"{path}.volumes[{index}].{_SHOWN.get(kind, kind)}: {VOLUMES[kind]}"
+                yield f"{path}.volumes[{index}].{_DISPLAY_NAMES.get(kind, kind)}: {VOLUMES[kind]}"
             elif kind == "ephemeral":
                 template = source.get("volumeClaimTemplate") or {}
                 base = f"{path}.volumes[{index}].ephemeral.volumeClaimTemplate.spec"
@@ -240,7 +240,7 @@ def _port(
         elif host == other_host and bool(address) != bool(other_address):
             yield f"{path}: dangerously ambiguous port definition with {where}"
     # Each pair causes a warning, so the number of duplicates is bounded.
-    if len(others) < _MOST_REPEATED:
+    if len(others) < _MAX_REPEATED:
         others.append((path, port))
 
 

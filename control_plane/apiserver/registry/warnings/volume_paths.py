@@ -13,7 +13,7 @@ from typing import NamedTuple
 from control_plane.api.meta import Object
 
 #: The maximum number of overlapping pairs to report for a volume.
-_MOST = 100
+_MAX_OVERLAPS = 100
 _CERTIFICATE_FILES = {
     "certificateChainPath": "chain",
     "keyPath": "key",
@@ -78,7 +78,7 @@ def _projected(source: Object) -> list[_File]:
 
 def _overlap_warnings(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[str]:
     if len(files) > 1:
-        for later, earlier in sorted(itertools.islice(_overlapping(files), _MOST)):
+        for later, earlier in sorted(itertools.islice(_overlapping(files), _MAX_OVERLAPS)):
             pair = f"{files[later]} with {files[earlier]}"
             yield f"volume {_quoted(volume)} ({title}): overlapping paths: {pair}"
 

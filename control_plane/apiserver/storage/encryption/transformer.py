@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 _ROOT = "/registry/"
 #: A new configuration is rejected unless its plugins become healthy within this many seconds.
 HEALTHY_WITHIN = 60.0
-_TRY_AGAIN = 1.0
+_RETRY_SECONDS = 1.0
 
 
 class EncryptionTransformer:
@@ -156,7 +156,7 @@ class EncryptionTransformer:
                 for plugin in rules.plugins:
                     while problem := await plugin.probe():
                         log.warning("the encryption configuration is waiting for a KMS plugin: %s", problem)
-                        await asyncio.sleep(_TRY_AGAIN)
+                        await asyncio.sleep(_RETRY_SECONDS)
         except TimeoutError:
             log.error("encryption configuration not reloaded: a KMS plugin did not become healthy")
             return False

@@ -32,7 +32,7 @@ _KNOWN = (
     "target-node-labels",
 )
 #: Annotation values of upstream and the AWS Load Balancer Controller that match our fixed behaviour.
-_SAID_ANYWAY = {
+_IMPLIED_ANNOTATIONS = {
     "type": ("nlb", "external"),
     "nlb-target-type": ("instance",),
     "backend-protocol": ("tcp",),
@@ -105,7 +105,7 @@ def read(service: Object) -> LoadBalancerSpec:
         for key, value in meta.annotations_of(service).items()
         if key.startswith(PREFIX)
     }
-    for name, values in _SAID_ANYWAY.items():
+    for name, values in _IMPLIED_ANNOTATIONS.items():
         text = annotations.pop(name, values[0])
         if text.lower() not in values:
             raise CloudError(f"annotation {PREFIX}{name}: only {values[0]} is supported, not {text}")

@@ -25,7 +25,7 @@ _ONE = re.compile(
 _PROTOCOLS = {"tcp": "Tcp", "http": "Http", "https": "Https"}
 _KUBE_PROXY = 10256
 #: The maximum seconds that detecting an unhealthy node may take.
-_LONGEST = 120
+_MAX_DETECTION_SECONDS = 120
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,15 +85,17 @@ def _probe(
 
     def number(parameter: str, default: int, low: int) -> int:
         name, text = said(parameter)
-        if text and not (text.isascii() and text.isdigit() and low <= int(text) < _LONGEST):
-            raise CloudError(f"annotation {name}: {text!r} is not a number from {low} to {_LONGEST - 1}")
+        if text and not (text.isascii() and text.isdigit() and low <= int(text) < _MAX_DETECTION_SECONDS):
+            raise CloudError(
+                f"annotation {name}: {text!r} is not a number from {low} to {_MAX_DETECTION_SECONDS - 1}"
+            )
         return int(text or default)
 
     interval, count = number("interval", 5, 5), number("num-of-probe", 2, 1)
-    if interval * count >= _LONGEST:
+    if interval * count >= _MAX_DETECTION_SECONDS:
         raise CloudError(
             f"health probes of port {port['port']}: the interval multiplied by the number of probes "
-            f"must be less than {_LONGEST} s"
+            f"must be less than {_MAX_DETECTION_SECONDS} s"
         )
     other = annotations.get(f"{own}port", "").strip()
     name, asks = f"{port.get('protocol') or 'TCP'}-{port['port']}", port.get("nodePort") or 0

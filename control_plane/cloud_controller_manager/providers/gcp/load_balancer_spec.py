@@ -27,7 +27,7 @@ _SUBNET = "networking.gke.io/internal-load-balancer-subnet"
 _TIER = "cloud.google.com/network-tier"
 _RBS = "cloud.google.com/l4-rbs"
 #: Unsupported load balancer annotations.
-_REFUSED = (
+_UNSUPPORTED = (
     "alpha.cloud.google.com/load-balancer-backend-share",
     "cloud.google.com/load-balancer-backend-share",
     "cloud.google.com/load-balancer-resource-labels",
@@ -167,7 +167,7 @@ def read(service: Object) -> LoadBalancerSpec:
     """Builds the spec for a Service. Raises: CloudError for an unsupported annotation or field."""
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
-    for name in _REFUSED:
+    for name in _UNSUPPORTED:
         if name in annotations:
             raise CloudError(f"annotation {name} is not supported")
     if annotations.get(_RBS, "enabled") != "enabled":

@@ -133,7 +133,7 @@ class Allocator:
             for entry in ingress:
                 address = _parsed(entry.get("ip"))
                 if address is not None and self._is_free(address):
-                    self._give(service, address)
+                    self._assign(service, address)
                     break
 
     def allocate(self, service: Object) -> str:
@@ -142,16 +142,16 @@ class Allocator:
         Raises: CloudError.
         """
         wish = request_of(service, ipv6=self._ipv6)
-        pools = self._wanted_pools(wish)
+        pools = self._requested_pools(wish)
         present = self._addresses.get(meta.uid_of(service))
         if present is not None and (
             present == wish.address
-            or (wish.address is None and any(present in pool for pool in self._kept_in(wish)))
+            or (wish.address is None and any(present in pool for pool in self._retainable_pools(wish)))
         ):
             return to_text(present)
         address = self._requested(service, wish) if wish.address is not None else self._next(pools)
         self.release(service)
-        self._give(service, address)
+        self._assign(service, address)
         return to_text(address)
 
     def release(self, service: Object) -> None:
@@ -161,7 +161,7 @@ class Allocator:
 
     # --
 
-    def _give(self, service: Object, address: int) -> None:
+    def _assign(self, service: Object, address: int) -> None:
         uid = meta.uid_of(service)
         if uid in self._addresses:
             return
@@ -171,11 +171,11 @@ class Allocator:
     def _is_free(self, address: int) -> bool:
         return address not in self._owners and any(address in pool for pool in self._pools)
 
-    def _kept_in(self, wish: AddressRequest) -> tuple[Pool, ...]:
+    def _retainable_pools(self, wish: AddressRequest) -> tuple[Pool, ...]:
         """Returns the pools in which a Service may keep its address. autoAssign affects only new ones."""
-        return self._pools if not wish.pool else self._wanted_pools(wish)
+        return self._pools if not wish.pool else self._requested_pools(wish)
 
-    def _wanted_pools(self, wish: AddressRequest) -> tuple[Pool, ...]:
+    def _requested_pools(self, wish: AddressRequest) -> tuple[Pool, ...]:
         if wish.pool:
             found = tuple(pool for pool in self._pools if pool.name == wish.pool)
             if not found:
@@ -187,7 +187,7 @@ class Allocator:
     def _requested(self, service: Object, wish: AddressRequest) -> int:
         address = wish.address
         assert address is not None
-        if not any(address in pool for pool in self._wanted_pools(wish)):
+        if not any(address in pool for pool in self._requested_pools(wish)):
             where = f"pool {wish.pool}" if wish.pool else "any pool"
             raise CloudError(f"the address {to_text(address)} is not in {where}")
         uid, name = self._owners.get(address, ("", ""))

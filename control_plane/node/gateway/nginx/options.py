@@ -28,7 +28,7 @@ _CORS_HEADERS = (
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,"
     "Authorization"
 )
-_EVERYONE = frozenset(values.networks("0.0.0.0/0,::/0"))
+_ALL_NETWORKS = frozenset(values.networks("0.0.0.0/0,::/0"))
 _COUNT = number(0, 1_000_000)
 _SECONDS = number(0, 2**31 - 1)
 
@@ -231,7 +231,7 @@ def _access(read: _Reader, namespace: str) -> Access:
     newer, older = (read(f"{name}list-source-range", values.networks, ()) for name in ("allow", "white"))
     allowed = newer or older
     satisfy_any = read("satisfy", choice("all", "any"), "all") == "any"
-    is_open = _EVERYONE.issubset(allowed) and not satisfy_any
+    is_open = _ALL_NETWORKS.issubset(allowed) and not satisfy_any
     denied = read("denylist-source-range", values.networks, ())
     return Access(() if is_open else allowed, denied, _basic(read, namespace), _external(read), satisfy_any)
 

@@ -90,9 +90,9 @@ class Elasticsearch:
         )
         if status >= 400:
             raise interface.Rejected(len(left), web.excerpt(answer))
-        self._judge(left, answer)
+        self._check_bulk_response(left, answer)
 
-    def _judge(self, sent: Sequence[records.Record], answer: bytes) -> None:
+    def _check_bulk_response(self, sent: Sequence[records.Record], answer: bytes) -> None:
         """Checks a bulk response, and remembers the accepted lines until the batch is complete."""
         try:
             told = msgspec.json.decode(answer, type=_BulkResponse)

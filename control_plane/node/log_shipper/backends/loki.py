@@ -14,12 +14,12 @@ import msgspec
 from control_plane.node.log_shipper import records
 from control_plane.node.log_shipper.backends import interface, web
 
-_UNFIT: Final = re.compile(r"[^a-zA-Z0-9_]")
+_INVALID_LABEL_CHARS: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 def label_name(name: str) -> str:
     """Sanitizes a label name: ``app.kubernetes.io/name`` becomes ``app_kubernetes_io_name``."""
-    fit = _UNFIT.sub("_", name)
+    fit = _INVALID_LABEL_CHARS.sub("_", name)
     return f"_{fit}" if fit[:1].isdigit() else fit
 
 

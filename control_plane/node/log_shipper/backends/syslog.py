@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 from control_plane.node.log_shipper import records
 from control_plane.node.log_shipper.backends import interface, web
 
-_PATIENCE: Final = 30.0
+_TIMEOUT: Final = 30.0
 _POLL: Final = 0.02
 _FACILITY: Final = 3
 """System daemons."""
@@ -33,7 +33,7 @@ _ENTERPRISE: Final = "32473"
 Source: RFC 5612.
 """
 _NOT_PRINTABLE: Final = re.compile(r"[^!-~]")
-_UNFIT_NAME: Final = re.compile(r"[^!#-<>-\\^-~]")
+_INVALID_NAME_CHARS: Final = re.compile(r"[^!#-<>-\\^-~]")
 
 
 def _word(text: str, length: int) -> str:
@@ -62,7 +62,7 @@ class Syslog:
         priority = _FACILITY * 8 + _SEVERITY.get(record.stream, _INFORMATIONAL)
         fields = {**self._labels, **source.labels, **source.names}
         data = " ".join(
-            f'{_UNFIT_NAME.sub("_", name)[:32]}="{_value(value)}"' for name, value in fields.items()
+            f'{_INVALID_NAME_CHARS.sub("_", name)[:32]}="{_value(value)}"' for name, value in fields.items()
         )
         head = (
             f"<{priority}>1 {records.rfc3339(record.time)} {_word(self._node, 255)} "
@@ -77,7 +77,7 @@ class Syslog:
         Raises: interface.Unavailable.
         """
         try:
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(_TIMEOUT):
                 writer, reader = await self._connected()
                 for record in batch:
                     writer.write(self.message(record))
@@ -85,7 +85,7 @@ class Syslog:
                 await self._acknowledged(writer, reader)
         except TimeoutError as error:
             await self.close()
-            raise interface.Unavailable(f"it accepted nothing for {_PATIENCE:.0f} s") from error
+            raise interface.Unavailable(f"it accepted nothing for {_TIMEOUT:.0f} s") from error
         except OSError as error:
             await self.close()
             raise interface.Unavailable(str(error) or type(error).__name__) from error

@@ -13,9 +13,9 @@ from control_plane.lib.http.client import Pool
 from control_plane.lib.tls import trust as tls_trust
 from control_plane.node.log_shipper.backends import interface
 
-_PATIENCE: Final = 30.0
-_SHOWN: Final = 300
-_LONGEST_ANSWER: Final = 32 << 20
+_TIMEOUT: Final = 30.0
+_MAX_SHOWN_BYTES: Final = 300
+_MAX_RESPONSE_BYTES: Final = 32 << 20
 
 
 class HttpClient:
@@ -44,17 +44,17 @@ class HttpClient:
         headers = [*self._headers, ("Content-Type", kind)]
         try:
             async with (
-                asyncio.timeout(_PATIENCE),
+                asyncio.timeout(_TIMEOUT),
                 self._pool.exchange("POST", f"{self._path}{path}", headers, packed) as exchange,
             ):
                 status, after = exchange.status, exchange.headers.get("Retry-After", "")
                 answer = bytearray()
                 async for chunk in exchange.chunks():
                     answer += chunk
-                    if len(answer) > _LONGEST_ANSWER:
+                    if len(answer) > _MAX_RESPONSE_BYTES:
                         raise interface.Unavailable("its response is too large")
         except TimeoutError as error:
-            raise interface.Unavailable(f"no response within {_PATIENCE:.0f} s") from error
+            raise interface.Unavailable(f"no response within {_TIMEOUT:.0f} s") from error
         except OSError as error:
             raise interface.Unavailable(str(error) or type(error).__name__) from error
         if status == 413:
@@ -71,7 +71,7 @@ class HttpClient:
 
 def excerpt(answer: bytes | bytearray) -> str:
     """Returns the start of a response as one line."""
-    return " ".join(bytes(answer[:_SHOWN]).decode(errors="replace").split()) or "nothing"
+    return " ".join(bytes(answer[:_MAX_SHOWN_BYTES]).decode(errors="replace").split()) or "nothing"
 
 
 def context(ca: str) -> ssl.SSLContext:

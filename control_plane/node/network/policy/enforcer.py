@@ -40,7 +40,7 @@ _BRIDGE_SETTINGS = Path("/proc/sys/net/bridge")
 _RESYNC = 30.0
 _RETRY = 1.0
 #: Seconds to wait for related changes, normally and during a burst.
-_MOMENT, _MOMENTS = 0.01, 0.2
+_DEBOUNCE, _BURST_DEBOUNCE = 0.01, 0.2
 _BURST = 8
 
 SYNC_SECONDS = Histogram(
@@ -81,7 +81,7 @@ class Enforcer:
         self._pods: Informer | None = None
         self._namespaces: Informer | None = None
         self._sandboxes = Sandboxes(sandboxes, self._touch)
-        self._watch = TableWatch(members.TABLE, self._start_anew)
+        self._watch = TableWatch(members.TABLE, self._force_full_sync)
         self._compiled: Policies | None = None
         self._claimed: dict[ObjectKey, frozenset[str]] = {}
         #: The installed rules by address, with the shared rules under "". None if the kernel's state is
@@ -111,7 +111,7 @@ class Enforcer:
                 except subprocesses.CommandError as error:
                     self.problem = f"network policies: {error}"
                     log.error("sync failed, rewriting all rules: %s", error)
-                    self._start_anew()
+                    self._force_full_sync()
                     await self._clock.sleep(_RETRY)
         finally:
             self._watch.stop()
@@ -124,13 +124,13 @@ class Enforcer:
                 await self._wake.wait()
         except TimeoutError:
             if self._applied is not None and not await _table_exists():
-                self._start_anew()
+                self._force_full_sync()
             return
-        await self._clock.sleep(_MOMENT if len(self._dirty) < _BURST else _MOMENTS)
+        await self._clock.sleep(_DEBOUNCE if len(self._dirty) < _BURST else _BURST_DEBOUNCE)
 
     # -- what changed
 
-    def _start_anew(self) -> None:
+    def _force_full_sync(self) -> None:
         self._applied = None
         self._wake.set()
 

@@ -93,7 +93,7 @@ class Policies(msgspec.Struct, frozen=True):
 Match = tuple[Family | None, str]
 _ANY: Final[list[Match]] = [(None, "")]
 #: A rule with more IP blocks than this matches them as one set.
-_FEW_BLOCKS: Final = 8
+_MAX_INLINE_BLOCKS: Final = 8
 
 
 class _Needs:
@@ -221,7 +221,7 @@ def _products(
 def _peers(peers: Sequence[Mapping[str, Any]], side: str, namespace: str, needs: _Needs) -> list[Match]:
     found: list[Match] = []
     blocks = [peer["ipBlock"]["cidr"] for peer in peers if _is_plain_block(peer)]
-    if len(blocks) > _FEW_BLOCKS:
+    if len(blocks) > _MAX_INLINE_BLOCKS:
         peers = [peer for peer in peers if not _is_plain_block(peer)]
         for family in needs.families:
             if cidrs := [cidr for cidr in blocks if families.of(cidr) == family]:
