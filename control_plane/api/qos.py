@@ -29,7 +29,10 @@ def counted(spec: Mapping[str, Any]) -> list[Object]:
 
 
 def of_resources(all_resources: list[Object]) -> str:
-    """Returns the QoS class. Guaranteed needs all limits set and equal requests; zero means unset."""
+    """Returns the QoS class. Guaranteed needs all limits set and equal in sum to the requests.
+
+    A quantity of zero counts as unset.
+    """
     is_set = is_open = False
     for name in ("cpu", "memory"):
         spare = 0

@@ -40,7 +40,7 @@ _UNKNOWN: Final = -1
 
 
 def deletions(data: bytes, table: str, family: str = "") -> Iterator[int]:
-    """Yields the PIDs that deleted from the table in a netlink datagram. No ``family`` matches all."""
+    """Yields the PIDs that deleted from the table in a netlink datagram. An empty ``family`` is any."""
     position, name, number = 0, table.encode() + b"\0", _FAMILIES.get(family)
     while position + _HEADER.size <= len(data):
         length, kind, _, _, process = _HEADER.unpack_from(data, position)

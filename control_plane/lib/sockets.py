@@ -73,9 +73,10 @@ def peer_has_closed(connection: socket.socket) -> bool:
 def keep_alive(
     connection: socket.socket, idle: int, interval: int, count: int = 0, unread_ms: int = 0
 ) -> None:
-    """Enables TCP keepalive, with ``count`` probes every ``interval`` seconds after ``idle`` seconds.
+    """Enables TCP keepalive, which probes every ``interval`` seconds after ``idle`` seconds of silence.
 
-    ``unread_ms`` is the timeout for unacknowledged data. 0 keeps the system default.
+    The connection fails after ``count`` unanswered probes, or when data stays unacknowledged for
+    ``unread_ms``. For both, 0 keeps the system default.
     """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = (

@@ -108,7 +108,10 @@ def from_schema(
 
 
 def _with_meta(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Adds apiVersion, kind, metadata.name and metadata.generateName to a resource's root schema."""
+    """Adds apiVersion, kind, metadata.name and metadata.generateName to a resource's root schema.
+
+    Unless the schema already declares all four, its other metadata fields are hidden.
+    """
     properties = schema.get("properties") or {}
     metadata = properties.get("metadata") or {}
     names = metadata.get("properties") or {}

@@ -20,10 +20,7 @@ from control_plane.lib.grpc.status import Code, RpcError
 log = logging.getLogger(__name__)
 
 Method = Callable[[bytes], Awaitable[bytes]]
-"""A unary handler. Exceptions other than RpcError are reported as UNKNOWN.
-
-Raises: RpcError; anything else is told as UNKNOWN.
-"""
+"""A unary handler. Exceptions other than RpcError are reported as UNKNOWN."""
 Stream = Callable[[bytes], AsyncGenerator[bytes]]
 """A server-streaming handler, which is closed when the client disconnects."""
 _MESSAGE_LIMIT: Final = 4 << 20

@@ -25,7 +25,7 @@ from control_plane.lib.s3 import signature
 from control_plane.lib.tls import trust as tls_trust
 
 PART: Final = 32 << 20
-"""The multipart upload size, held in memory. S3 allows 10,000 parts."""
+"""The bytes per part of a multipart upload. One part is held in memory, and S3 allows 10,000 parts."""
 SCHEME: Final = "s3://"
 _CHUNK: Final = 1 << 20
 _TIMEOUT: Final = 60.0

@@ -48,7 +48,7 @@ class StoredCertificate(msgspec.Struct, frozen=True):
 
 
 def find_certificates(tree: Path) -> Iterator[StoredCertificate]:
-    """Yields all leaf certificates, including those embedded in kubeconfigs."""
+    """Yields the leaf certificates that have a key file, and those embedded in kubeconfigs."""
     for path in sorted(tree.glob("pki/**/*.crt")):
         key = path.with_suffix(".key")
         if path.name.endswith("ca.crt") or not key.exists():

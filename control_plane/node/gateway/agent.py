@@ -254,7 +254,10 @@ class Agent:
         return delay
 
     def _items(self) -> list[_Item]:
-        """Returns the objects that are not excluded. Routes come last, as they depend on Gateways."""
+        """Returns the objects that are not excluded.
+
+        Routes come last. A bad route is harmless without its Gateway, which would otherwise be blamed.
+        """
         objects = self.kinds.objects()
         classes = self._classes.lister.list()
         items = [

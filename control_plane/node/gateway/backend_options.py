@@ -38,7 +38,7 @@ def lines(route: Object, number: int) -> list[str]:
 
 
 def _timeouts(timeouts: Object) -> Iterator[str]:
-    """Yields the server timeout, which in HAProxy measures inactivity. 0 (disabled) is the maximum."""
+    """Yields the server timeout, which in HAProxy measures inactivity. 0 (disabled) becomes 24 hours."""
     if given := [_milliseconds(value) or _MAX_TIMEOUT_MS for value in timeouts.values() if value]:
         yield f"timeout server {min(*given, _MAX_TIMEOUT_MS)}ms"
 

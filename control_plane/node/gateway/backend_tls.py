@@ -145,7 +145,7 @@ class Policies:
     def _pem(self, policy: Object, wanted: Object) -> bytes:
         """Returns the CA bundle of a ``caCertificateRef``.
 
-        Raises: Unusable.
+        Raises: keys.InvalidCertificate.
         """
         if not _is_config_map(wanted):
             raise keys.InvalidCertificate(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")

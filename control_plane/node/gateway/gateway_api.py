@@ -48,7 +48,7 @@ GATEWAY_NAME = "gateway.networking.k8s.io/gateway-name"
 SHARED_SERVICE = ObjectKey("kube-system", "gateway")
 LABELS = {"app.kubernetes.io/managed-by": "kubeforge-gateway"}
 _OPAQUE = ("TLSRoute", "TCPRoute")
-"""Route kinds whose connections are forwarded unchanged."""
+"""Route kinds that forward byte streams. BackendTLSPolicies apply only if the listener terminates TLS."""
 _STREAMS = ("passthrough", "terminate", "tcp")
 
 

@@ -183,7 +183,7 @@ def authorities(pems: Iterable[bytes]) -> CABundle:
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """An error in part of an object. The rest of the object is still served."""
+    """An error in an object. The rest of it is still served, unless the error makes it fail closed."""
 
     about: Object
     reason: str

@@ -110,7 +110,7 @@ class Shipper:
             await self._store.close()
 
     async def step(self) -> bool:
-        """Sends one batch and returns whether more data is waiting."""
+        """Sends one batch and returns whether log files filled it, so that more may be waiting."""
         batch = self._files.take()
         found, cursor = self._units.take(spool.BATCH) if self._units else ([], "")
         if lines := [*batch.records, *found]:

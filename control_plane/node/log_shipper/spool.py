@@ -44,7 +44,7 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class Batch(NamedTuple):
-    """Lines, and the stream positions to commit after delivery. ``more`` means that data remains."""
+    """Lines, and the stream positions to commit after delivery. ``more`` marks a full batch."""
 
     records: list[records.Record]
     marks: dict[str, lines.Place]

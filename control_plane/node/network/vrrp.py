@@ -73,7 +73,10 @@ class Node(msgspec.Struct, frozen=True):
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):
-    """A LoadBalancer IP. ``pods`` says which nodes have a ready pod, or is None if any node will do."""
+    """A LoadBalancer IP.
+
+    ``pods`` maps each node with a pod of the Service to whether one is ready. It is None if any node will do.
+    """
 
     address: str
     router_id: int

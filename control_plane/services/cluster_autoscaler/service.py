@@ -61,7 +61,7 @@ class Service:
         return labels_of(self._namespaces.lister.get(name) or {})
 
     async def answer(self, request: Request, now: datetime.datetime) -> Answer:
-        """Makes a decision and reports it through Events and the status ConfigMap."""
+        """Makes a decision and, with ``request.write``, reports it in Events and the status ConfigMap."""
         try:
             await self._informers.wait_for_sync(_SYNC_SECONDS)
         except TimeoutError as error:

@@ -70,9 +70,9 @@ class Elasticsearch:
         return found
 
     async def send(self, batch: Sequence[records.Record]) -> None:
-        """Indexes the lines that are not indexed yet. See ``interface.Backend`` for errors.
+        """Indexes the lines that are not indexed yet.
 
-        Raises: as ``interface.Backend``.
+        Raises: the errors of ``interface.Backend``.
         """
         left = [record for record in batch if record.key not in self._done]
         parts: list[bytes] = []

@@ -192,7 +192,7 @@ class Enforcer:
         return self._pods.lister
 
     def _pod_at(self, address: str) -> Object | None:
-        """Returns the pod that has an address. If several report it, the newest wins."""
+        """Returns the pod whose local sandbox has the address, or else the newest pod that reports it."""
         sandbox = self._sandboxes.by_address.get(address)
         if sandbox is not None and sandbox.pod is not None:
             found = self._lister_of_pods.by_key(sandbox.pod)
