@@ -12,9 +12,9 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from tests.unit.kubeforge.images import made as image_archives
 
 from tests.e2e.cluster import Cluster, copy_of, eventually
+from tests.unit.kubeforge.operations.images import made as image_archives
 
 _HERE = Path(__file__).parent
 #: Closed, it removes the shared cluster.

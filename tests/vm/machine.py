@@ -66,13 +66,9 @@ class Vm(Cluster):
         return self.kubectl("exec", pod, "--", "sh", "-c", script, seconds=SLOW).strip()
 
     def finished(self, pod: str) -> Object:
-        """Returns a pod's status once it has succeeded or failed."""
-        return eventually(
-            lambda: self.get("pod", pod)["status"],
-            lambda status: status["phase"] in ("Succeeded", "Failed"),
-            seconds=SLOW,
-            what=f"the end of pod {pod}",
-        )
+        """Returns a pod's status once it has failed. It uses a watch, because polling slows the VM down."""
+        self.wait(f"pod/{pod}", condition="jsonpath={.status.phase}=Failed", seconds=SLOW)
+        return self.get("pod", pod)["status"]
 
     def boot_id(self) -> str:
         """Empty while the VM is unreachable."""
@@ -80,6 +76,8 @@ class Vm(Cluster):
 
     def wait_until_ready(self) -> None:
         """Waits until the kubelet of the current boot reports that the node is ready."""
+        # While the services start, a TLS handshake can take longer than kubectl waits.
+        self.shell("systemctl is-system-running --wait", expect=None)
         wanted = f"{self.boot_id()} True"
         path = '{.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}'
         ask = ("get", "node", NODE, "--request-timeout=20s", f"--output=jsonpath={path}")

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.unit.kubeforge.images import made
 
 from kubeforge.inventory import model
 from kubeforge.operations.images import archives, listing, nodes, push, save
@@ -14,6 +13,7 @@ from kubeforge.stages.bundle import images as own
 from kubeforge.state import local as states
 from tests.component.kubelet.node_machine import Containerd
 from tests.ssh_server import SshServer
+from tests.unit.kubeforge.operations.images import made
 from tests.waiting import eventually
 
 Place = tuple[model.Machine, states.ClusterState]

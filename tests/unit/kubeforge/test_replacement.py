@@ -7,8 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.kubeforge.provision.test_stack_machines import Stack, nothing
-from tests.unit.kubeforge.provision.test_stack_machines import stack as stack
 
 from kubeforge import errors, progress
 from kubeforge.inventory import clouds, load, members, model
@@ -19,6 +17,8 @@ from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.stacks import provider
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
+from tests.unit.kubeforge.stages.provision.test_stack_machines import Stack, nothing
+from tests.unit.kubeforge.stages.provision.test_stack_machines import stack as stack
 
 _INVENTORY = """\
 all:

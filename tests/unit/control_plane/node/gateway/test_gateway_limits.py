@@ -6,13 +6,13 @@ import base64
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.gateway.test_ingress_plan import made, planned, routes, rule, to
 
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.tls import certificates
 from control_plane.node.gateway import gateway_api, haproxy_config, ingress, keys, limits
 from control_plane.node.gateway.model import Plan, Route, Site
 from tests import gateways
+from tests.unit.control_plane.node.gateway.test_ingress_plan import made, planned, routes, rule, to
 
 GOOD = made("good", {"rules": [rule("good.example", to("a"))]})
 

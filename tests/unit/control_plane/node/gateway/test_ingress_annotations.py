@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.control_plane.gateway.test_ingress_plan import made, planned, routes, rule, to
+
+from tests.unit.control_plane.node.gateway.test_ingress_plan import made, planned, routes, rule, to
 
 NGINX = "nginx.ingress.kubernetes.io"
 SPEC = {"rules": [rule("h.example", to("a"))]}

@@ -8,12 +8,12 @@ import subprocess
 
 import bcrypt
 import pytest
-from tests.unit.control_plane.gateway.test_ingress_plan import made, planned, routes, rule, to
 
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.node.gateway import haproxy_config, ingress, limits
 from control_plane.node.gateway.nginx import htpasswd
 from control_plane.node.gateway.nginx.options import PREFIX
+from tests.unit.control_plane.node.gateway.test_ingress_plan import made, planned, routes, rule, to
 
 SECRETS = {ObjectKey("default", "users"): {"data": {"auth": base64.b64encode(b"ana:{PLAIN}x").decode()}}}
 #: Every annotation whose value is not a number, a boolean or a fixed choice.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.control_plane.network.test_network_policy_rules import pod, policy, rules_of
 
 from control_plane.node.network.policy import limits, pods
 from control_plane.node.network.policy.policies import compile_policies
+from tests.unit.control_plane.node.network.test_network_policy_rules import pod, policy, rules_of
 
 
 def peers(count: int, kind: str = "podSelector") -> list[dict[str, Any]]:

@@ -8,10 +8,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tests.unit.kubeforge.images import made
 
 from kubeforge import errors
 from kubeforge.operations.images import archives, references
+from tests.unit.kubeforge.operations.images import made
 
 
 @pytest.mark.parametrize(

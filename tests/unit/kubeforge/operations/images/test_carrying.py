@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.unit.kubeforge.images import made
 
 from kubeforge import errors
 from kubeforge.operations.images import archives, listing, nodes, push, save
+from tests.unit.kubeforge.operations.images import made
 
 _LIST = """\
 x86_64

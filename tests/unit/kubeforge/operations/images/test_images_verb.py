@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.unit.kubeforge.images import made
 
 from kubeforge.cli import main
 from kubeforge.operations.images import archives
 from tests.ssh_server import SshServer
+from tests.unit.kubeforge.operations.images import made
 
 _CTR = """#!/bin/sh
 cd {folder}
